@@ -21,6 +21,7 @@ _MODULES = {
     "guests": "nsync.web.guests.manage",
     "installation": "nsync.federation.installation",
     "instance_setup": "nsync.federation.instance_setup",
+    "holdings": "nsync.monitoring.holdings",
     "instances": "nsync.monitoring.instances",
     "key_rotation": "nsync.federation.key_rotation",
     "leaving": "nsync.federation.leaving",
@@ -49,6 +50,7 @@ __all__ = [
     "drift",
     "grants",
     "guests",
+    "holdings",
     "installation",
     "instance_setup",
     "instances",
@@ -85,7 +87,7 @@ if TYPE_CHECKING:
     )
     from nsync.importing.records import mapping, record_import
     from nsync.importing.remote import remotes
-    from nsync.monitoring import doctor, instances, overview, peers, status
+    from nsync.monitoring import doctor, holdings, instances, overview, peers, status
     from nsync.preservation.copies import report as copy_list
     from nsync.preservation.mirrors import manage as mirrors
     from nsync.preservation.verify import run as verifying

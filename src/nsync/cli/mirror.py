@@ -100,7 +100,7 @@ def add(yes: bool, json_: bool, **typed: Any) -> None:
         _print_problems(
             problem for problem in report.problems if f"{problem.text}; {problem.fix}" not in dialogue.warned
         )
-    if _state(report) == "stuck":
+    if report.state == "stuck":
         raise SystemExit(exit_codes.ATTENTION)
 
 
@@ -121,7 +121,7 @@ def list_(name: Optional[str], json_: bool) -> None:
     else:
         for report in found:
             _print(report)
-    states = set(map(_state, found))
+    states = {report.state for report in found}
     raise SystemExit(next((code for state, code in _EXIT_CODES.items() if state in states), exit_codes.OK))
 
 
@@ -152,18 +152,12 @@ def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: 
         raise SystemExit(exit_codes.ATTENTION)
 
 
-def _state(report: MirrorReport) -> str:
-    if not all(problem.is_note for problem in report.problems):
-        return "stuck"
-    return "done" if report.amounts.copied.datasets == report.amounts.taken.datasets else "copying"
-
-
 def _print(report: MirrorReport) -> None:
     mirror, (taken, copied, _) = report.mirror, report.amounts
     order = ", the rarest first" if mirror.is_rare_first else ""
     click.echo(f"{mirror.name}: {mirror.choice}, at {mirror.rse_expression}{order}")
     click.echo(
-        f"  {_state(report) + ':':9}{copied.datasets} of {counted(taken.datasets, 'dataset')}, {copied.files} of"
+        f"  {report.state + ':':9}{copied.datasets} of {counted(taken.datasets, 'dataset')}, {copied.files} of"
         f" {counted(taken.files, 'file')}, {size(copied.bytes)} of {size(taken.bytes)}"
         + ("" if mirror.budget is None else f"; the budget is {size(mirror.budget)}")
     )
@@ -183,7 +177,7 @@ def _as_json(report: MirrorReport) -> dict[str, Any]:
         "dids": [*map(str, mirror.choice.dids)],
         **{key: getattr(mirror, key) for key in ("rse_expression", "account", "activity", "budget")},
         "rare": mirror.is_rare_first,
-        "state": _state(report),
+        "state": report.state,
         **taken._asdict(),
         **{f"{key}_done": value for key, value in copied._asdict().items()},
         "left_out": left_out._asdict(),

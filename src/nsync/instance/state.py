@@ -16,7 +16,7 @@ from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.tables import opendata, returned
 from nsync.rucio_bridge.tables.returned import Returned
-from nsync.store import comparisons, documents
+from nsync.store import comparisons, documents, due
 from nsync.store.comparisons import Tally
 from nsync.store.logs import progress
 from nsync.store.logs.damage import Damage, list_damage
@@ -88,7 +88,8 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         runs=bool(running),
         seen_s=(now_ms - nodes[0].seen_ms) // 1000 if nodes else None,
         peers=tuple(_peers(connection, log, settings.me, records, now_ms)),
-        datasets=opendata.count_public_datasets(connection) if knows_rucio else 0,
+        datasets=due.count_public_datasets(connection),
+        marked_datasets=opendata.count_marked_datasets(connection) if knows_rucio else 0,
         waiting=lacking + found.outbox + len(audits),
         tally=comparisons.tally(connection),
         has_left=has_left(settings),
@@ -244,7 +245,7 @@ class InstanceSummary(NamedTuple):
     """How long ago a node was seen; None if there never was one."""
     peers: tuple[PeerSummary, ...]
     datasets: int
-    """How many public datasets this Rucio has."""
+    """How many public datasets the namespace has here, also in PUBLIC containers."""
     waiting: int
     """How many ops and captured rows are still to be fetched, applied or published here."""
     problems: tuple[Problem, ...] = ()
@@ -257,6 +258,8 @@ class InstanceSummary(NamedTuple):
     """Tells that this instance has left the federation, or was expelled."""
     uncounted: int = 0
     """How many own datasets and containers wait for a count, if `copies_min` is set."""
+    marked_datasets: int = 0
+    """How many datasets are PUBLIC themselves in this Rucio. Each of them must be compared."""
 
     @property
     def exit_code(self) -> int:

@@ -95,7 +95,7 @@ def not_complete(here: InstanceSummary) -> Optional[str]:
     tally, codes = here.tally, {problem.code for problem in here.problems}
     if tally.faulty or codes.intersection(_HIDES_DATA):
         return NOT_ALL_COMPLETE
-    if codes.intersection(_UNSEEN) or tally.total < here.datasets or tally.due:
+    if codes.intersection(_UNSEEN) or tally.total < here.marked_datasets or tally.due:
         return "not compared"
     if tally.unstated:
         return f"{tally.unstated} not compared"

@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, Table, null, select, update
+from sqlalchemy import ColumnElement, Connection, Table, func, null, select, update
 
 from nsync.core.charter.charter import Charter
-from nsync.core.namespace import checks
+from nsync.core.namespace import checks, fields
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.sql import named_values
@@ -148,6 +148,11 @@ def add_to_counts(connection: Connection, charter: Charter, types: Mapping[Did, 
         if home is not None and name_column(did.name) is not None:
             rows.append((did.scope, did.name, did_type, checks.digest_of(did), home.name))
     _ADD_COUNTS.run(connection, rows)
+
+
+def count_public_datasets(connection: Connection) -> int:
+    """Returns how many public datasets the namespace has here: all that `nsync copies` lists."""
+    return connection.execute(select(func.count()).where(schema.dataset.c.type != fields.CONTAINER)).scalar_one()
 
 
 def recount(connection: Connection, digests: Collection[str]) -> None:

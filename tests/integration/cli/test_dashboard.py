@@ -18,27 +18,36 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+import psutil
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
+from nsync import metrics
+from nsync.cli.dashboard import answers
+from nsync.clocks import wall_ms
+from nsync.instance.checks import Subject
+from nsync.monitoring.checks import outputs
+from nsync.monitoring.overview import Case
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
+from nsync.store.sql.transactions import writing
 from nsync.testbed.layout import free_ports
 from tests.compatibility.observed import json_lines
 from tests.support import json_page
-from tests.support.bridge import held_copies
+from tests.support.bridge import held_copies, mirrors
+from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import NAMES
+from tests.support.idle_nodes import wait_until_idle
 from tests.support.network.fake_peer import Behaviour, played
-from tests.support.nodes import LOOPBACK, Federation, Site, nsync
+from tests.support.nodes import LOOPBACK, Federation, Process, Site, nsync
 from tests.support.plugins import left_out
-from tests.support.waiting import wait_until
+from tests.support.waiting import WAIT_S_MAX, wait_until
 
 HOSTILE = "<img src=x onerror=alert(1)>"
 CONTAINERS = 25
 """Fills more than one page."""
-SENTENCE_S_MAX = 20
 PICTURE = os.environ.get("NSYNC_PICTURE")
 
 
@@ -54,7 +63,7 @@ def page(browser: Browser) -> Iterator[Page]:
     """Provides a page that fails the test if it opens a dialog, has an error, or asks another
     host."""
     wrong: list[str] = []
-    expect.set_options(timeout=SENTENCE_S_MAX * 1000)
+    expect.set_options(timeout=WAIT_S_MAX * 1000)
     with closing(browser.new_context(viewport={"width": 900, "height": 800})) as context:
         page = context.new_page()
         page.clock.install()
@@ -91,7 +100,7 @@ def says(page: Page, sentence: str) -> None:
         time.sleep(0.2)
         return pattern.match(shown.inner_text()) is not None
 
-    wait_until(holds, lambda: shown.inner_text(), SENTENCE_S_MAX)
+    wait_until(holds, lambda: shown.inner_text())
 
 
 def rows(page: Page, within: str = "#instances") -> list[str]:
@@ -99,7 +108,23 @@ def rows(page: Page, within: str = "#instances") -> list[str]:
     found = page.locator(f"{within} tbody tr").evaluate_all(
         "rows => rows.map(r => [...r.cells].map(c => c.textContent))"
     )
-    return [re.sub(r"\d+ s\b", "N s", " | ".join(cells)) for cells in found]
+    texts = [" | ".join(filter(None, cells)) for cells in found]
+    return [re.sub(r"\d+ s\b", "N s", re.sub(r"\d+ \w+ ago", "T ago", text)) for text in texts]
+
+
+def shows_rows(page: Page, within: str, wanted: list[str]) -> None:
+    def holds() -> bool:
+        page.clock.fast_forward(500)
+        return rows(page, within) == wanted
+
+    wait_until(holds, lambda: rows(page, within), pause_s=0.2)
+
+
+def freeze(node: Process, site: Site) -> None:
+    """Stops a node at a moment when it does not hold the write lock."""
+    with writing(site.engine):
+        node.send(signal.SIGSTOP)
+        wait_until(lambda: psutil.Process(node.pid).status() == psutil.STATUS_STOPPED, "the node is stopped")
 
 
 def problems(page: Page) -> list[str]:
@@ -261,20 +286,64 @@ def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Pa
         page.set_viewport_size({"width": 360, "height": 740})
         page.goto(f"http://{LOOPBACK}:{serve(atlas)}")
         bar, each = page.locator("#copies").get_by_role("img"), "1 dataset, 30 B"
-        expect(bar).to_have_accessible_name(f"no copy: {each}; 1 copy: {each}; 2 copies: {each}")
+        expect(bar).to_have_accessible_name(f"no copy: {each}; 1 copy: {each}; 2 copies: {each}; no files: 1 dataset")
+        expect(page.locator("#summary")).to_contain_text("4 public datasets")
+        expect(page.locator("#copies .total")).to_have_text("4 datasets, 90 B")
+        held = [
+            "atlas (here) | 80 B | 0 B | 62 % | 62 % | T ago | 1",
+            "cms | 50 B | 50 B | 40 % | 40 % | T ago | none known",
+        ]
+        shows_rows(page, "#holders", held)
         expect(page.locator("#problems")).to_contain_text("atlas.open:damaged has no copy, and should have 2")
-        assert bar.locator("span").evaluate_all("all => all.map(one => one.clientWidth > 90)") == [True] * 3
+        assert bar.locator("span").evaluate_all("all => all.map(one => one.clientWidth > 70)") == [True] * 4
         assert page.evaluate("document.documentElement.scrollWidth") == 360
 
         atlas.delete_replicas(held_copies.SCOPE, ["whole.f0"])
         page.clock.fast_forward(2000)
-        expect(bar).to_have_accessible_name(f"no copy: {each}; 1 copy: {each}; not settled: {each}")
+        expect(bar).to_have_accessible_name(
+            f"no copy: {each}; 1 copy: {each}; no files: 1 dataset; not settled: {each}"
+        )
         held_copies.play_node(atlas, runs=False)
         page.clock.fast_forward(2000)
         expect(page.locator("#copies")).to_contain_text("Not settled, these are the last counts: the node does not run")
 
 
-def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path: Path, page: Page) -> None:
+def test_public_datasets_are_one_number_everywhere(template_database: Path, tmp_path: Path) -> None:
+    """One is PUBLIC and has no files, and two are public only by their container."""
+    with closing(Federation(template_database, tmp_path)) as bed:
+        atlas = bed.site("atlas")
+        atlas.add_scope("atlas")
+        mirrors.publish(atlas, "empty", [])
+        for name in ("a", "b"):
+            atlas.add_files("atlas", [f"{name}.f0"])
+            atlas.add_did("atlas", name)
+            atlas.attach("atlas", name, [("atlas", f"{name}.f0")])
+        mirrors.publish(atlas, "both", ["a", "b"], DIDType.CONTAINER)
+        settle_and_compare([atlas])
+        held_copies.play_node(atlas)
+
+        for command in ("status", "copies"):
+            assert "3 public datasets" in nsync(atlas, command).stdout
+        (bar,) = json.loads(get(serve(atlas), "/state")[2])["copies"]["bars"]
+        assert bar["total"] == "3 datasets, 20 B"
+        with atlas.engine.connect() as connection:
+            outputs.set_gauges(Subject(connection, wall_ms(), held_copies.settings_of(atlas)))
+        assert metrics.FOUND.datasets == {("atlas", "1"): 2, ("atlas", "empty"): 1}
+
+
+def test_what_several_problems_have_in_common_is_said_once() -> None:
+    texts = ["a is kept. Ask. Then act", "s:x has left", "b is kept. Wait", "c is kept. Ask. Then act", "s:y has left"]
+    cases = answers.without_repetition([Case("", [("", text)]) for text in texts])
+    assert [text for case in cases for _, text in case.lines] == [
+        *("a is kept", "c is kept", "Each of these 2: Ask. Then act"),
+        *("s:x", "s:y", "Each of these 2: has left"),
+        "b is kept. Wait",
+    ]
+
+
+def test_the_sentence_is_true_whatever_happens(
+    template_database: Path, tmp_path: Path, page: Page, monkeypatch
+) -> None:
     """One real node has two peers, which this process plays."""
     with closing(Federation(template_database, tmp_path)) as bed, ExitStack() as peers:
         sites = atlas, cms, belle2 = [bed.site(name, [f"{name}.opendata"]) for name in NAMES]
@@ -294,28 +363,34 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
         ):
             held_copies.hold(site, "DISK", [f"{name}.f{number}" for number in range(3)], f"{home}.opendata")
         settle(sites)
+        monkeypatch.setattr(held_copies, "CHECKED_MS", wall_ms() - 3 * 86_400_000)
+        for site in (atlas, cms):
+            held_copies.sign_check(site, "data16_13TeV.periodK.2to4lep", 3, scope="atlas.opendata")
+        settle_and_compare(sites)
+        mirrors.add(cms, "atlas.opendata:data16_13TeV.periodK.2to4lep", name="atlas-2016", budget=1 << 40)
         cms.options["gossip_interval"] = "0.5"
         node = cms.serve()
         peers.enter_context(played(atlas, Behaviour(works=True)))
         belle2_answers = peers.enter_context(ExitStack())
         belle2_answers.enter_context(played(belle2, Behaviour(works=True)))
         page.goto(f"http://{LOOPBACK}:{serve(cms)}")
+        wait_until_idle(*sites)
         says(page, "running · 2 of 2 peers answer · 3 public datasets, all complete everywhere · nothing to do")
         assert problems(page) == []
         expect(page.locator("#copies .sums strong")).to_have_text(["0", "1", "1", "1"])
-        assert rows(page) == [
-            "cms (here) | running | up to date | complete | nothing",
-            *(f"{name} | answers | up to date | complete | nothing" for name in ("atlas", "belle2")),
-        ]
+        answering = [f"{name} | answers | up to date | complete | nothing | T ago" for name in ("atlas", "belle2")]
+        shows_rows(page, "#instances", ["cms (here) | running | up to date | complete | nothing", *answering])
+        shows_rows(page, "#mirrors", ["atlas-2016 | DISK | done | 100 % | 30 B of 30 B | 1 of 1 | 1.0 TiB"])
 
-        node.send(signal.SIGSTOP)
+        freeze(node, cms)
         cms.publish_dataset("cms.opendata", "Run2016H.JetHT.NANOAOD")
-        says(page, "running · 2 of 2 peers answer · 4 public datasets, still catching up (N changes wait)")
+        says(page, "running · 2 of 2 peers answer · 3 public datasets, still catching up (N changes wait)")
         assert re.fullmatch(r"cms \(here\) \| running \| \d+ wait \| catching up \| nothing", rows(page)[0])
         node.send(signal.SIGCONT)
 
         for site in (atlas, belle2):
             site.publish_dataset(f"{site.name}.opendata", "paper-2026", doi="10.7483/OPENDATA.2026")
+        wait_until_idle(*sites)
         to_do = "to do: 1 conflict, 1 public collection is incomplete"  # it has lost its DOI
         both = "running · 2 of 2 peers answer · 6 public datasets, not all complete"
         says(page, f"{both} · {to_do}, data are incomplete at 2 peers")
@@ -325,9 +400,12 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
         assert problems(page).count(conflict[1]) == 1, "its effects are no problems of their own"
         expect(page.locator("#problems")).to_contain_text("it is incomplete here, at atlas and at belle2")
         for name, row in zip(("cms", "atlas", "belle2"), rows(page)):
-            assert " incomplete | " in row and row.endswith("nothing") == (name != loser), row
+            assert " incomplete | " in row and (" | nothing" in row) == (name != loser), row
         listed = nsync(cms, "conflict", "list").stdout
         assert listed.startswith(f"conflict: a DOI names only one DID\n  who must act: {loser}\n"), listed
+
+        checked = [f"{name} | 90 B | 30 B | 33 % | 33 % | T ago | none known" for name in ("cms (here)", "atlas")]
+        shows_rows(page, "#holders", [*checked, "belle2 | 90 B | 30 B | 0 % | 0 % | none yet | none known"])
 
         belle2_answers.close()
         silent = "running · 1 of 2 peers answers, belle2 has been silent for N s · 6 public datasets, not all complete"
@@ -335,7 +413,7 @@ def test_the_sentence_is_true_whatever_happens(template_database: Path, tmp_path
         assert rows(page)[2].startswith("belle2 | silent for N s | not known | not known | ")
         assert "belle2 must act" in problems(page) and "This instance, cms, must act" not in problems(page)
         if PICTURE:
-            says(page, f"{silent} · {to_do}, data are incomplete at 1 peer".replace("N", "12"))
+            expect(page.locator("#summary")).to_contain_text(re.compile(r"silent for \d\d s"))
             page.screenshot(path=PICTURE, full_page=True)
         peers.close()
         says(page, f"cut off from atlas and belle2 for N s; not all complete as of then · {to_do}")

@@ -110,6 +110,7 @@ def test_readers_need_no_key_and_write_nothing(bed: Federation, atlas: PostgresS
     dashboard = atlas.start("--listen", address, program=("nsync", "dashboard"))
     wait_until(lambda: answer(f"http://{address}/state"), dashboard.said)
     assert json.loads(answer(f"http://{address}/state"))["status"]["parked"]
+    assert json.loads(answer(f"http://{address}/holdings"))["mirrors"]["rows"] == []
     assert "row in Rucio: yes" in answer(f"http://{address}/did?name=cms:theirs")
 
     program = "from nsync import Namespace\nwith Namespace.of_rucio() as it: print(it.explain('cms:theirs.f0').text())"

@@ -91,7 +91,8 @@ def copy_all(at: Instance, instances: Sequence[Instance]) -> None:
 def publish(at: Instance, name: str, children: Sequence[str], did_type: DIDType = DIDType.DATASET) -> None:
     """Publishes a collection of DIDs that exist, in the scope of the instance."""
     at.add_did(at.name, name, did_type)
-    at.attach(at.name, name, [(at.name, one) for one in children])
+    if children:
+        at.attach(at.name, name, [(at.name, one) for one in children])
     at.set_open(at.name, name, False)
     at.add_open_data(at.name, name)
     at.set_open_data(at.name, name, state=OpenDataDIDState.PUBLIC)

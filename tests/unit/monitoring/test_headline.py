@@ -44,7 +44,17 @@ def problem(code: str, count: int = 1) -> Problem:
 def running(
     *peers: PeerSummary, datasets: int = 41, waiting: int = 0, others: tuple[Problem, ...] = (), **tally: Any
 ) -> InstanceSummary:
-    return InstanceSummary(True, 1, peers, datasets, waiting, others, (), Tally(**{"complete": datasets, **tally}))
+    return InstanceSummary(
+        True,
+        1,
+        peers,
+        datasets,
+        waiting,
+        others,
+        (),
+        Tally(**{"complete": datasets, **tally}),
+        marked_datasets=datasets,
+    )
 
 
 @pytest.mark.parametrize(

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any, Optional, Union
 
 from nsync.cli import library, texts
 from nsync.cli.output import TextTable
@@ -16,35 +18,56 @@ from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
 from nsync.wording import counted, size
 
 if TYPE_CHECKING:
-    from nsync.monitoring.overview import Case, ProblemKind, Problems
+    from nsync.instance.config import PublicSettings
+    from nsync.monitoring.holdings import HeldBytes
+    from nsync.monitoring.overview import Case, Overview, ProblemKind, Problems
+    from nsync.preservation.copies.report import CopySpread
+    from nsync.preservation.copies.tables import CopySum
+    from nsync.preservation.mirrors.manage import MirrorReport
 
 CASES_MAX = 5
 """Limits the cases that the page shows of one group."""
 EFFECTS_MAX = 3
 """Limits the incomplete collections that the page names under one case."""
-PEER_COLUMNS = 4
-"""Selects the first columns of 'nsync peer list': the name, the last answer, the round trip and the
-clock."""
+
+Line = tuple[str, str]
+"""A label, which may be empty, and a text."""
 
 
 def state(_: Mapping[str, str]) -> dict[str, Any]:
     """Returns the headline, the table of instances, the problems, the copies, and the details."""
     found = library.overview.report()
     report, me = found.status.report, found.status.settings.me.name
-    peers = [texts.peer_row(peer, wall_ms())[:PEER_COLUMNS] for peer in found.peers]
+    peers = [texts.peer_row(peer, wall_ms()) for peer in found.peers]
     homes = {name: home._replace(peers={me: home.here, **home.peers}) for name, home in report.homes.items()}
     names = next((list(home.peers) for home in homes.values()), [me])  # they are the same for all homes
-    rows = [[f"{name} (here)" if name == me else name, *cells] for name, *cells in found.instances]
     return {
         "status": found.status.as_json(),
         "exit_code": report.summary.exit_code,
-        "instances": {"columns": library.instances.COLUMNS, "rows": rows},
+        "instances": _instances(found, me),
         "sections": _sections(found.problems, me),
         "copies": picture(found.copies, found.status.settings),
         "left_out": found.problems.left_out,
         "homes": texts.progress_table(homes, names)._asdict(),
-        "peers": TextTable(texts.PEER_COLUMNS[:PEER_COLUMNS], peers)._asdict(),
+        "peers": TextTable(texts.PEER_COLUMNS, peers)._asdict(),
         "decisions": _decisions(found.problems),
+    }
+
+
+def holdings(_: Mapping[str, str]) -> dict[str, Any]:
+    """Returns the table of what each organisation holds and has checked, and that of the
+    mirrors."""
+    me, held, mirrors = library.holdings.report()
+    names = sorted(held, key=lambda name: (name != me, name))
+    return {
+        "holders": {
+            "columns": ("organisation", "holds", "for others", "checked", "read in full", "oldest check", "bad files"),
+            "rows": [_holder_row(_marked(name, me), held[name]) for name in names],
+        },
+        "mirrors": {
+            "columns": ("mirror", "RSE", "state", "copied", "bytes", "datasets", "budget"),
+            "rows": list(map(_mirror_row, mirrors)),
+        },
     }
 
 
@@ -72,6 +95,54 @@ def did(query: Mapping[str, str]) -> dict[str, Any]:
         "here": "\n".join(texts.did_lines(found)),
         "statements": [*map(texts.statement, log.statements), *(["older statements are left out"] if log.cut else [])],
     }
+
+
+# ---- rows of tables
+
+
+def _instances(found: Overview, me: str) -> dict[str, Any]:
+    contacts = {peer.instance.name: texts.ago(peer.record.contact_ms, wall_ms()) for peer in found.peers}
+    return {
+        "columns": (*library.instances.COLUMNS, "last contact"),
+        "rows": [[_marked(name, me), *cells, contacts.get(name, "")] for name, *cells in found.instances],
+    }
+
+
+def _marked(name: str, me: str) -> str:
+    return f"{name} (here)" if name == me else name
+
+
+def _holder_row(name: str, held: HeldBytes) -> list[Any]:
+    return [
+        name,
+        size(held.total),
+        size(held.for_others),
+        _share(held.checked, held.total),
+        _share(held.read, held.total),
+        ("none yet", "waits") if held.oldest_check_ms is None else texts.ago(held.oldest_check_ms, wall_ms()),
+        (str(held.bad_files), "bad") if held.bad_files else ("none known", "unknown"),
+    ]
+
+
+def _mirror_row(report: MirrorReport) -> list[Any]:
+    mirror, taken, copied = report.mirror, report.amounts.taken, report.amounts.copied
+    datasets = f"{copied.datasets} of {taken.datasets}"
+    if left_out := report.amounts.left_out.datasets:
+        datasets += f", {left_out} left out"
+    return [
+        mirror.name,
+        mirror.rse_expression,
+        (report.state, {"done": "good", "stuck": "bad"}.get(report.state, "waits")),
+        _share(copied.bytes, taken.bytes),
+        f"{size(copied.bytes)} of {size(taken.bytes)}",
+        datasets,
+        ("none", "unknown") if mirror.budget is None else size(mirror.budget),
+    ]
+
+
+def _share(part: int, whole: int) -> Union[str, dict[str, int]]:
+    """Returns a cell with a bar. It rounds down, so 100 % means all."""
+    return {"percent": 100 * part // whole} if whole else "-"
 
 
 def _did_row(listed: ListedDid) -> list[Any]:
@@ -109,14 +180,48 @@ def _sections(problems: Problems, me: str) -> list[dict[str, Any]]:
 
 def _group(kind: ProblemKind, cases: list[Case], me: str) -> dict[str, Any]:
     others = [name for name in kind.who if name != me] if me in kind.who else []
+    shown, command = cases[:CASES_MAX], kind.command
+    if not command and len({case.command for case in shown}) == 1:
+        command = shown[0].command
+        shown = [replace(case, command="") for case in shown]
     return {
         "title": kind.title,
         "rule": kind.rule,
         "others": f"{' or '.join(others)} can resolve this too" if others else "",
-        "cases": [_case(case, me) for case in cases[:CASES_MAX]],
+        "cases": [_case(case, me) for case in without_repetition(shown)],
         "more": max(0, len(cases) - CASES_MAX),
-        "command": kind.command,
+        "command": command,
     }
+
+
+def without_repetition(cases: Sequence[Case]) -> list[Case]:
+    """Puts the cases together that end with the same words, and says these once, after them."""
+    by_ending: dict[str, list[Case]] = {}
+    for case in cases:
+        _, ending = _split_ending(case.lines)
+        by_ending.setdefault(ending, []).append(case)
+    shortened = []
+    for ending, alike in by_ending.items():
+        if not ending or len(alike) == 1:
+            shortened += alike
+            continue
+        for case in alike:
+            own_lines, _ = _split_ending(case.lines)
+            shortened.append(replace(case, lines=own_lines))
+        shortened.append(library.overview.Case("", [("", f"Each of these {len(alike)}: {ending}")]))
+    return shortened
+
+
+def _split_ending(lines: Sequence[Line]) -> tuple[Sequence[Line], str]:
+    """Splits off what other cases may say too: what to do, or all after the first sentence, or all
+    after the DID with which a single sentence begins."""
+    *before, (label, text) = lines
+    if label:
+        return (before, text) if label == "to do" else (lines, "")
+    beginning, _, ending = text.partition(". ")
+    if not ending and re.match(r"\S+:\S+ ", text):
+        beginning, _, ending = text.partition(" ")
+    return [*before, ("", beginning)], ending
 
 
 def _case(case: Case, me: str) -> dict[str, Any]:
@@ -153,12 +258,14 @@ def _decisions(problems: Problems) -> list[tuple[str, str]]:
 # ---- Makes the JSON of the dashboard's picture of the public data, by their number of copies.
 
 
-if TYPE_CHECKING:
-    from nsync.instance.config import PublicSettings
-    from nsync.preservation.copies.report import CopySpread
-    from nsync.preservation.copies.tables import CopySum
-
-KINDS = {"none": "no copy", "one": "1 copy", "two": "2 copies", "more": "3 or more", "open": "not settled"}
+KINDS = {
+    "none": "no copy",
+    "one": "1 copy",
+    "two": "2 copies",
+    "more": "3 or more",
+    "empty": "no files",
+    "open": "not settled",
+}
 """Gives the label of each part of a bar, by its class in the style sheet."""
 
 
@@ -166,14 +273,16 @@ def picture(spread: CopySpread, settings: PublicSettings) -> dict[str, Any]:
     """Returns the sums of the federation, a bar for each home, and what limits these numbers."""
     me, homes = settings.me.organisation, {total.home for total in spread.sums}
     bars = [
-        _bar(f"{home} (here)" if home == me else home, [total for total in spread.sums if total.home == home])
+        _bar(_marked(home, me), [total for total in spread.sums if total.home == home])
         for home in sorted(homes, key=lambda home: (home != me, home))
     ]
     whole, old = _bar("all", spread.sums), spread.doubt
     notes = [f"Not settled, these are the last counts: {old.text}"] if old else []
     notes += [f"{text[0].upper()}{text[1:]}" for text in spread.remarks]
     return {
-        "sums": [part for part in whole["parts"] if part["datasets"] or part["kind"] != "open"] if bars else [],
+        "sums": [part for part in whole["parts"] if part["datasets"] or part["kind"] not in ("empty", "open")]
+        if bars
+        else [],
         "bars": [whole, *bars] if len(bars) > 1 else bars,
         "is_old": old is not None,
         "notes": [f"{text}." for text in notes],
@@ -181,7 +290,7 @@ def picture(spread: CopySpread, settings: PublicSettings) -> dict[str, Any]:
 
 
 def _bar(name: str, sums: Sequence[CopySum]) -> dict[str, Any]:
-    parts = [_part(kind, [total for total in sums if _kind(total.copies) == kind]) for kind in KINDS]
+    parts = [_part(kind, [total for total in sums if _kind(total) == kind]) for kind in KINDS]
     return {"name": name, "parts": parts, "total": _part("open", sums)["amount"]}
 
 
@@ -191,5 +300,7 @@ def _part(kind: str, sums: Sequence[CopySum]) -> dict[str, Any]:
     return {"kind": kind, "label": KINDS[kind], "datasets": datasets, "size": size(count), "amount": amount}
 
 
-def _kind(copies: Optional[int]) -> str:
-    return "open" if copies is None else ("none", "one", "two", "more")[min(copies, 3)]
+def _kind(total: CopySum) -> str:
+    if total.is_empty:
+        return "empty"
+    return "open" if total.copies is None else ("none", "one", "two", "more")[min(total.copies, 3)]

@@ -68,7 +68,8 @@ def _app(listen: str) -> web.Application:
     app.on_response_prepare.append(_add_headers)
     for path, name in FILES.items():
         app.router.add_get(path, partial(_send, Path(__file__).with_name(name)))
-    for path, read in {"/state": answers.state, "/dids": answers.dids, "/did": answers.did}.items():
+    readers = {"/state": answers.state, "/holdings": answers.holdings, "/dids": answers.dids, "/did": answers.did}
+    for path, read in readers.items():
         app.router.add_get(path, partial(_answer, read))
     return app
 

@@ -2,6 +2,7 @@
 // so every text becomes a text node, and never markup.
 
 const PAUSE_MS = 2000
+const REST_TIMES = 4  // the holdings can take seconds to read; the pause after them is so many times as long
 const ANSWER_MS_MAX = 30000
 const RESULTS_MIN = 20  // a search goes on by itself until it has found so many
 const NO_ANSWER = {  // by the name of the error of `fetch`
@@ -33,9 +34,13 @@ function button(text, action, disabled = false) {
   return made
 }
 
-/** Makes a cell of a text, of a text with its tone, or of a DID. */
+/** Makes a cell of a text, of a text with its tone, of a DID, or of a share. */
 function cell(value) {
   if (value.did) return make('td', link(value.did, value), 'did')
+  if (value.percent !== undefined) {
+    const bar = Object.assign(make('progress'), {max: 100, value: value.percent, ariaHidden: 'true'})
+    return make('td', [bar, `${value.percent} %`], 'share')
+  }
   return Array.isArray(value) ? make('td', ...value) : make('td', value)
 }
 
@@ -134,8 +139,8 @@ function showCopies({sums, bars, is_old, notes}) {
     make('span', [make('i', [], kind), label], 'label'), ' ',
     make('strong', `${datasets}`), ' ',
     make('span', datasets === 1 ? 'dataset' : 'datasets'),
-    ...datasets && kind !== 'open' ? [', ', make('span', size, 'size')] : [],
-  ], datasets ? '' : 'empty')
+    ...datasets && !['empty', 'open'].includes(kind) ? [', ', make('span', size, 'size')] : [],
+  ], datasets ? '' : 'zero')
   show('copies', [
     bars.length ? make('figure', [
       make('ul', sums.map(sum), 'sums'),
@@ -181,6 +186,24 @@ async function refresh() {
     showFailure(error)
   }
   setTimeout(refresh, PAUSE_MS)
+}
+
+async function refreshHoldings() {
+  const beganMs = performance.now()
+  const hint = (text, command, rest) => make('p', [text, make('code', command), rest], 'hint')
+  try {
+    const {holders, mirrors} = await ask('holdings')
+    show('holders', holders.rows.length
+      ? [wideTable(holders), hint('By the last counts. Each organisation checks its own bytes, with ', 'nsync verify', '.')]
+      : [make('p', 'nobody is known to hold any')])
+    show('mirrors', mirrors.rows.length
+      ? [wideTable(mirrors), hint('', 'nsync mirror list', ' says what each is for, and what holds it up.')]
+      : [hint('There are none. ', 'nsync mirror add', ' keeps a copy of the data of others.')])
+  } catch (error) {
+    show('holders', [make('p', `not known: ${error.message}`, 'waits')])
+    show('mirrors', [make('p', 'not known', 'waits')])
+  }
+  setTimeout(refreshHoldings, Math.max(PAUSE_MS, REST_TIMES * (performance.now() - beganMs)))
 }
 
 // ---- the search, and one DID. The address says what is shown: #part=TEXT or #did=SCOPE:NAME.
@@ -258,3 +281,4 @@ document.addEventListener('click', ({target}) => {
 addEventListener('hashchange', openView)
 openView()
 refresh()
+refreshHoldings()

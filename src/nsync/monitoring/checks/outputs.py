@@ -75,9 +75,7 @@ def set_gauges(subject: Subject) -> None:
         **{(comparisons.INCOMPLETE, cause): count for cause, count in incomplete.items()},
     }
     sums = copies.by_home(subject.connection)
-    metrics.FOUND.datasets = {
-        (total.home, "unsettled" if total.copies is None else str(total.copies)): total.datasets for total in sums
-    }
+    metrics.FOUND.datasets = {(total.home, total.label): total.datasets for total in sums}
     metrics.FOUND.rarest = {(str(dataset.did),): dataset.copies for dataset in checks.rarest(subject)}
     ages = {(source.name,): source.age_s(subject.now_ms) for source in subject.cached(sources)}
     metrics.FOUND.source_ages = {name: age_s for name, age_s in ages.items() if age_s is not None}

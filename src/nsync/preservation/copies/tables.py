@@ -211,22 +211,32 @@ class CopySum(NamedTuple):
     """None for those whose count is not settled."""
     datasets: int
     bytes: int
+    is_empty: bool = False
+    """Whether they are settled and have no files. Then no copy is missing."""
+
+    @property
+    def label(self) -> str:
+        """Returns the number of copies as the metrics name it."""
+        if self.is_empty:
+            return "empty"
+        return "unsettled" if self.copies is None else str(self.copies)
 
 
 def by_home(connection: Connection, changed: Collection[Did] = ()) -> list[CopySum]:
-    """Sums up all public datasets, but not the empty ones. Those that are due, incomplete or among
+    """Sums up all public datasets. Those that are due, incomplete or among
     `changed` are not settled."""
     faulty = select(_ROW.digest).where(_IS_SAME, _COMPARED.cause.in_(_CAUSES)).correlate(None)
     members = select(_IN.dataset).where(_IN.container.in_(faulty))
     doubts = [_ROW.due > 0, _ROW.digest.in_(faulty), _ROW.digest.in_(members)]
     doubts += [is_among(connection, _ROW.digest, sorted(map(checks.digest_of, changed)))] if changed else []
     copies = case((or_(*doubts), null()), else_=_ROW.copies).label("copies")
-    rows = select(_ROW.home, copies, _ROW.files, _ROW.bytes).where(_ROW.type != fields.CONTAINER).subquery().c
-    query = select(rows.home, rows.copies, func.count(), func.sum(rows.bytes))
-    query = query.where((rows.files > 0) | rows.copies.is_(None)).group_by(rows.home, rows.copies)
+    counts = select(_ROW.home, copies, _ROW.files, _ROW.bytes).where(_HAS_FILES).subquery()
+    is_empty = (counts.c.files == 0) & counts.c.copies.is_not(None)
+    rows = select(counts, is_empty.label("is_empty")).subquery().c
+    groups = (rows.home, rows.copies, rows.is_empty)
+    query = select(*groups, func.count(), func.sum(rows.bytes)).group_by(*groups).order_by(rows.home)
     return [
-        CopySum(home, number, count, int(size))
-        for home, number, count, size in connection.execute(query.order_by(rows.home))
+        CopySum(home, number, count, int(size), empty) for home, number, empty, count, size in connection.execute(query)
     ]
 
 

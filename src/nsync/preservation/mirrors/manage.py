@@ -77,6 +77,13 @@ class MirrorReport(NamedTuple):
     amounts: MirrorAmounts
     problems: list[MirrorProblem]
 
+    @property
+    def state(self) -> str:
+        """Returns "stuck", "copying" or "done"."""
+        if not all(problem.is_note for problem in self.problems):
+            return "stuck"
+        return "done" if self.amounts.copied.datasets == self.amounts.taken.datasets else "copying"
+
 
 def reports(host: MirrorHost, name: Optional[str] = None) -> list[MirrorReport]:
     """Reports one mirror, or all. Raises ConfigError."""
@@ -85,11 +92,13 @@ def reports(host: MirrorHost, name: Optional[str] = None) -> list[MirrorReport]:
         return [report(tx, mirror, host.shared_expression) for mirror in mirrors]
 
 
-def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str) -> MirrorReport:
-    """Reports a mirror within a snapshot."""
+def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str, checks_grants: bool = True) -> MirrorReport:
+    """Reports a mirror within a snapshot. To check the grants, it reads the name of each file."""
     taken = tables.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
     problems = progress.problems(tx, mirror, utc_now()) + progress.bad_files(tx, mirror)
-    problems += visibility.problems(tx, mirror, (row.did for row in taken), shared_expression, wall_ms())
+    problems += visibility.problems(
+        tx, mirror, (row.did for row in taken) if checks_grants else (), shared_expression, wall_ms()
+    )
     if not node_runs(tx.connection):
         problems.append(NO_NODE)
     problems = [problem._replace(fix=worded(problem.fix)) for problem in problems]

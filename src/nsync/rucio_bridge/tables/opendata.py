@@ -51,8 +51,8 @@ def public_dids(connection: Connection) -> dict[Did, str]:
     return {Did(external(scope), name): kind for scope, name, kind in connection.execute(text(_PUBLIC))}
 
 
-def count_public_datasets(connection: Connection) -> int:
-    """Returns how many public datasets this Rucio has."""
+def count_marked_datasets(connection: Connection) -> int:
+    """Returns how many datasets have the state PUBLIC themselves in this Rucio."""
     return int(connection.execute(text(f"SELECT count(*) FROM ({_PUBLIC}) p WHERE kind = 'D'")).scalar_one())
 
 

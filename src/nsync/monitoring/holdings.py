@@ -1,0 +1,78 @@
+"""Reads who holds how many public bytes, how many of them were checked, and how far the mirrors
+here are: for the dashboard. It reads the count of each dataset, so it is apart from the
+overview."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import NamedTuple, Optional
+
+from nsync.core.namespace.checks import BY_READING
+from nsync.instance import config
+from nsync.instance.open import snapshot
+from nsync.preservation.copies import holders
+from nsync.preservation.copies import tables as copies
+from nsync.preservation.copies.tables import Holding, PublicDataset
+from nsync.preservation.mirrors import manage
+from nsync.preservation.mirrors import tables as mirrors
+from nsync.preservation.mirrors.manage import MirrorReport
+
+
+@dataclass
+class HeldBytes:
+    """Sums up what one organisation holds. A file counts once for each dataset that it is in."""
+
+    total: int = 0
+    for_others: int = 0
+    """The bytes of datasets that have another home."""
+    checked: int = 0
+    """The bytes of datasets of which it has checked all that it holds."""
+    read: int = 0
+    """Those of them whose last checks have read every byte."""
+    oldest_check_ms: Optional[int] = None
+    bad_files: int = 0
+
+    def add(self, dataset: PublicDataset, holding: Holding) -> None:
+        """Adds what it holds of one dataset."""
+        holder = holders.holder_of(holding, dataset.files)
+        self.total += holding.bytes
+        self.bad_files += holder.bad_files
+        if dataset.home != holding.organisation:
+            self.for_others += holding.bytes
+        if holder.checked_ms is None:
+            return
+        self.checked += holding.bytes
+        if all(rse.check.method == BY_READING for rse in holding.rses if rse.check is not None):
+            self.read += holding.bytes
+        if self.oldest_check_ms is None or holder.checked_ms < self.oldest_check_ms:
+            self.oldest_check_ms = holder.checked_ms
+
+
+class HoldingsReport(NamedTuple):
+    """Holds the sums of each organisation, and the mirrors of this instance."""
+
+    organisation: str
+    """The organisation of this instance."""
+    held: dict[str, HeldBytes]
+    mirrors: list[MirrorReport]
+
+
+def report() -> HoldingsReport:
+    """Reads the instance that rucio.cfg names. Raises ConfigError."""
+    settings = config.read_public()
+    with snapshot(settings) as tx:
+        reports = [
+            manage.report(tx, mirror, settings.rse_expression, checks_grants=False)
+            for mirror in mirrors.mirrors(tx.connection).values()
+        ]
+        return HoldingsReport(settings.me.organisation, by_organisation(copies.each(tx.connection)), reports)
+
+
+def by_organisation(datasets: Iterable[PublicDataset]) -> dict[str, HeldBytes]:
+    """Sums up any number of datasets by their holders."""
+    held: dict[str, HeldBytes] = {}
+    for dataset in datasets:
+        for holding in dataset.holdings:
+            held.setdefault(holding.organisation, HeldBytes()).add(dataset, holding)
+    return held
