@@ -30,6 +30,8 @@ pytestmark = [
     pytest.mark.usefixtures("collecting_sockets"),
     pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),
 ]
+if sys.version_info >= (3, 10):  # `make test-oldest` runs these tests for each change
+    pytestmark.append(pytest.mark.long)
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 PROGRAM = """

@@ -6,7 +6,6 @@ from __future__ import annotations
 import hashlib
 import os
 import random
-import socket
 import subprocess
 import sys
 import zlib
@@ -22,6 +21,7 @@ from nsync import net
 from nsync.client.storage import X509Files, xrootd
 from nsync.preservation.verify.credentials import StorageAccess
 from nsync.preservation.verify.probe import DAMAGED, DOWN, MISSING, REFUSED, RIGHT, Probed, Prober
+from nsync.testbed.layout import free_ports
 from tests.sites import servers
 from tests.support.plugins import left_out
 from tests.support.testbeds import open_directory
@@ -39,11 +39,6 @@ class Served(NamedTuple):
     tls: servers.Certificates
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        return int(unused.getsockname()[1])
-
-
 @pytest.fixture(scope="module")
 def served() -> Iterator[Served]:
     left_out.program("xrootd", "xrootd-server")
@@ -53,7 +48,7 @@ def served() -> Iterator[Served]:
             (home / name).mkdir(parents=True)
         for name, data in {**FILES, "aged": DATA}.items():
             (home / "files/rse" / name).write_bytes(data)
-        port, other, tls = free_port(), free_port(), servers.certificates(home)
+        port, other, tls = free_ports(1)[0], free_ports(1)[0], servers.certificates(home)
         storage = f"""
             root {home}/files; ssl_verify_client on; ssl_client_certificate {tls.authority};
             location /page/ {{ default_type text/html; return 200 "<html>Back soon</html>"; }}
@@ -115,7 +110,7 @@ def test_reading_finds_rot_behind_the_checksum_that_xrootd_stores(served: Served
 
 def test_a_server_that_has_ended_is_down(base: str, served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XRD_CONNECTIONWINDOW", "1")
-    assert probe(f"{base.replace(served.xrootd, f'127.0.0.1:{free_port()}')}/rse/right").outcome == DOWN
+    assert probe(f"{base.replace(served.xrootd, f'127.0.0.1:{free_ports(1)[0]}')}/rse/right").outcome == DOWN
 
 
 def test_nginx_is_read_with_a_certificate(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:

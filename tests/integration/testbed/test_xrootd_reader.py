@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,6 +14,7 @@ import pytest
 
 from nsync.client import FilesMissing, download_files
 from nsync.client.storage import FileAbsent, ReplicaFailed, StorageClient, StorageDown, xrootd
+from nsync.testbed.layout import free_ports
 from tests.support.plugins import left_out
 from tests.support.testbeds import open_directory
 from tests.support.waiting import wait_for_port
@@ -25,11 +25,6 @@ pytestmark = pytest.mark.long
 DATA = random.Random(0).randbytes(9_000_000)
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        return int(unused.getsockname()[1])
-
-
 @pytest.fixture(scope="module")
 def url() -> Iterator[str]:
     left_out.program("xrootd", "xrootd-server")
@@ -38,7 +33,7 @@ def url() -> Iterator[str]:
         for name in ("etc", "files"):
             (directory / name).mkdir()
         (directory / "files" / "f.root").write_bytes(DATA)
-        port = free_port()
+        port = free_ports(1)[0]
         command = [sys.executable, "-m", "nsync.testbed.programs.xrootd", str(port), str(directory / "files")]
         with subprocess.Popen(command, cwd=directory) as server:
             try:
@@ -72,7 +67,7 @@ def test_a_missing_file_is_told_from_a_dead_server(url: str) -> None:
         read(f"{url}/none")
     assert raised.type is FileAbsent
     with pytest.raises(StorageDown):
-        read(f"root://127.0.0.1:{free_port()}//f.root")
+        read(f"root://127.0.0.1:{free_ports(1)[0]}//f.root")
 
 
 def test_a_download_goes_on_inside_a_file(url: str, members: MadeUpFederation, tmp_path: Path) -> None:  # noqa: F811

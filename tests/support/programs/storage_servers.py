@@ -13,11 +13,10 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -27,7 +26,7 @@ import psutil
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from nsync.testbed.layout import LOOPBACK
+from nsync.testbed.layout import LOOPBACK, free_ports
 from nsync.testbed.process import last_lines
 from nsync.testbed.status import answers
 from tests.sites.servers import certificates
@@ -189,11 +188,6 @@ def _takes_files(server: S3Server) -> bool:
     except (BotoCoreError, ClientError):
         return False
     return True
-
-
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as sockets:
-        return [sockets.enter_context(socket.create_server((LOOPBACK, 0))).getsockname()[1] for _ in range(count)]
 
 
 @contextmanager
