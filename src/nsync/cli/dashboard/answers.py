@@ -30,7 +30,7 @@ CASES_MAX = 5
 EFFECTS_MAX = 3
 """Limits the incomplete collections that the page names under one case."""
 
-Line = tuple[str, str]
+CaseLine = tuple[str, str]
 """A label, which may be empty, and a text."""
 
 
@@ -212,7 +212,7 @@ def without_repetition(cases: Sequence[Case]) -> list[Case]:
     return shortened
 
 
-def _split_ending(lines: Sequence[Line]) -> tuple[Sequence[Line], str]:
+def _split_ending(lines: Sequence[CaseLine]) -> tuple[Sequence[CaseLine], str]:
     """Splits off what other cases may say too: what to do, or all after the first sentence, or all
     after the DID with which a single sentence begins."""
     *before, (label, text) = lines
