@@ -12,7 +12,7 @@ import ssl
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -88,7 +88,8 @@ def webdav(directory: Path) -> Iterator[WebDav]:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         for transport in transports:  # one that a client keeps would wait for the end of TLS
-            transport.abort()
+            with suppress(AttributeError):  # Python 3.11.2 raises it if TLS was closed twice
+                transport.abort()
         loop.run_until_complete(runner.cleanup())
         loop.run_until_complete(asyncio.sleep(0))
         loop.close()

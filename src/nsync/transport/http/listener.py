@@ -335,7 +335,8 @@ class Listener:
         if not task.cancelled():
             task.exception()  # a failed handshake or a broken connection need not be logged
         if connection.transport is not None and not connection.closed.done():  # a lost one cannot be aborted
-            connection.transport.abort()
+            with suppress(AttributeError):  # Python 3.11.2 raises it if TLS was closed twice
+                connection.transport.abort()
             with suppress(OSError):  # asyncio ignores the abort of a TLS connection that was closed twice
                 connected.shutdown(socket.SHUT_RDWR)
         elif not connection.is_begun:
