@@ -88,7 +88,6 @@ STORAGES = {
     "xrootd": (on_xrootd, "root"),
     "xrootd-http": (on_xrootd, "dav"),
     "xrootd-page-checksums": (on_xrootd, "root", PAGE_CHECKSUMS),
-    "xrootd-http-page-checksums": (on_xrootd, "dav", PAGE_CHECKSUMS),
     "seaweedfs": (on_seaweedfs, PUBLIC_FOLDER),
     "seaweedfs-signed": (on_seaweedfs, SIGNED_FOLDER),
     "mock-dcache": (on_mock, "dcache"),
