@@ -391,6 +391,9 @@ components:
                   medium: {type: string, nullable: true, enum: [disk, tape, mixed, null]}
                   checked: {type: string, nullable: true, format: date-time, description: Since when each of its files has been checked.}
                   bad_files: {type: integer, description: 'Replicas that were found bad, and are not replaced yet.'}
+                  method: {type: string, nullable: true, enum: [read, opened, listed, null], description: The weakest of its checks.}
+                  not_counted: {type: string, nullable: true, description: Why replicas of it are no copy.}
+                  assumed: {type: boolean, description: It has not said that its replicas are held.}
             incomplete: {type: string, nullable: true, description: Says that it has files which this member cannot list.}
             within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is none itself.'}
             suspended: {type: array, items: {$ref: '#/components/schemas/did'}, description: What is SUSPENDED in it; empty without a login.}
@@ -405,11 +408,11 @@ components:
         md5: {type: string, nullable: true}
         replicas:
           type: array
-          description: Those at shared RSEs that can be read now; this member's own first. A `pfn` is not percent-encoded.
+          description: Those at shared RSEs that can be read now; this member's own first, and those with `not_counted` last. A `pfn` is not percent-encoded.
           items:
             type: object
             required: [rse, instance, pfn]
-            properties: {rse: {type: string}, instance: {type: string}, pfn: {type: string}}
+            properties: {rse: {type: string}, instance: {type: string}, pfn: {type: string}, not_counted: {type: string}}
         problem:
           type: string
           nullable: true

@@ -15,6 +15,7 @@ from nsync.cli.output import stream_json, warn
 from nsync.client.reader.shapes import printable
 from nsync.preservation.copies import holders
 from nsync.preservation.copies.holders import CopyHolder
+from nsync.preservation.copies.reasons import NO_GRANT, REASONS
 from nsync.preservation.copies.tables import MIXED, RseHolding
 from nsync.wording import age, copies_of, counted, size
 
@@ -52,7 +53,10 @@ def copies(
     """Show which organisations hold each public dataset, on disk or tape, and when each of them
     last checked its files.
 
-    A copy is one organisation that has all files of the dataset, at RSEs that others can read.
+    A copy is one organisation that has all files of the dataset, at RSEs that others can read,
+    where the reaper cannot take them. Other replicas are listed with the reason why they do not
+    count.
+
     Name datasets, containers or files by SCOPE:NAME (with * in the name), DOI or record id. Without
     names, all public datasets are listed.
 
@@ -137,6 +141,7 @@ def _rse_json(at: RseHolding) -> dict[str, Any]:
     check = at.check and {
         "checked": holders.iso_time(at.check.checked_ms),
         "method": at.check.method,
+        "opened": at.check.is_opened,
         "files": at.check.files,
         "bad_files": at.check.bad_files,
         "bad": [
@@ -144,7 +149,13 @@ def _rse_json(at: RseHolding) -> dict[str, Any]:
         ],
     }
     said = {"instance": at.instance, "rse": at.rse, "tape": at.is_tape, "files": at.files, "ungranted": at.ungranted}
-    return {**said, "check": check}
+    return {
+        **said,
+        "uncounted": at.uncounted,
+        "not_counted": at.reason or None,
+        "assumed": at.is_assumed,
+        "check": check,
+    }
 
 
 def _container_json(container: ContainerCopies) -> dict[str, Any]:
@@ -172,6 +183,8 @@ NAMED_MAX = 3
 """Limits the bad files that are named for one RSE. `--json` has more."""
 PART_CHARS_MIN = 16
 """The width of the column that says how much a holder has. It is wider for large datasets."""
+CHECK_CHARS = 35
+"""The width of the column with the age and the method of a check."""
 BAR_CHARS = 24
 """How long the bar of all datasets is."""
 
@@ -224,6 +237,8 @@ class CopyLines:
                 notes.append(counted(holder.bad_files, "bad file"))
             if holder.ungranted:
                 notes.append(f"{counted(holder.ungranted, 'replica')} without a grant")
+            if holder.reason not in ("", NO_GRANT):
+                notes.append(f"replicas not counted: {REASONS[holder.reason]}")
             lines.append(f"{self._holder(holder, part, held.datasets, 'dataset')}  {', '.join(notes)}".rstrip())
         return [*lines, ""]
 
@@ -241,7 +256,9 @@ class CopyLines:
         checked = "-" if not holder.files else "never checked"
         if holder.checked_ms is not None:
             checked = f"checked {age((self._now_ms - holder.checked_ms) // 1000)} ago"
-        return f"  {holder.organisation:{self._width}}  {part:{width}}  {medium:9}  {checked:21}"
+            if holder.method is not None:
+                checked += f", {holders.METHODS[holder.method]}"
+        return f"  {holder.organisation:{self._width}}  {part:{width}}  {medium:9}  {checked:{CHECK_CHARS}}"
 
     def _at(self, at: RseHolding, files: int) -> Iterator[str]:
         """Yields what is wrong at one RSE."""
@@ -254,6 +271,10 @@ class CopyLines:
                 yield f"{declared} declared bad, for Rucio to replace"
             if at.check.undeclared:
                 yield f"{at.check.undeclared} not declared bad, so not repaired; 'nsync verify' there says why"
+        if at.reason not in ("", NO_GRANT):
+            yield f"{counted(at.uncounted, 'file')} not counted: {REASONS[at.reason]}"
+        if at.is_assumed:
+            yield f"assumed to be held, since {at.instance} has not said it; with nsync 0.3.0 it never does"
         if at.ungranted:
             effect = "others do not see" if at.instance == self._me else "this list does not count"
             yield (

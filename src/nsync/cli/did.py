@@ -161,18 +161,48 @@ def _print_kept(found: Iterable[KeptFile]) -> None:
 def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
     """Release kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
 
+    First it tells the other holders, and reads another copy of each file from their storage.
+
     This concerns the rules of all accounts, also locked ones; a file is counted once for each.
     Rucio's judge then removes the locks, and the reaper may delete the files unless another rule
     protects them.
 
     Exit codes: 0 done, 1 failed and nothing is released.
     """
-    result = library.decisions.release(list(map(param_types.did_named, dids)), Terminal(), last_copies)
+    database, named = library.mirrors.here().database, list(map(param_types.did_named, dids))
+    library.decisions.warn_of_unknown(database.charter, named, Terminal())
+    result = library.letting_go.release_kept(database, list(map(str, named)), Terminal(), last_copies)
     if json_:
         as_json({"released": result.files, "last_copies": result.last})
     else:
         last = f", {result.last} of them perhaps the last copies" if result.last else ""
         click.echo(f"files released: {result.files}{last}. Rucio's judge removes their locks")
+
+
+@click.command(short_help="Look for the bytes of replicas that came back.", epilog=examples("nsync did confirm"))
+@click.option(
+    "--tape",
+    "tapes",
+    multiple=True,
+    metavar="RSE",
+    type=param_types.NAME,
+    help="A tape on which you have found the files yourself, for example in a dump.",
+)
+@json_option()
+def confirm(tapes: tuple[str, ...], json_: bool) -> None:
+    """Open the own replicas whose rows came back from a backup or from the log, and let those that
+    are right count as copies again. Nothing is recalled from tape.
+
+    Exit codes: 0 all are confirmed, 1 failed, 4 some are not.
+    """
+    result = library.unconfirmed.confirm(library.mirrors.here().database, Terminal(), tapes)
+    if json_:
+        as_json(result._asdict())
+    else:
+        click.echo(f"replicas confirmed: {result.confirmed}, not confirmed: {result.unconfirmed}")
+    if result.unconfirmed:
+        Terminal().warn("'nsync verify' has missing public files fetched again, if a rule asks for them")
+        raise SystemExit(exit_codes.ATTENTION)
 
 
 # ---- `nsync did list` and `nsync did withheld`: list what has arrived here, and what cannot leave.

@@ -25,6 +25,7 @@ _MODULES = {
     "instances": "nsync.monitoring.instances",
     "key_rotation": "nsync.federation.key_rotation",
     "leaving": "nsync.federation.leaving",
+    "letting_go": "nsync.preservation.letting_go.commands",
     "listings": "nsync.curation.listings",
     "mapping": "nsync.importing.records.mapping",
     "membership": "nsync.federation.membership",
@@ -37,6 +38,7 @@ _MODULES = {
     "revocations": "nsync.federation.revocations",
     "status": "nsync.monitoring.status",
     "stored": "nsync.federation.stored",
+    "unconfirmed": "nsync.preservation.unconfirmed",
     "verifying": "nsync.preservation.verify.run",
 }
 
@@ -56,6 +58,7 @@ __all__ = [
     "instances",
     "key_rotation",
     "leaving",
+    "letting_go",
     "listings",
     "mapping",
     "membership",
@@ -68,6 +71,7 @@ __all__ = [
     "revocations",
     "status",
     "stored",
+    "unconfirmed",
     "verifying",
 ]
 
@@ -88,7 +92,9 @@ if TYPE_CHECKING:
     from nsync.importing.records import mapping, record_import
     from nsync.importing.remote import remotes
     from nsync.monitoring import doctor, holdings, instances, overview, peers, status
+    from nsync.preservation import unconfirmed
     from nsync.preservation.copies import report as copy_list
+    from nsync.preservation.letting_go import commands as letting_go
     from nsync.preservation.mirrors import manage as mirrors
     from nsync.preservation.verify import run as verifying
     from nsync.web.guests import manage as guests

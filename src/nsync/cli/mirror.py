@@ -134,13 +134,16 @@ def list_(name: Optional[str], json_: bool) -> None:
 def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: bool) -> None:
     """End the rules that the mirror NAME has made, and no others.
 
+    First it tells the other holders, and reads another copy of each file from their storage. That
+    takes about as long as the transfer did, and needs the node.
+
     Rucio's judge then removes their locks, and the reaper may delete the files unless another rule
     protects them. A rule that somebody has locked stays.
 
     Exit codes: 0 done, 1 failed, 4 the mirror is removed, but locked rules stay.
     """
-    (ended, locked), loss = library.mirrors.remove(
-        library.mirrors.here(), name, _Asking(yes), second_copies, last_copies
+    (ended, locked), loss = library.letting_go.remove_mirror(
+        library.mirrors.here().database, name, _Asking(yes), second_copies, last_copies
     )
     if json_:
         counts = {"files": loss.files, "last_copies": loss.last, "second_copies": loss.second}

@@ -9,7 +9,7 @@ from typing import Optional
 import click
 
 from nsync.cli import library, param_types, texts
-from nsync.cli.did import hide, kept, list_, release, unhide, withdraw, withdrawn, withheld
+from nsync.cli.did import confirm, hide, kept, list_, release, unhide, withdraw, withdrawn, withheld
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
 from nsync.core.namespace.keys import SUSPENDED
@@ -105,7 +105,7 @@ def did_status(did: str, limit: int, json_: bool) -> None:
 
 
 @click.group(
-    commands=[list_, did_status, withheld, hide, unhide, withdraw, withdrawn, kept, release],
+    commands=[list_, did_status, withheld, hide, unhide, withdraw, withdrawn, kept, release, confirm],
     epilog=examples("nsync did list --home atlas", "nsync did status atlas.open:run1"),
 )
 def did() -> None:

@@ -15,14 +15,10 @@ from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.keeping import kept_copies
-from nsync.rucio_bridge.keeping.kept_copies import Released
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.operations.commands import Accepted
 from nsync.rucio_bridge.operations.withdrawing import Withdrawn
-from nsync.store.sql.transactions import retry_conflicts
 
 # ---- parked batches
 
@@ -65,26 +61,14 @@ def withdraw(did: Did, dialogue: Dialogue, undo: bool = False) -> Withdrawn:
     return change(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note)
 
 
-def release(dids: Sequence[Did], dialogue: Dialogue, last_copies: bool = False) -> Released:
-    """Releases the kept copies of these files, or all that the rules on these collections keep."""
-    settings = config.read_public()
-    _warn_of_unknown(settings.charter, dids, dialogue)
-
-    def transaction() -> Released:
-        database = RucioDatabase(get_engine(), settings.charter, settings.me)
-        with database.writing_known_rucio("nothing is released") as tx:
-            return kept_copies.release(tx.session, tuple(map(str, dids)), last_copies)
-
-    return retry_conflicts(transaction)
-
-
 def _bridge_for(did: Did, dialogue: Dialogue) -> Bridge:
     settings = config.read()
-    _warn_of_unknown(settings.charter, [did], dialogue)
+    warn_of_unknown(settings.charter, [did], dialogue)
     return bridge_of(settings)
 
 
-def _warn_of_unknown(charter: Charter, dids: Sequence[Did], dialogue: Dialogue) -> None:
+def warn_of_unknown(charter: Charter, dids: Sequence[Did], dialogue: Dialogue) -> None:
+    """Warns of the DIDs that do not exist, with similar names."""
     with get_engine().connect() as connection:
         for text in filter(None, (names.no_did(connection, charter, did) for did in dids)):
             dialogue.warn(text)

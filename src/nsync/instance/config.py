@@ -24,7 +24,7 @@ from nsync.instance import mirrors_option, options, saved_charter, server_limits
 from nsync.instance.options import PORT_MAX, SECTION
 from nsync.net import DIRECT, EgressProxy, read_proxy
 from nsync.rucio_bridge.capture.polling import PollingSettings
-from nsync.rucio_bridge.storage.settings import DISTANCE, StorageSettings
+from nsync.rucio_bridge.storage.settings import DISTANCE, HEARD_WITHIN_S, StorageSettings
 from nsync.signing import SigningKey
 from nsync.store import documents, migrations
 from nsync.transport.http import tls
@@ -33,6 +33,7 @@ BULK = 8192
 """Limits the rows that an audit reads in one transaction by default. More rows make it no
 faster, and keep Rucio's writers waiting."""
 DISTANCE_MAX = 1_000_000
+HEARD_WITHIN_S_MAX = 366 * 86_400
 COPIES_MAX = 1000
 """Limits `copies_min`. No federation has as many organisations."""
 ATTRIBUTE_CHARS_MAX = 255
@@ -184,7 +185,12 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         "is_new": options.flag("is_new"),
         "private_metadata": _private_metadata(),
         "bulk": options.rows("bulk", str(BULK)),
-        "storage": StorageSettings(_fts(), distance, _allowed_storage()),
+        "storage": StorageSettings(
+            _fts(),
+            distance,
+            _allowed_storage(),
+            options.whole_number("heard_within", HEARD_WITHIN_S, range(1, HEARD_WITHIN_S_MAX + 1)),
+        ),
         "egress": egress_proxy(),
         "mirrors": mirrors_option.read(charter, me),
         "copies_min": options.whole_number("copies_min", 0, range(COPIES_MAX + 1)),

@@ -47,6 +47,9 @@ LOOK_S = 5.0
 """How often it looks without a reason: another process may have marked a collection."""
 HOLDS_S_MAX = 300.0
 """After how long it makes a whole round, although nothing seems to have changed."""
+WATCH_S = 60.0
+"""For how long after a peer has failed it makes one at every second look. Nothing else tells it
+when the copies there stop counting, or count again."""
 
 ROUNDS_MIN = 1000
 """How many rounds `--run-once` may make, besides one for each row that is due. A round can make
@@ -74,6 +77,7 @@ class Comparing:
         """Whether the last round has done something, and left something."""
         self._changed = asyncio.Event()
         self._cache_fails = False
+        self._peer_failed_s = -math.inf
         self._is_behind = False
         """Tells whether more was due than the last round could take."""
         self._tally: Optional[comparisons.Tally] = None
@@ -131,8 +135,12 @@ class Comparing:
 
     async def _still_holds(self) -> bool:
         """Tells by two statements whether a round would find nothing new."""
-        word = self._gossip.word
-        if word is None or word.pending or word.parked or time.monotonic() >= self._holds_until_s:
+        word, now_s = self._gossip.word, time.monotonic()
+        if any(peer.failures for peer in self._gossip.records()):
+            self._peer_failed_s = now_s
+        if now_s - self._peer_failed_s < WATCH_S:
+            self._holds_until_s = min(self._holds_until_s, now_s + LOOK_S)
+        if word is None or word.pending or word.parked or now_s >= self._holds_until_s:
             return False
 
         def read() -> bool:

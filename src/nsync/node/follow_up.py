@@ -9,15 +9,18 @@ from collections.abc import Sequence
 from typing import NamedTuple, Optional
 
 from nsync.preservation.copies import job as counting
+from nsync.preservation.copies import own_holds
 from nsync.preservation.copies.job import Recount
+from nsync.preservation.copies.own_holds import HoldChange
 from nsync.rucio_bridge import comparer
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.completeness.digests import RowDigester
+from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.sums import summing
 from nsync.rucio_bridge.sums.summing import Renewed, Sums
-from nsync.rucio_bridge.worker import WorkReport
+from nsync.rucio_bridge.worker import WorkReport, count_ops
 from nsync.store.sql import query_cache
 from nsync.store.sql.transactions import retried
 
@@ -28,6 +31,7 @@ class FollowUp(NamedTuple):
     compared: Sequence[Compared]
     recount: Optional[Recount]
     renewed: Renewed
+    holds: Sequence[HoldChange] = ()
 
     @property
     def has_numbers(self) -> bool:
@@ -45,12 +49,19 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
         sums = Sums(tx, digester)
         # While the changes of users cannot be published, nobody knows whether a result holds.
         compared = comparer.read_due(sums, digester) if bridge.publisher.may_sign() else []
-        found = FollowUp(compared, counting.read_due(sums), sums.renew_due())
+        recount, renewed = counting.read_due(sums), sums.renew_due()
+        public = set() if recount is None else recount.dids
+        holds = own_holds.changes(sums, {*public, *renewed.ranges, *renewed.unshared}, public)
+        if holds and bridge.publisher.held_back is not None:
+            return None  # all stays due until it can be signed
+        found = FollowUp(compared, recount, renewed, holds)
     return found if found.compared or found.has_numbers else None
 
 
 def record(bridge: Bridge, found: FollowUp, now_ms: int) -> WorkReport:
-    """Stores what `read` has found, and publishes the inventories that have changed."""
+    """Stores what `read` has found, and publishes the inventories and holds that have changed."""
+    if found.holds and bridge.publisher.may_sign():
+        return _record_at_once(bridge, found, now_ms)
     # The sums come first: a change of an RSE finds the results that it voids through them.
     if found.has_numbers:
         _record_numbers(bridge, found, now_ms)
@@ -58,8 +69,21 @@ def record(bridge: Bridge, found: FollowUp, now_ms: int) -> WorkReport:
 
 
 @retried
+def _record_at_once(bridge: Bridge, found: FollowUp, now_ms: int) -> WorkReport:
+    """Takes one transaction: once the sums are stored, nothing else would bring the holds up."""
+    with bridge.database.writing_known_rucio("nothing is counted") as tx:
+        _save_numbers(tx, found, now_ms)
+        mine = comparer.record(tx, bridge.publisher, found.compared, now_ms, own_holds.ops(tx, found.holds))
+    return WorkReport(count_ops(mine), tuple(mine), 0.0, audited=True)
+
+
+@retried
 def _record_numbers(bridge: Bridge, found: FollowUp, now_ms: int) -> None:
     with bridge.database.writing_known_rucio("nothing is counted", snapshot=False) as tx:
-        dataset_replicas.write(tx, summing.save(tx, found.renewed, now_ms))
-        if found.recount is not None:
-            counting.record(tx, found.recount, now_ms)
+        _save_numbers(tx, found, now_ms)
+
+
+def _save_numbers(tx: RucioTransaction, found: FollowUp, now_ms: int) -> None:
+    dataset_replicas.write(tx, summing.save(tx, found.renewed, now_ms))
+    if found.recount is not None:
+        counting.record(tx, found.recount, now_ms)

@@ -28,6 +28,7 @@ from nsync.node.comparing import Comparing
 from nsync.node.observing import Observing
 from nsync.node.sidecar import queues
 from nsync.node.working import Working
+from nsync.preservation.letting_go import runs
 from nsync.preservation.mirrors.job import Mirroring
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
@@ -95,6 +96,7 @@ class Node:
             self._working.job(),  # publishes and applies changesets, and does the upkeep
             self._comparing.job(),  # compares public collections, and counts their copies
             self._mirroring.job(),  # makes the rules of mirrors
+            runs.job(self.bridge.database, self._threads),  # removes the marks of replicas that are over
             self._observing.heartbeat_job(),  # shows Rucio that the node runs
             self._observing.record_job(),  # shows the same to `nsync status`
             self._observing.progress_job(),  # logs how far it has caught up

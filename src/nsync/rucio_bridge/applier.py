@@ -8,6 +8,7 @@ from typing import Optional
 
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import failures
+from nsync.rucio_bridge.completeness import unseen_changes
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.logs import retries
@@ -93,5 +94,6 @@ class Applier:
                 "%s: %d statements are void: the charter does not let their author make them", batch, applied.void
             )
         self._writer.write(tx, batch, now_ms)
+        unseen_changes.follow_up(tx, applied)
         failpoint("apply-rows-written")
         return applied

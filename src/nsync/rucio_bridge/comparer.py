@@ -52,10 +52,16 @@ def read_due(sums: Sums, digester: RowDigester) -> list[Compared]:
     return found
 
 
-def record(tx: RucioTransaction, publisher: Publisher, results: Sequence[Compared], now_ms: int) -> list[Applied]:
-    """Stores results, and publishes the inventories that have changed. What users have changed is
-    published first, which marks its collections."""
-    published, ops = publisher.publish(tx, now_ms), []
+def record(
+    tx: RucioTransaction,
+    publisher: Publisher,
+    results: Sequence[Compared],
+    now_ms: int,
+    further_ops: Sequence[bytes] = (),
+) -> list[Applied]:
+    """Stores results, and publishes the inventories that have changed, with `further_ops`. What
+    users have changed is published first, which marks its collections."""
+    published, ops = publisher.publish(tx, now_ms), list(further_ops)
     before = comparisons.last_causes(tx.connection, [compared.did for compared in results])
     saved = COMPARISONS.save(tx.connection, {compared.row: compared.result.verdict for compared in results}, now_ms)
     for did, _, (verdict, inventory) in results:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
-from sqlalchemy import Connection, Row, case, func, select
+from sqlalchemy import Connection, Row, case, func, select, text
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
@@ -142,3 +142,10 @@ def _rows(connection: Connection, dids: Collection[Did]) -> Iterator[Row[Any]]:
 
 def _verdict(row: Row[Any]) -> Verdict:
     return IS_DUE if row.due else Verdict(row.state, row.cause, row.text, row.fix, row.files)
+
+
+def spoilt_datasets(connection: Connection) -> dict[Did, int]:
+    """Returns the public datasets with files of which every replica was found bad, and how many."""
+    row = schema.dataset.c
+    query = select(row.scope, row.name, row.spoilt).where(text("spoilt > 0"))
+    return {Did(scope, name): files for scope, name, files in connection.execute(query)}

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import ColumnElement, Connection, Table, func, null, select, update
 
 from nsync.core.charter.charter import Charter
-from nsync.core.namespace import checks, fields
+from nsync.core.namespace import checks, fields, holds
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.sql import named_values
@@ -120,7 +120,7 @@ COMPARISONS = DueQueue(
 COUNTS = DueQueue(
     schema.dataset,
     saved_ms="counted_ms",
-    result=("type", "home", "files bigint", "bytes bigint", "copies bigint", "holdings", "reports"),
+    result=("type", "home", "files bigint", "bytes bigint", "copies bigint", "holdings", "reports", "spoilt bigint"),
     keeps_outdated=True,  # or else a dataset that changes all the time would never have a count
 )
 
@@ -162,8 +162,8 @@ def recount(connection: Connection, digests: Collection[str]) -> None:
 
 
 def recount_checked(connection: Connection, keys: Iterable[Any]) -> None:
-    """Marks the datasets that have the result of a check among these keys of statements."""
-    digests = (checks.digest_in(key) for key in keys)
+    """Marks the datasets whose checks or holds are among these keys of statements."""
+    digests = (checks.digest_in(key) or holds.digest_in(key) for key in keys)
     recount(connection, {digest for digest in digests if digest})
 
 

@@ -84,15 +84,15 @@ def test_each_holder_is_listed_with_what_it_lacks(three):
     assert listed(three[1]) == (
         [
             "atlas.open:damaged no copy 3 files, 30 B",
-            "atlas 2 of 3 files disk checked 3 days ago DISK",
+            "atlas 2 of 3 files disk checked 3 days ago, all bytes read DISK",
             "DISK: 1 bad file; its last check found atlas.open:damaged.f1 (damaged)",
             "DISK: 1 not declared bad, so not repaired; 'nsync verify' there says why",
             "atlas.open:empty no files",
             "atlas.open:part 1 copy 3 files, 30 B",
             "atlas all files disk never checked DISK",
-            "cms 2 of 3 files disk checked 3 days ago DISK",
+            "cms 2 of 3 files disk checked 3 days ago, all bytes read DISK",
             "atlas.open:whole 2 copies 3 files, 30 B",
-            "atlas all files disk checked 3 days ago DISK",
+            "atlas all files disk checked 3 days ago, all bytes read DISK",
             "cms all files tape never checked TAPE",
             "4 public datasets",
             *(f"{name} 1 ###### 30 B" for name in ("no copy", "1 copy", "2 copies")),

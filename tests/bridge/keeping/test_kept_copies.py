@@ -11,10 +11,10 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.keeping import kept_copies
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import causes, key
 from tests.support.bridge.kept_copies import C, D, deleted, found, kept, mirror, rule_of
+from tests.support.bridge.letting_go import release
 from tests.support.databases.instances import ROOT, settle
 from tests.support.scenarios import daemons
 
@@ -23,11 +23,6 @@ FILES = {"d.f0", "d.f1"}
 
 def place_of(at, rule):
     return Did(rule_of(at, rule)["scope"].external, rule_of(at, rule)["name"])
-
-
-def release(at, *dids, last_too=False):
-    with at.bridge.database.writing_known_rucio("") as tx:
-        return kept_copies.release(tx.session, dids, last_too)
 
 
 def tidy(at):
@@ -123,7 +118,7 @@ def test_the_operator_releases_a_last_copy_only_on_purpose(mirrored):
     with cms.session() as session:  # a rule that ends soon is no reason to let go
         brief = [key(Did("atlas", "d.f0"))]
         (other,) = core_rule.add_rule(brief, ROOT, 1, "DISK", "NONE", None, 60, False, None, session=session)
-    with pytest.raises(ConfigError, match=r"no other instance offers 1 of these 1 files.*--last-copies"):
+    with pytest.raises(ConfigError, match=r"may be the last copy of 1 file.*--last-copies"):
         release(cms, "atlas:d.f0")
     with pytest.raises(ConfigError, match=r"nothing is kept for atlas:d\.f1"):
         release(cms, "atlas:d.f0", "atlas:d.f1", last_too=True)

@@ -80,6 +80,7 @@ ELSEWHERE = (
     "import-written",
     "key-replaced",
     "mirror-ending",
+    "letting-go-announced",
     "mirror-rules",
     "mirror-stored",
     "rebuild-derived",

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.preservation.histories import FIRST_STEPS, History, choose
+from tests.support.preservation.histories import EACH_ACT, FIRST_STEPS, History, choose
 from tests.support.preservation.world import World, three_instances
 from tests.support.testbeds import rucio
 
@@ -20,6 +20,7 @@ ON_SQLITE = pytest.param("sqlite", marks=[pytest.mark.long])
 @pytest.fixture(scope="module", params=[ON_POSTGRESQL, ON_SQLITE])
 def shared_world(request: pytest.FixtureRequest) -> Iterator[World]:
     with three_instances(request.param) as made:
+        made.configure("heard_within", "5")
         yield made
 
 
@@ -30,9 +31,14 @@ def play(world: World, seed: int, choices: int) -> None:
     assert done["damage"] + done["delete"], "this seed loses no file"
 
 
-@pytest.mark.parametrize("seed", [pytest.param(9, marks=pytest.mark.long), 20])
-def test_copies_is_true_after_a_short_history(world: World, seed: int) -> None:
-    play(world, seed, 5)
+@pytest.mark.postgres
+def test_no_count_is_too_high_and_no_last_copy_goes_with_all_features_together() -> None:
+    with three_instances("postgresql") as world:  # of its own, since atlas leaves
+        world.configure("heard_within", "5")
+        history = History(world, 9)
+        done = history.play(EACH_ACT)
+        print(*history.steps, sep="\n")
+    assert set(done) == set(EACH_ACT)
 
 
 @pytest.mark.long

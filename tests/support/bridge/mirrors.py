@@ -11,11 +11,14 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.jobs import JobThreads
+from nsync.preservation.letting_go.commands import RemovedMirror, remove_mirror
+from nsync.preservation.letting_go.outside import Outside
 from nsync.preservation.mirrors import manage
 from nsync.preservation.mirrors.job import Mirroring
-from nsync.preservation.mirrors.manage import AddedMirror, MirrorHost, MirrorReport, MirrorRequest, RemovedMirror
+from nsync.preservation.mirrors.manage import AddedMirror, MirrorHost, MirrorReport, MirrorRequest
 from nsync.preservation.mirrors.tables import MirrorProblem
 from tests.support.bridge.curating import settle_and_compare
+from tests.support.bridge.letting_go import InProcess
 from tests.support.databases.instances import EXPRESSION, Instance
 from tests.support.scenarios import daemons
 
@@ -48,9 +51,9 @@ def add_only(at: Instance, *data: str, heard: Dialogue | None = None, **typed: A
         return manage.add(host(at), request, heard or Heard())
 
 
-def remove(at: Instance, name: str = "m", **flags: bool) -> RemovedMirror:
+def remove(at: Instance, name: str = "m", outside: Outside | None = None, **flags: bool) -> RemovedMirror:
     with daemons.as_rucio(at):
-        return manage.remove(host(at), name, Heard(), **flags)
+        return remove_mirror(at.bridge.database, name, Heard(), outside=outside or InProcess(at), **flags)
 
 
 def report(at: Instance, name: str = "m") -> MirrorReport:

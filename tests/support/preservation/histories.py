@@ -1,10 +1,12 @@
-"""Plays random histories of mirrors, losses and checks on real storages, and judges them by the
+"""Plays random histories of all features together on real storages, and judges them by the
 files on the disks.
 
 | when | what must hold |
 |---|---|
 | after each step | A right copy of a home or a mirror stays right, unless the step hurts it. |
-| | Each dataset still has all its files, at every instance. |
+| | Each public dataset still has all its files, at every instance. |
+| | No removal without `--last-copies` costs the last right copy of a file. |
+| once settled, without unchecked damage | No count is above that over the disks of the members. |
 | once checks have run | A wanted copy is right if its instance can know of a right one. |
 | | `nsync copies` at every instance equals a count over the disks. |
 
@@ -16,7 +18,8 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple, Optional
 
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
@@ -61,6 +64,22 @@ class History:
         self.is_checked = True
         """Tells whether each loss so far could be noticed."""
         self.steps: list[str] = []
+        self.hidden: dict[Dataset, str] = {}
+        """The datasets that are suspended or withdrawn."""
+        self.absent: set[RucioInstance] = set()
+        self.saved_mirrors: Optional[dict[str, Mirror]] = None
+        """The mirrors of belle2 at its backup."""
+        self.has_damage = False
+        self.is_restored = False
+        """Whether belle2 may have files without a rule or without a row."""
+
+    @property
+    def members(self) -> list[RucioInstance]:
+        return [at for at in self.world.instances if at not in self.absent]
+
+    @property
+    def public(self) -> list[Dataset]:
+        return [data for data in self.datasets if data not in self.hidden]
 
     # ---- what is true
 
@@ -80,36 +99,44 @@ class History:
         return [
             copy
             for copy in self.copies()
-            if self.is_wanted(copy) and not copy.is_right
-            if any(self.counts(at, copy.data, copy.at) and copy._replace(at=at).is_right for at in self.world.instances)
+            if self.is_wanted(copy) and not copy.is_right and not (copy.data.imported and copy.at == copy.data.home)
+            if any(self.counts(at, copy.data, copy.at) and copy._replace(at=at).is_right for at in self._sources(copy))
         ]
 
-    def miscounted(self) -> list[str]:
-        """Returns where `nsync copies` differs from the disks."""
+    def _sources(self, copy: Copy) -> list[RucioInstance]:
+        return [at for at in self.members if not self._may_be_dark(copy._replace(at=at))]
+
+    def _may_be_dark(self, copy: Copy) -> bool:
+        """Tells whether a file on a disk may have lost its rule or its row in a restore."""
+        return self.is_restored and copy.at == self.world.belle2 and not self.is_wanted(copy)
+
+    def miscounted(self, at_most: bool = False) -> list[str]:
+        """Returns where `nsync copies` differs from the disks, or only where it says more."""
         found = []
-        for at in self.world.instances:
-            said = self.world.copies(at, *self.datasets)
-            for data in self.datasets:
-                right = {one.name: len(data.right(one)) for one in self.world.instances if self.counts(one, data, at)}
-                files = {name: count for name, count in right.items() if count}
-                whole = sorted(name for name in files if files[name] == len(data.files))
-                one, true = said[data.did], (True, len(whole), whole, files)
-                shown = (
-                    one["counted"],
-                    one["copies"],
-                    sorted(holder["organisation"] for holder in one["holders"] if holder["whole"]),
-                    {holder["organisation"]: holder["files"] for holder in one["holders"] if holder["files"]},
-                )
-                if shown != true:
-                    found.append(f"{at.name} says {shown} of {data.did}, and the disks have {true}")
+        for at in self.members if self.public else ():
+            said = self.world.copies(at, *self.public)
+            for data in self.public:
+                count = said[data.did]
+                files = {holder["organisation"]: holder["files"] for holder in count["holders"]}
+                whole = {holder["organisation"] for holder in count["holders"] if holder["whole"]}
+                is_true = count["counted"] and count["copies"] == len(whole)
+                for holder in self.world.instances:
+                    is_counted = holder in self.members and self.counts(holder, data, at)
+                    true, shown = len(data.right(holder)) if is_counted else 0, files.get(holder.name, 0)
+                    may_be_fewer = at_most or self._may_be_dark(Copy(holder, data, ""))
+                    is_true &= shown <= true if may_be_fewer else shown == true
+                    is_true &= (holder.name in whole) == (shown == len(data.files))
+                if not is_true:
+                    disks = {holder.name: len(data.right(holder)) for holder in self.members}
+                    found.append(f"{at.name} says {count}, and the disks have {disks}")
         return found
 
     def check_nothing_is_lost(self) -> None:
         right = {copy for copy in self.copies() if copy.is_right and self.is_wanted(copy)}
         assert self.safe <= right, f"right copies are gone: {self.safe - right}"
         self.safe = right
-        for data in self.datasets:
-            for at in self.world.instances:
+        for data in self.public:
+            for at in self.members:
                 assert self.world.content(at, data) == set(data.files), f"{data.did} has lost a file at {at.name}"
 
     # ---- steps; each returns what it did, or "" if it could do nothing
@@ -120,38 +147,155 @@ class History:
         return f"{self.datasets[-1].did} with {len(self.datasets[-1].files)} files"
 
     def grow(self) -> str:
-        self.world.grow(data := self.rng.choice(self.datasets), 1)
+        if not (growing := [data for data in self.public if not data.imported]):
+            return ""
+        self.world.grow(data := self.rng.choice(growing), 1)
         return data.did
 
     def mirror(self) -> str:
-        data = self.rng.choice(self.datasets)
+        if not self.public:
+            return ""
+        data = self.rng.choice(self.public)
         at = self.rng.choice([one for one in self.world.instances if one != data.home])
         mirror = Mirror(at, data.scope, self.rng.choice(["", data.name]))
+        return self._add(mirror, data)
+
+    def mirror_everywhere(self) -> str:
+        data = self.datasets[0]
+        return ", ".join(self._add(Mirror(at, data.scope, ""), data) for at in self.members if at != data.home)
+
+    def _add(self, mirror: Mirror, data: Dataset) -> str:
+        at = mirror.at
         if mirror in self.mirrors.values():
             return ""
-        name = f"{data.name}-{len(self.steps)}"
+        name = f"{at.name}-{data.name}-{len(self.steps)}"
         self.world.mirror(at, name, *([data.did] if mirror.name else ["--scope", data.scope]))
         self.mirrors[name] = mirror
         return f"{name} at {at.name}: {data.scope}:{mirror.name or '*'}"
 
     def unmirror(self) -> str:
-        """Removes a mirror, unless nsync refuses. That may cost the last right copy of a file only
-        if the loss of the others could not be noticed yet."""
-        if not self.mirrors:
+        return self._remove([self.rng.choice(sorted(self.mirrors))]) if self.mirrors else ""
+
+    def _remove(self, names: Sequence[str], option: str = "--second-copies") -> str:
+        """Removes mirrors at the same moment, as far as nsync allows it."""
+        for at in {self.mirrors[name].at for name in names}:
+            if (at, "storage") in self.world.killed:
+                self.world.start(at, "storage")
+        before = self._readable()
+        with ThreadPoolExecutor() as pool:
+            ends = {
+                name: pool.submit(self.world.type, self.mirrors[name].at, "mirror", "remove", name, option, "--yes")
+                for name in names
+            }
+        for name, end in ends.items():
+            if end.result().returncode:
+                assert "--last-copies" in end.result().stderr, end.result().stderr
+            else:
+                del self.mirrors[name]
+        # A mirror that came while a dataset was hidden has no rule for it.
+        self.safe = {copy for copy in self.safe if self.is_wanted(copy) and copy.data not in self.hidden}
+        self.world.rest(self.members)
+        left = [c for c in self.copies() if c.is_right and not self.is_wanted(c) and not self._may_be_dark(c)]
+        self.world.wait(lambda: not any(copy.is_right for copy in left), lambda: left)
+        lost = before - self._readable()
+        assert not lost or option == "--last-copies", f"the last right copies are gone: {lost}"
+        return ", ".join(f"{name} is refused" if name in self.mirrors else name for name in names)
+
+    def _readable(self) -> set[str]:
+        return {copy.file for copy in self.copies() if copy.is_right and copy.at in self.members}
+
+    def import_(self) -> str:
+        if self.world.bed.db != "postgresql":
             return ""
-        at = self.mirrors[name := self.rng.choice(sorted(self.mirrors))].at
-        if (at, "storage") in self.world.killed:
-            self.world.start(at, "storage")
-        done = self.world.type(at, "mirror", "remove", name, "--second-copies", "--yes")
-        if done.returncode:
-            assert "--last-copies" in done.stderr, done.stderr
-            return f"{name} is refused"
-        del self.mirrors[name]
-        before, self.safe = self.safe, set(filter(self.is_wanted, self.safe))
-        self.world.wait(lambda: not any(c.is_right and not self.is_wanted(c) for c in self.copies()), self.world.busy)
-        lost = {(copy.data, copy.file) for copy in before} - {(c.data, c.file) for c in self.copies() if c.is_right}
-        assert not (lost and self.is_checked), f"the last right copies are gone: {[file for _, file in lost]}"
-        return name
+        self.datasets.append(self.world.import_record(self.world.atlas, self.scopes[self.world.atlas]))
+        return self.datasets[-1].did
+
+    def suspend(self) -> str:
+        if not self.public or self.world.bed.db != "postgresql":
+            return ""
+        self.world.set_state(data := self.rng.choice(self.public), "suspended")
+        self.hidden[data] = "suspended"
+        return data.did
+
+    def withdraw(self) -> str:
+        if not self.public:
+            return ""
+        self.world.rest()
+        data = self.rng.choice(self.public)
+        operate(data.home, "did", "withdraw", data.did)
+        self.hidden[data] = "withdrawn"
+        self.world.wait_for_logs(self.members)
+        return data.did
+
+    def obey(self) -> str:
+        """Lets belle2 delete all that it mirrors, as a home may ask after a withdrawal."""
+        return self._remove(sorted(self._mirrors_at([self.world.belle2])), "--last-copies")
+
+    def _mirrors_at(self, instances: Sequence[RucioInstance]) -> dict[str, Mirror]:
+        return {name: mirror for name, mirror in self.mirrors.items() if mirror.at in instances}
+
+    def bring_back(self) -> str:
+        """Undoes all withdrawals and suspensions."""
+        hidden, self.hidden = self.hidden, {}
+        for data, how in hidden.items():
+            if how == "suspended":
+                self.world.set_state(data, "public")
+            else:
+                operate(data.home, "did", "withdraw", "--undo", data.did)
+                self.world.wait_for_content(data)
+        return ", ".join(data.did for data in hidden)
+
+    def back_up(self) -> str:
+        if self.world.bed.db != "postgresql":
+            return ""
+        self.world.rest()
+        self.world.back_up(self.world.belle2)
+        self.saved_mirrors = self._mirrors_at([self.world.belle2])
+        return "belle2"
+
+    def restore(self) -> str:
+        if self.saved_mirrors is None:
+            return ""
+        self.rest()
+        self.world.restore(self.world.belle2)
+        self.mirrors = {**self._mirrors_at([self.world.atlas, self.world.cms]), **self.saved_mirrors}
+        self.safe = {copy for copy in self.safe if copy.at != self.world.belle2}
+        self.is_restored = True
+        self.is_checked &= not self.has_damage  # the backup lacks what checks have found since
+        self.world.wait_for_logs(self.members)
+        return "belle2"
+
+    def silence(self) -> str:
+        """Switches atlas off for a while. Meanwhile all others try to end their mirrors."""
+        self.world.start_all()
+        self.rest()
+        done = self._without(self.world.atlas)
+        self.world.start_all()
+        self.absent.clear()
+        return done
+
+    def leave(self) -> str:
+        """Does the same after atlas has left in order. No step can follow."""
+        operate(self.world.atlas, "leave", "--yes")
+        self.world.wait(lambda: not self.world.type(self.world.cms, "approve", "atlas", "--yes").returncode)
+        for at in (self.world.cms, self.world.belle2):
+            self.world.wait(lambda at=at: '"not_counted": "left"' in self.world.type(at, "copies", "--json").stdout)
+        return self._without(self.world.atlas)
+
+    def _without(self, gone: RucioInstance) -> str:
+        self.world.kill(gone, "node", "storage")
+        self.absent.add(gone)
+        removed = self._remove(sorted(self._mirrors_at(self.members)))
+        return f"{removed}; {self.count()}"
+
+    def count(self) -> str:
+        """Makes sure that no count is too high, without any check."""
+        if not self.is_checked:
+            return ""
+        self.world.rest(self.members)
+        self.world.wait_for_logs(self.members)
+        self.world.wait(lambda: not self.miscounted(at_most=True), lambda: self.miscounted(at_most=True))
+        return "no count is too high"
 
     def damage(self) -> str:
         return self._hurt(Dataset.damage)
@@ -165,7 +309,7 @@ class History:
         copy = self.rng.choice(right)
         how(copy.data, copy.at, copy.file)
         self.safe.discard(copy)
-        self.is_checked = False
+        self.is_checked, self.has_damage = False, True
         return repr(copy)
 
     def storage(self) -> str:
@@ -196,7 +340,11 @@ class History:
     def _verify(self, at: RucioInstance, *options: str) -> list[tuple[str, str, bool]]:
         """Returns what `nsync verify` finds bad. It may never name a copy that has stayed right."""
         available = (lent_rse(at), "A")
-        held = [data.did for data in self.datasets if any(row[1:3] == available for row in self.world.rows(at, data))]
+        held = [
+            data.did
+            for data in self.public
+            if (data.imported and at == data.home) or any(row[1:3] == available for row in self.world.rows(at, data))
+        ]
         if not held:
             return []
         right = {copy.file for copy in self.safe if copy.at == at}
@@ -207,10 +355,12 @@ class History:
     def rest(self) -> str:
         """Gives the daemons the time to do all that they can."""
         self.world.rest()
+        self.world.wait_for_logs(self.members)
         return "done"
 
     def check(self) -> str:
-        """Starts all storages, and lets everybody verify until all is repaired that can be."""
+        """Starts all storages, publishes all again, and lets everybody verify until all is repaired
+        that can be."""
 
         def is_repaired() -> bool:
             if self.owed():
@@ -222,6 +372,7 @@ class History:
             return not self.owed() and not any(declared for *_, declared in found)
 
         self.world.start_all()
+        self.bring_back()
         self.world.wait(is_repaired, lambda: f"not repaired: {self.owed()}", times=2)
         self.world.wait(lambda: not self.miscounted(), self.miscounted)
         self.is_checked = True
@@ -244,13 +395,22 @@ class History:
         return done
 
 
-FIRST_STEPS = ("publish", "mirror", "rest")
+FIRST_STEPS = ("publish", "mirror", "rest", "back_up")
 
 CHOICES = (
     *[("damage",), ("delete",), ("mirror",), ("verify",)] * 3,
     *[("storage",), ("revoke",), ("rest",)] * 2,
     *[("publish",), ("grow",), ("unmirror",), ("check", "unmirror")],
+    *[("import_",), ("suspend",), ("withdraw",), ("withdraw", "obey"), ("bring_back", "count")],
+    *[("back_up",), ("restore", "count"), ("silence",)],
 )
+
+EACH_ACT = (
+    *("publish", "import_", "mirror_everywhere", "rest", "back_up"),
+    *("withdraw", "suspend", "obey", "bring_back", "count", "restore", "count"),
+    *("damage", "check", "silence", "leave"),
+)
+"""A history with each feature once."""
 
 
 def choose(seed: int, count: int) -> list[str]:

@@ -72,12 +72,16 @@ class Dataset:
     scope: str
     name: str
     files: dict[str, bytes] = field(default_factory=dict)
+    imported: dict[str, Path] = field(default_factory=dict)
+    """The published paths of the files, if it is an imported record."""
 
     @property
     def did(self) -> str:
         return f"{self.scope}:{self.name}"
 
     def path(self, at: RucioInstance, file: str) -> Path:
+        if at == self.home and self.imported:
+            return self.imported[file]
         digest = hashlib.md5(f"{self.scope}:{file}".encode(), usedforsecurity=False).hexdigest()
         return at.storage / lent_rse(at) / self.scope / digest[:2] / digest[2:4] / file
 
@@ -144,7 +148,45 @@ class World:
             listed.append({"scope": data.scope, "name": name, "bytes": size, "adler32": f"{zlib.adler32(content):08x}"})
         order = json.dumps([data.scope, data.name, lent_rse(data.home), listed, is_new])
         succeed(client_environment(data.home), sys.executable, "-c", _FILL, order)
-        self.wait(lambda: all(self.content(at, data) == set(data.files) for at in self.instances))
+        self.wait_for_content(data)
+
+    def import_record(self, home: RucioInstance, scope: str) -> Dataset:
+        """Imports a record with one file that lies in a folder of the storage."""
+        number = next(self._numbers)
+        folder, content = f"PORTAL{number}", random.Random(number).randbytes(2000)
+        path, address = home.storage / folder / "a.root", f"{home.urls['storage']}/{folder}/"
+        path.parent.mkdir()
+        path.write_bytes(content)
+        file = {"uri": address + path.name, "size": len(content), "checksum": f"adler32:{zlib.adler32(content):08x}"}
+        records = self.bed.directory / f"{folder}.json"
+        records.write_text(json.dumps([{"recid": str(number), "title": folder, "files": [file]}]))
+        operate(
+            home,
+            "import",
+            "records",
+            str(records),
+            "--scope",
+            scope,
+            "--storage",
+            address,
+            "--rse",
+            folder,
+            "--publish",
+        )
+        data = Dataset(home, scope, f"record-{number}")
+        (name,) = self.content(home, data)
+        data.files[name], data.imported[name] = content, path
+        self.datasets.append(data)
+        self.wait_for_content(data)
+        return data
+
+    def wait_for_content(self, data: Dataset, is_public: bool = True) -> None:
+        files = set(data.files) if is_public else set()
+        self.wait(lambda: all(self.content(at, data) == files for at in self.instances))
+
+    def set_state(self, data: Dataset, state: str) -> None:
+        rucio(data.home, "opendata", "did", "update", data.did, "--state", state)
+        self.wait_for_content(data, is_public=state == "public")
 
     def download(self, at: RucioInstance, data: Dataset, into: Path) -> dict[str, bytes]:
         """Returns what the stock client gets at `at`."""
@@ -235,6 +277,40 @@ class World:
         for at, role in list(self.killed):
             self.start(at, role)
 
+    def configure(self, key: str, value: str) -> None:
+        """Sets an option of `[nsync]` everywhere, and restarts the nodes."""
+        for at in self.instances:
+            path = Path(server_environment(at)["RUCIO_CONFIG"])
+            path.write_text(path.read_text().replace("[nsync]\n", f"[nsync]\n{key} = {value}\n"))
+            self.kill(at, "node")
+        self.start_all()
+
+    def back_up(self, at: RucioInstance) -> None:
+        self._postgresql("pg_dump", "--format=custom", "--file", str(self.bed.directory / f"{at.name}.dump"), at.name)
+
+    def restore(self, at: RucioInstance) -> None:
+        self.kill(at, "node", "daemons", "server")
+        self._engines[at].dispose()
+        self._postgresql("dropdb", "--force", at.name)
+        self._postgresql("pg_restore", "--create", "--dbname=postgres", str(self.bed.directory / f"{at.name}.dump"))
+        self.start(at, "server", "node", "daemons")
+
+    def _postgresql(self, program: str, *words: str) -> None:
+        server = ("--host", str(self.bed.directory / "postgresql"), "--username", "postgres")
+        subprocess.run([program, *server, *words], check=True, capture_output=True)
+
+    def wait_for_logs(self, instances: Iterable[RucioInstance]) -> None:
+        """Waits until these instances have published all, applied the same, and counted it."""
+        sql = (
+            "SELECT (SELECT sum(applied - first + 1) FROM nsync_branch), (SELECT count(*) FROM nsync_outbox)"
+            " + (SELECT count(*) FROM nsync_sum WHERE due > 0) + (SELECT count(*) FROM nsync_dataset WHERE due > 0)"
+        )
+
+        def states() -> set[tuple[Any, ...]]:
+            return {row for at in instances for row in self.query(at, sql)}
+
+        self.wait(lambda: len(found := states()) == 1 and not found.pop()[1], states)
+
     @contextmanager
     def held_halfway(self, data: Dataset, source: RucioInstance, target: RucioInstance) -> Iterator[None]:
         """Starts the killed daemons of `target`, and waits until one more file is right there. Then
@@ -275,18 +351,22 @@ class World:
         sql = (
             "SELECT r.name, s.rse, r.state, r.lock_cnt, r.tombstone, d.availability FROM replicas r"
             " JOIN rses s ON s.id = r.rse_id JOIN dids d ON d.scope = r.scope AND d.name = r.name"
-            " WHERE r.scope = :s AND r.name LIKE :n ORDER BY r.name, s.rse"
+            " WHERE r.scope = :s ORDER BY r.name, s.rse"
         )
-        return self.query(at, sql, s=data.scope, n=f"{data.name}.%")
+        return [row for row in self.query(at, sql, s=data.scope) if row[0] in data.files]
 
-    def busy(self) -> dict[str, object]:
+    def busy(self, instances: Iterable[RucioInstance] = ()) -> dict[str, object]:
         """Returns what the daemons still have to do."""
-        found = {f"{at.name}: {what}": self.query(at, sql) for at in self.instances for what, sql in _BUSY.items()}
+        found = {
+            f"{at.name}: {what}": self.query(at, sql)
+            for at in instances or self.instances
+            for what, sql in _BUSY.items()
+        }
         return {what: rows for what, rows in found.items() if rows}
 
-    def rest(self) -> None:
+    def rest(self, instances: Iterable[RucioInstance] = ()) -> None:
         """Waits until Rucio's daemons have nothing to do."""
-        self.wait(lambda: not self.busy(), self.busy)
+        self.wait(lambda: not self.busy(instances), self.busy)
 
     def wait(
         self, holds: Callable[[], Any], seen: Callable[[], object] = str, pause_s: float = POLL_S, times: int = 1

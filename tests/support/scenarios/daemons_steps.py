@@ -19,9 +19,9 @@ from rucio.core import rule as core_rule
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.keeping import kept_copies
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.store import withdrawn
+from tests.support.bridge import letting_go
 from tests.support.bridge.curating import key, settle_and_compare, verdict, withheld_at
 from tests.support.databases.instances import REFUSALS, ROOT, Instance, settle
 from tests.support.fixed_keys import CHARTER
@@ -143,8 +143,7 @@ class DaemonStory(Story):
         """Does `nsync did release`."""
 
         def release(instance: Instance) -> None:
-            with instance.bridge.database.writing_known_rucio("") as tx:
-                kept_copies.release(tx.session, [str(file)], last_too)
+            letting_go.release(instance, str(file), last_too=last_too)
             self._let_go[who].add(file)
 
         self._at(who, "release", release)

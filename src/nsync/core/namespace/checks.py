@@ -73,10 +73,10 @@ def result_key(rse: Rse, did: Did) -> Attribute:
     return Attribute(rse, PREFIX + digest_of(did))
 
 
-def digest_in(key: Any) -> Optional[str]:
+def digest_in(key: Any, prefix: str = PREFIX) -> Optional[str]:
     """Returns the digest of the dataset if this is the key of a result, or else None."""
-    is_result = key[0] == fields.ATTRIBUTE and key[2] == fields.RSE and key[1].startswith(PREFIX)
-    return key[1][len(PREFIX) :] if is_result else None
+    is_result = key[0] == fields.ATTRIBUTE and key[2] == fields.RSE and key[1].startswith(prefix)
+    return key[1][len(prefix) :] if is_result else None
 
 
 def result_value(result: SignedCheck) -> tuple[Any, ...]:

@@ -14,6 +14,7 @@ from nsync.importing.remote import checks
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.instance.state import Problem
 from nsync.monitoring.checks import completeness, data, federation, installation, release, storage, waiting
+from nsync.preservation import unconfirmed
 from nsync.preservation.copies import checks as copies
 from nsync.preservation.mirrors import checks as mirrors
 from nsync.preservation.verify import checks as fixity
@@ -192,6 +193,9 @@ _ROWS = (
     HealthCheck("few-copies", QUICK, copies.too_few,
                 "1 own dataset has too few copies", "{} own datasets have too few copies",
                 fix="nsync copies --own", doctor="copies"),
+    HealthCheck("unconfirmed", QUICK, unconfirmed.faults,
+                "1 own replica is not confirmed", "{} own replicas are not confirmed",
+                fix="nsync did confirm", needs=Needs.KNOWN_RUCIO, doctor="restored replicas"),
     HealthCheck("unprotected", QUICK, data.unprotected_replicas,
                 "1 dataset came back without a rule", "{} datasets came back without a rule",
                 fix="rucio rule add", needs=Needs.KNOWN_RUCIO, doctor="restored replicas"),

@@ -1,6 +1,9 @@
 """Tells who holds copies of public data.
 
-count       counts them in Rucio's rows, and decides what is a copy
+definition  decides what is a copy
+reasons     names why a replica is none
+own_holds   tells the others which datasets the own RSEs hold
+count       counts the copies in Rucio's rows
 job         counts the datasets that are due
 tables      stores the counts, and reads them
 checks      tells `status` of too few copies

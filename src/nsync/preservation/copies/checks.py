@@ -9,12 +9,20 @@ from collections.abc import Iterator
 from itertools import islice
 from shlex import quote
 
+from nsync.core.namespace import holds
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.instance.config import PublicSettings
 from nsync.preservation.copies import holders
 from nsync.preservation.copies import tables as copies
+from nsync.preservation.copies.reasons import CACHE, REASONS, SAME_ADDRESS
 from nsync.preservation.copies.tables import PublicDataset
+from nsync.store.peers.freshness import LEFT
 from nsync.wording import copies_of, counted
+
+_STEPS = {
+    holds.UNLOCKED: "a rule or a mirror there protects them",
+    holds.UNCONFIRMED: "'nsync did confirm' there looks for them",
+}
 
 
 def too_few(subject: Subject) -> Iterator[Fault]:
@@ -66,6 +74,11 @@ def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
             )
             give = f"nsync grant add {at} {quote(dataset.did.scope)} replica"
             return f"{holder.organisation} has replicas that do not count without a grant; if you trust it, run: {give}"
+        if holder.reason in (LEFT, CACHE, SAME_ADDRESS):
+            continue  # nothing makes these a copy
+        if holder.reason:
+            step = _STEPS.get(holder.reason, "ask its operator")
+            return f"the files at {holder.organisation} do not count: {REASONS[holder.reason]}; {step}"
         lacks = f"{holder.organisation} lacks {dataset.files - holder.files} of {counted(dataset.files, 'file')}"
         if holder.bad_files:
             there = "" if holder.organisation == me else " there"

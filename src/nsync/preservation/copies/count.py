@@ -7,27 +7,33 @@ can read. So all members find the same numbers.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
 from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.readings import SlotReader
-from nsync.core.namespace import checks, fields, storage
+from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Did, Rse
+from nsync.preservation.copies.definition import CopyDefinition, CountedRse, Words
+from nsync.preservation.copies.reasons import FOUND_BAD, rank
 from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
-from nsync.rucio_bridge.completeness.due import readable_rses
 from nsync.rucio_bridge.completeness.verdicts import current_sums
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.values import SHOWN, FileSum, Spread, by_spread, files_in
-from nsync.rucio_bridge.tables.rse_rows import own_entry
 from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.peers.freshness import LEFT, SILENT
 from nsync.store.transaction import Transaction
 
-REPLICA = "replica"
-
 Spreads = dict[Spread, FileSum]
+
+
+class JudgedFile(NamedTuple):
+    """Says where a file counts."""
+
+    reasons: Mapping[str, str]
+    """For the id of each open RSE with an available replica why it is no copy; empty if it is."""
+    datasets: Sequence[Did]
 
 
 class Counting:
@@ -39,22 +45,7 @@ class Counting:
         self._charter = sums.tx.charter
         self._me = sums.tx.me
         self.visibility = Visibility(sums.tx.session, Audience.PRESERVATION)
-        self._may: dict[tuple[str, str, str], bool] = {}
-
-    @cached_property
-    def rses(self) -> dict[str, CountedRse]:
-        """Returns the RSEs that others can read, by their ids."""
-        rows = self._sums.tx.rows
-        ids = [rse_id for rse_id, is_open in readable_rses(rows).items() if is_open]
-        known = rows.rses(ids)
-        counted = {}
-        for rse_id in ids:
-            rse = known[rse_id]
-            owner = self._charter.by_name(rse.fact.instance)
-            if owner is not None:
-                is_disk = storage.is_readable_disk(own_entry(rse, ()).attributes)
-                counted[rse.id] = CountedRse(rse.fact, owner.organisation, is_tape=not is_disk)
-        return counted
+        self.definition = CopyDefinition(sums.tx)
 
     def countable(self, dids: Collection[Did]) -> dict[Did, Located]:
         """Returns those of `dids` that are shared and not SUSPENDED, each with its own state."""
@@ -66,8 +57,31 @@ class Counting:
         datasets = self._sums.of({did: kind for did, kind in types.items() if kind != fields.FILE})
         files = self._sums.of_files(types.keys() - datasets.keys())
         spreads = {did: _shown([files[did]] if did in files else files_in(datasets.get(did, ()))) for did in types}
-        checks = self._checks(spreads, {did: spread.datasets for did, (spread, _) in files.items()})
-        return {did: self._counted(did, types[did], spreads[did], checks[did]) for did in types}
+        datasets_of = {did: spread.datasets for did, (spread, _) in files.items()}
+        checks, words = self._checks(spreads, datasets_of), self.definition.words(spreads, datasets_of)
+        return {did: self._counted(did, types[did], spreads[did], checks[did], words[did]) for did in types}
+
+    def of_files(self, files: Collection[Did]) -> dict[Did, JudgedFile]:
+        """Judges the replicas of single files, also of suspended ones."""
+        read = self._sums.of_files(files)
+        # The files in datasets that have one spread share all that is signed about them.
+        firsts: dict[Spread, Did] = {}
+        like = {did: firsts.setdefault(spread, did) if spread.datasets else did for did, (spread, _) in read.items()}
+        spreads = {did: dict([read[did]]) for did in set(like.values())}
+        datasets_of = {did: spread.datasets for did in spreads for spread in spreads[did]}
+        checks, words = self._checks(spreads, datasets_of), self.definition.words(spreads, datasets_of)
+        bad = {did: bad_at(checks[did]) for did in spreads}
+        usual = {}
+        for did in spreads:
+            spread, _ = read[did]
+            reasons = self.definition.reasons(spread, did.name, words[did], distrusted_copies(checks[did]))
+            usual[did] = {place: reasons.get(place, FOUND_BAD) for place in self.definition.at(spread.available_at())}
+        found = {}
+        for did, first in like.items():
+            is_bad_at = bad[first].get(did, ())
+            by_id = {place.id: FOUND_BAD if place.rse in is_bad_at else why for place, why in usual[first].items()}
+            found[did] = JudgedFile(by_id, datasets_of[first])
+        return found
 
     def _checks(
         self, spreads: Mapping[Did, Spreads], datasets_of: Mapping[Did, Sequence[Did]]
@@ -76,7 +90,9 @@ class Counting:
         this is the newest of its own result and those of its datasets."""
         asked: set[tuple[Did, Rse, Did]] = set()
         for did in spreads:
-            for place in self._at(at.rse_id for spread in spreads[did] for at in spread.replicas if not at.archive):
+            for place in self.definition.at(
+                at.rse_id for spread in spreads[did] for at in spread.replicas if not at.archive
+            ):
                 asked.update((did, place.rse, holder) for holder in (did, *datasets_of.get(did, ())))
         results = signed_in(self._catalogue, {(rse, holder) for _, rse, holder in asked})
         newest: dict[Did, dict[Rse, SignedCheck]] = {did: {} for did in spreads}
@@ -86,14 +102,14 @@ class Counting:
                 newest[did][rse] = max(so_far, result, key=lambda check: (check.checked_ms, check))
         return newest
 
-    def _counted(self, did: Did, kind: str, spreads: Spreads, checks: Checks) -> PublicDataset:
+    def _counted(self, did: Did, kind: str, spreads: Spreads, checks: Checks, words: Words) -> PublicDataset:
         distrusted, bad = distrusted_copies(checks), bad_at(checks)
         groups = []
         for file, (spread, amount) in self._sums.of_files(bad).items():
             if spread.visibility == SHOWN and did in (file, *spread.datasets) and _take_out(spreads, spread, amount):
-                groups.append(self._group(spread, amount, distrusted | bad[file]))
-        groups += [self._group(spread, amount, distrusted) for spread, amount in spreads.items()]
-        found = holdings(groups, checks)
+                groups.append(self._group(spread, amount, words, distrusted | bad[file]))
+        groups += [self._group(spread, amount, words, distrusted) for spread, amount in spreads.items()]
+        found = holdings(groups, checks, words)
         home = self._charter.home(did.scope)
         return PublicDataset(
             did,
@@ -104,28 +120,25 @@ class Counting:
             copies=len([holding for holding in found if holding.is_whole]),
             holdings=found,
             reports=reports(checks, self._me.name),
+            spoilt=sum(group.files for group in groups if group.is_spoilt),
         )
 
-    def _group(self, spread: Spread, amount: FileSum, bad: Collection[Rse]) -> FileGroup:
-        available = self._at(spread.available_at([SHOWN]))
-        right = {place for place in available if place.rse not in bad}
-        ungranted = {place for place in right if not self._may_state(place.rse.instance, spread.scope, spread.prefix)}
-        counted = right - {place for place in ungranted if place.rse.instance != self._me.name}
-        known = available | self._at(at.rse_id for at in spread.replicas if not at.archive)
-        return FileGroup(amount.files, amount.bytes, frozenset(counted), frozenset(ungranted), frozenset(known))
-
-    def _at(self, rse_ids: Iterable[str]) -> set[CountedRse]:
-        return {self.rses[rse_id] for rse_id in rse_ids if rse_id in self.rses}
-
-    def _may_state(self, name: str, scope: str, prefix: str) -> bool:
-        if (asked := (name, scope, prefix)) not in self._may:
-            instance = self._charter.by_name(name)
-            self._may[asked] = (
-                instance is not None
-                and not instance.is_closed
-                and self._catalogue.rulings.may(instance, scope, prefix, REPLICA).effective
-            )
-        return self._may[asked]
+    def _group(self, spread: Spread, amount: FileSum, words: Words, bad: Collection[Rse]) -> FileGroup:
+        definition = self.definition
+        reasons = definition.reasons(spread, amount.example, words, bad)
+        available = definition.at(spread.available_at([SHOWN]))
+        at_members = {place for place in available if place.excluded not in (LEFT, SILENT)}
+        return FileGroup(
+            amount.files,
+            amount.bytes,
+            counted=frozenset(place for place, reason in reasons.items() if not reason),
+            ungranted=frozenset(
+                place for place in reasons if not (place.excluded or definition.has_grant(place, spread))
+            ),
+            known=frozenset(available | definition.at(at.rse_id for at in spread.replicas if not at.archive)),
+            reasons=reasons,
+            is_spoilt=bool(at_members) and at_members.isdisjoint(reasons),
+        )
 
 
 def _shown(files: Iterable[tuple[Spread, FileSum]]) -> Spreads:
@@ -166,14 +179,6 @@ def count(tx: RucioTransaction, did: Did) -> list[PublicDataset]:
 # however large it is.
 
 
-class CountedRse(NamedTuple):
-    """Describes an RSE that others can read."""
-
-    rse: Rse
-    organisation: str
-    is_tape: bool
-
-
 class FileGroup(NamedTuple):
     """Describes files that are available at the same RSEs."""
 
@@ -184,17 +189,21 @@ class FileGroup(NamedTuple):
     """The RSEs whose instance may not state these replicas. Only own RSEs are in both."""
     known: frozenset[CountedRse]
     """All these, and the RSEs where the files are bad."""
+    reasons: Mapping[CountedRse, str]
+    """For each RSE where they are not bad why they do not count; empty where they do."""
+    is_spoilt: bool
+    """Whether checks have found them bad at all members that have them."""
 
 
 Checks = Mapping[Rse, SignedCheck]
 
 
-def holdings(groups: Sequence[FileGroup], checks: Checks) -> tuple[Holding, ...]:
+def holdings(groups: Sequence[FileGroup], checks: Checks, words: Words) -> tuple[Holding, ...]:
     """Returns what each organisation has, the one with the most files first."""
     by_organisation: dict[str, list[CountedRse]] = {}
     for place in sorted({place for group in groups for place in group.known}):
         by_organisation.setdefault(place.organisation, []).append(place)
-    found = (_holding(name, rses, groups, checks) for name, rses in by_organisation.items())
+    found = (_holding(name, rses, groups, checks, words) for name, rses in by_organisation.items())
     return tuple(sorted(found, key=lambda holding: (-holding.files, holding.organisation)))
 
 
@@ -237,18 +246,25 @@ def _unanswered(checks: Checks) -> Iterator[tuple[Rse, DamageReport]]:
                     yield rse, DamageReport(reporter.instance, check.checked_ms, rse.rse, file.scope, file.name)
 
 
-def _holding(name: str, rses: Sequence[CountedRse], groups: Sequence[FileGroup], checks: Checks) -> Holding:
-    by_rse = {
-        place: RseHolding(
-            place.rse.instance,
-            place.rse.rse,
-            place.is_tape,
-            *_held(groups, {place}),
-            sum(group.files for group in groups if place in group.ungranted),
-            checks.get(place.rse),
-        )
-        for place in rses
-    }
+def _rse_holding(place: CountedRse, groups: Sequence[FileGroup], checks: Checks, words: Words) -> RseHolding:
+    uncounted = [group for group in groups if group.reasons.get(place)]
+    return RseHolding(
+        place.rse.instance,
+        place.rse.rse,
+        place.is_tape,
+        *_held(groups, {place}),
+        ungranted=sum(group.files for group in groups if place in group.ungranted),
+        check=checks.get(place.rse),
+        uncounted=sum(group.files for group in uncounted),
+        reason=max((group.reasons[place] for group in uncounted), key=rank, default=""),
+        is_assumed=place.rse not in words and any(place in group.counted for group in groups),
+    )
+
+
+def _holding(
+    name: str, rses: Sequence[CountedRse], groups: Sequence[FileGroup], checks: Checks, words: Words
+) -> Holding:
+    by_rse = {place: _rse_holding(place, groups, checks, words) for place in rses}
     files, size = _held(groups, rses)
     on_disk, _ = _held(groups, {place for place in rses if not place.is_tape})
     on_tape, _ = _held(groups, {place for place in rses if place.is_tape})

@@ -6,7 +6,13 @@ from collections.abc import Iterable
 from datetime import datetime, timezone
 from typing import Any, NamedTuple, Optional
 
+from nsync.core.namespace import checks
+from nsync.core.namespace.checks import SignedCheck
+from nsync.preservation.copies.reasons import rank
 from nsync.preservation.copies.tables import MIXED, Holding, PublicDataset, RseHolding
+
+METHODS = {"listed": "stored checksums only", "opened": "files opened", "read": "all bytes read"}
+"""What a check has done, the weakest first."""
 
 
 class CopyHolder(NamedTuple):
@@ -24,6 +30,12 @@ class CopyHolder(NamedTuple):
     """How many of its replicas were found bad, and are not replaced yet."""
     ungranted: int
     """How many of its replicas have no grant."""
+    reason: str = ""
+    """If it has no copy, why some of its replicas do not count (`reasons`)."""
+    is_assumed: bool = False
+    """Whether replicas count although it has not said that they are held."""
+    method: Optional[str] = None
+    """The weakest of METHODS among its checks."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns what anybody may know of it."""
@@ -35,6 +47,9 @@ class CopyHolder(NamedTuple):
             "medium": self.medium if self.files else None,
             "checked": iso_time(self.checked_ms),
             "bad_files": self.bad_files,
+            "method": None if self.checked_ms is None else self.method,
+            "not_counted": self.reason or None,
+            "assumed": self.is_assumed,
         }
 
 
@@ -83,7 +98,21 @@ def holder_of(holding: Holding, files: int) -> CopyHolder:
         checked_ms,
         bad,
         ungranted,
+        reason="" if holding.is_whole else max((at.reason for at in holding.rses), key=rank, default=""),
+        is_assumed=any(at.is_assumed for at in holding.rses),
+        method=_weakest(method_of(at.check) for at in holding.rses if at.check and at.files),
     )
+
+
+def method_of(check: SignedCheck) -> str:
+    """Returns the key of METHODS for a check."""
+    if check.method == checks.BY_READING:
+        return "read"
+    return "opened" if check.is_opened else "listed"
+
+
+def _weakest(methods: Iterable[Optional[str]]) -> Optional[str]:
+    return min(filter(None, methods), key=list(METHODS).index, default=None)
 
 
 def bad_files(at: RseHolding, files: int) -> int:
@@ -91,7 +120,7 @@ def bad_files(at: RseHolding, files: int) -> int:
     that Rucio has replaced since. The check of a single file can be that of its whole dataset."""
     if at.check is None:
         return 0
-    right = max(at.files, at.ungranted)
+    right = max(at.files + at.uncounted, at.ungranted)
     return min(files - right, max(at.check.undeclared, min(at.check.bad_files, at.check.files - right)))
 
 
@@ -104,6 +133,9 @@ def _added(one: CopyHolder, other: CopyHolder) -> CopyHolder:
     with_files = [holder for holder in (one, other) if holder.files] or [one]
     media, times = {holder.medium for holder in with_files}, [holder.checked_ms for holder in with_files]
     return one._replace(
+        reason=max(one.reason, other.reason, key=rank),
+        is_assumed=one.is_assumed or other.is_assumed,
+        method=_weakest([one.method, other.method]),
         medium=media.pop() if len(media) == 1 else MIXED,
         checked_ms=None if None in times else min(ms or 0 for ms in times),
         **{name: getattr(one, name) + getattr(other, name) for name in ("datasets", "files", "bad_files", "ungranted")},

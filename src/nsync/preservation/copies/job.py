@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Collection
 from hashlib import blake2b
 from itertools import groupby
 from operator import itemgetter
@@ -19,11 +20,12 @@ from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
+from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums, replica_grants
 from nsync.rucio_bridge.sums.table import holders_at
 from nsync.rucio_bridge.tables import opendata
-from nsync.store import due, schema
+from nsync.store import comparisons, due, schema
 from nsync.store.due import DueRow
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
@@ -47,6 +49,11 @@ class Recount(NamedTuple):
     basis: Optional[bytes] = None
     """The basis, if it has changed."""
 
+    @property
+    def dids(self) -> set[Did]:
+        """Returns the datasets and files that were counted."""
+        return {row.did for row in self.datasets}
+
 
 def read_due(sums: Sums) -> Optional[Recount]:
     """Counts the datasets that have waited longest; None if none is due. It writes nothing."""
@@ -68,6 +75,8 @@ def record(tx: RucioTransaction, found: Recount, now_ms: int) -> None:
     """Stores what `read_due` has found."""
     if found.basis is not None:
         _change_basis(tx, found.basis)
+        note_rses(tx)  # a member may have left, or be heard no more
+    _note_spoilt(tx, found.datasets.values())
     for row in found.gone:
         if row.did_type == fields.CONTAINER:
             copies.link(tx.connection, tx.charter, row.did, ())
@@ -75,6 +84,16 @@ def record(tx: RucioTransaction, found: Recount, now_ms: int) -> None:
     copies.save(tx.connection, {**found.datasets, **listed, **dict.fromkeys(found.gone)}, now_ms)
     for row, datasets in found.containers.items():
         copies.link(tx.connection, tx.charter, row.did, datasets)
+
+
+def _note_spoilt(tx: RucioTransaction, datasets: Collection[PublicDataset]) -> None:
+    """Lets the collections be compared again in which files have lost or regained a right
+    replica."""
+    before = comparisons.spoilt_datasets(tx.connection) if datasets else {}
+    if changed := [dataset.did for dataset in datasets if dataset.spoilt != before.get(dataset.did, 0)]:
+        above = DueCollections(tx, datasets_too=False)
+        above.add_above(changed)
+        above.mark()
 
 
 def has_old_basis(tx: RucioTransaction) -> bool:
@@ -106,7 +125,9 @@ def _basis(tx: RucioTransaction, counting: Counting) -> bytes:
     members = [_digest(member.name, member.organisation, member.is_closed) for member in tx.charter.instances]
     members += [_digest(home.name, sorted(home.scopes)) for home in tx.charter.organisations]
     grants = {name: _digest(*its) for name, its in groupby(replica_grants(tx.catalogue), itemgetter(0))}
-    rses = {rse_id: _digest(place, grants.get(place.rse.instance)) for rse_id, place in counting.rses.items()}
+    rses = {
+        rse_id: _digest(place, grants.get(place.rse.instance)) for rse_id, place in counting.definition.rses.items()
+    }
     return json.dumps([sorted(members), rses], sort_keys=True).encode()
 
 

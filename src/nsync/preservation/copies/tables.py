@@ -46,6 +46,12 @@ class RseHolding(NamedTuple):
     """How many files are there without a grant of `replica`. They count only at the instance
     itself, since it cannot tell others when they go."""
     check: Optional[SignedCheck] = None
+    uncounted: int = 0
+    """How many files are there, were not found bad, and are no copy."""
+    reason: str = ""
+    """Why they are none (`reasons`)."""
+    is_assumed: bool = False
+    """Whether files count although their holder has not said that they are held."""
 
 
 class Holding(NamedTuple):
@@ -88,6 +94,8 @@ class PublicDataset(NamedTuple):
     reports: tuple[DamageReport, ...] = ()
     counted_ms: int = 0
     """0 if it was never counted."""
+    spoilt: int = 0
+    """Of how many files every replica was found bad."""
 
 
 class CopyCount(NamedTuple):
@@ -315,7 +323,16 @@ def _result(dataset: PublicDataset) -> tuple[Any, ...]:
     """Returns the values for the columns that `due.COUNTS` saves."""
     holdings = json.dumps(dataset.holdings)
     reports = json.dumps(dataset.reports) if dataset.reports else None
-    return dataset.did_type, dataset.home, dataset.files, dataset.bytes, dataset.copies, holdings, reports
+    return (
+        dataset.did_type,
+        dataset.home,
+        dataset.files,
+        dataset.bytes,
+        dataset.copies,
+        holdings,
+        reports,
+        dataset.spoilt,
+    )
 
 
 def _dataset(row: Row[Any]) -> PublicDataset:
@@ -323,7 +340,15 @@ def _dataset(row: Row[Any]) -> PublicDataset:
     reports = tuple(map(DamageReport._make, json.loads(row.reports or "[]")))
     numbers = (row.files, row.bytes, row.copies)
     return PublicDataset(
-        Did(row.scope, row.name), row.type, row.home, row.due > 0, *numbers, holdings, reports, row.counted_ms
+        Did(row.scope, row.name),
+        row.type,
+        row.home,
+        row.due > 0,
+        *numbers,
+        holdings,
+        reports,
+        row.counted_ms,
+        row.spoilt,
     )
 
 
@@ -336,7 +361,7 @@ def _holding(values: Iterable[Any]) -> Holding:
 
 
 def _rse_holding(values: Iterable[Any]) -> RseHolding:
-    holding = RseHolding._make(values)
+    holding = RseHolding(*values)  # an earlier release has stored fewer
     if holding.check is None:
         return holding
     check = SignedCheck(*holding.check)

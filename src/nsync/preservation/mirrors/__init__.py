@@ -9,7 +9,7 @@ rules, each with the row that names it. So any process may go on where another o
 Each mirror has rules of its own, and only `nsync mirror remove` ends them. Nothing that another
 instance says does.
 
-    manage.py       what `nsync mirror` does: list, add and remove
+    manage.py       what `nsync mirror` does: list and add
     job.py          what the node does for data that come later
     checks.py       what `nsync status` says
     tables.py       the mirrors and their datasets
@@ -19,7 +19,6 @@ instance says does.
     routes.py       whether a transfer can reach an RSE
     moves.py        a mirror that goes to other RSEs, and rules that somebody has moved
     rules.py        makes and ends the rules
-    last_copies.py  what the federation would lose with a mirror
     progress.py     how far a mirror is, and what is wrong with it
     causes.py       why a rule does not get on
     visibility.py   why others do not see the copies

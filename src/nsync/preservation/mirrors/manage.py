@@ -2,7 +2,8 @@
 
 reports   tells how far each mirror is, and what is wrong with it
 add       checks what was typed, shows what it would copy, asks, and makes the rules
-remove    ends the rules, unless the federation would lose more than the operator allows
+
+`letting_go.commands` removes a mirror.
 """
 
 from __future__ import annotations
@@ -23,11 +24,9 @@ from nsync.failpoints import failpoint
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.copies import selection
-from nsync.preservation.mirrors import last_copies, moves, plan, progress, refusals, rules, tables, targets, visibility
-from nsync.preservation.mirrors.last_copies import MirrorLoss
+from nsync.preservation.mirrors import moves, plan, progress, refusals, rules, tables, targets, visibility
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.progress import MirrorAmounts
-from nsync.preservation.mirrors.rules import EndedRules
 from nsync.preservation.mirrors.tables import LEFT_OUT, Mirror, MirrorChoice, MirrorProblem
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host.engine import get_engine
@@ -96,6 +95,7 @@ def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str, checks_
     """Reports a mirror within a snapshot. To check the grants, it reads the name of each file."""
     taken = tables.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
     problems = progress.problems(tx, mirror, utc_now()) + progress.bad_files(tx, mirror)
+    problems += progress.unconfirmed(tx, mirror)
     problems += visibility.problems(
         tx, mirror, (row.did for row in taken) if checks_grants else (), shared_expression, wall_ms()
     )
@@ -357,50 +357,3 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
         dialogue.warn(f"the account {mirror.account} has only {size(int(quota))} of quota left there; run '{command}'")
     for problem in visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms()):
         dialogue.warn(f"{problem.text}; {worded(problem.fix)}")
-
-
-# ---- removing
-
-
-class RemovedMirror(NamedTuple):
-    """Says what a removal has done."""
-
-    rules: EndedRules
-    loss: MirrorLoss
-
-
-def remove(
-    host: MirrorHost, name: str, dialogue: Dialogue, second_too: bool = False, last_too: bool = False
-) -> RemovedMirror:
-    """Ends the rules that a mirror has made, and forgets it. Raises ConfigError, and changes
-    nothing, if a file would be left with no other holder, or with one, and that is not allowed."""
-    database = host.database
-
-    def allowed_loss() -> MirrorLoss:
-        with database.reading() as tx:
-            return _allowed(last_copies.loss(tx, name), second_too, last_too)
-
-    with database.reading() as tx:
-        taken = progress.amounts(tx, mirror_named(tx.connection, name)).taken
-    loss = allowed_loss()
-    dialogue.note(f"mirror {name} has {taken}. The reaper may then delete {counted(loss.files, 'file')} here")
-    if loss.last or loss.second:
-        dialogue.warn(_risk(loss))
-    dialogue.confirm(f"End the rules of mirror {name}?")
-    loss = allowed_loss()  # the question may have waited for long
-    return RemovedMirror(rules.end(database, name), loss)
-
-
-def _allowed(loss: MirrorLoss, second_too: bool, last_too: bool) -> MirrorLoss:
-    if not last_too and (loss.last or (loss.second and not second_too)):
-        raise ConfigError(
-            f"nothing is removed: {_risk(loss)}. Let another organisation mirror the data first, give them a rule of"
-            f" your own ('rucio rule add'), or add {'--last-copies' if loss.last else '--second-copies'} to let them go"
-        )
-    return loss
-
-
-def _risk(loss: MirrorLoss) -> str:
-    if loss.last:
-        return f"this may be the last copy of {counted(loss.last, 'file')}, such as {loss.example}"
-    return f"only one organisation would be left with {counted(loss.second, 'file')}, such as {loss.example}"

@@ -27,6 +27,7 @@ from nsync.preservation.mirrors.tables import (
     MirrorProblem,
 )
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables import replica_marks
 from nsync.store import schema
 from nsync.wording import counted, size
 
@@ -52,6 +53,14 @@ _BAD_FILES = sql(
         SELECT 1 FROM locks k JOIN nsync_mirrored m ON m.rule_id = k.rule_id AND m.mirror = :mirror
         WHERE k.scope = b.scope AND k.name = b.name AND replace(CAST(k.rse_id AS VARCHAR(36)), '-', '') = b.rse_id
     ) ORDER BY b.scope, b.name LIMIT 1
+    """
+)
+_UNCONFIRMED = sql(
+    f"""
+    SELECT count(*) FROM nsync_replica_mark t WHERE t.run = '' AND EXISTS (
+        SELECT 1 FROM locks k JOIN nsync_mirrored m ON m.rule_id = k.rule_id AND m.mirror = :mirror
+        WHERE {replica_marks.is_about("t", "k")}
+    )
     """
 )
 
@@ -112,6 +121,15 @@ def bad_files(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
         f"{counted(count, 'copied file')} {'is' if count == 1 else 'are'} missing or damaged, such as {scope}:{name}"
     )
     return [MirrorProblem("bad-file", found, "'nsync verify' says why it is not repaired")]
+
+
+def unconfirmed(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
+    """Reports the files that Rucio takes for copied only because their rows came back (R7.17)."""
+    if not replica_marks.has_unconfirmed(tx.connection):
+        return []
+    count = tx.connection.execute(_UNCONFIRMED, {"mirror": mirror.name}).scalar_one()
+    found = f"the rows of {counted(count, 'file')} came back from a backup or a log, and the bytes may be gone"
+    return [MirrorProblem("unconfirmed", found, "'nsync verify' checks and repairs them")] if count else []
 
 
 def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime) -> Iterator[MirrorProblem]:
@@ -192,7 +210,10 @@ def _notes(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
         yield MirrorProblem("expires", f"the rule for {named} has got a lifetime", fix, is_note=True)
     if named := _named(tx, mirror, _IS_RULED & ~IS_PUBLIC):
         text = f"not public any more: {named}. The copies stay, and count against the budget"
-        fix = "'nsync log' shows who changed it. To let a copy go, end its rule with 'rucio rule remove'"
+        fix = (
+            "'nsync log' shows who changed it. 'nsync did release' lets withdrawn data go, and"
+            f" 'nsync mirror remove {mirror.name}' all copies"
+        )
         yield MirrorProblem("not-public", text, fix, is_note=True)
 
 

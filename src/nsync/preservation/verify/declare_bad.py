@@ -33,7 +33,7 @@ from nsync.preservation.verify.local_copies import FileCopy
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.sidecar import is_sidecar
-from nsync.rucio_bridge.tables import rse_rows
+from nsync.rucio_bridge.tables import replica_marks, rse_rows
 from nsync.rucio_bridge.tables.lookup import utc_now
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.tables.scope_names import swapped
@@ -120,6 +120,7 @@ def declare(tx: RucioTransaction, bad: FileCopy, finding: str) -> None:
     named = {"scope": _scope(bad.did), "name": bad.did.name, "rse_id": bad.rse_id}
     reason, issuer = f"nsync verify: {finding}", InternalAccount(ISSUER)
     declare_bad_file_replicas([dict(named)], reason, issuer, BadFilesStatus.BAD, force=True, session=tx.session)
+    replica_marks.confirm(tx.connection, bad.rse_id, [bad.did])  # its state says the rest
     failpoint("verify-declared")
     update_rules_for_bad_replica(**named, nowait=True, session=tx.session, logger=lambda *_: None)
     tx.session.flush()

@@ -26,6 +26,7 @@ from nsync.preservation.verify.progress import CheckProgress
 from nsync.preservation.verify.repair import Repairer
 from nsync.preservation.verify.request import VerifyRequest, VerifyWatcher
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables import replica_marks
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
 AHEAD_PER_THREAD = 8
@@ -142,6 +143,7 @@ class Scan:
             counted = page._replace(copies=[copy for copy in page.copies if copy.did not in gone])
             self._shared.finish(tx, page.claim, lambda check: _with_page(check, counted, outcomes, judged))
         bad_copies.store(tx, page.rse.id, bad, ended)
+        replica_marks.confirm(tx.connection, page.rse.id, [did for did, is_right in judged.items() if is_right])
         return judged
 
     # ---- the guard

@@ -19,6 +19,7 @@ from sqlalchemy import Connection, text
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
 from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.tables.replica_marks import is_protected_sql
 from nsync.rucio_bridge.tables.rse_names import FORMER
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.sql.bound_rows import has_row
@@ -53,6 +54,8 @@ class CapturedTable(NamedTuple):
     shared: str
     """The SQL condition for a row that may be shared. `{row}` stands for the row, `{schema}`
     for the schema of nsync's tables: empty, or with a dot at its end."""
+    condition: str = ""
+    """An SQL condition on `{row}`. An update is also captured if it makes that true or false."""
 
     @property
     def events(self) -> tuple[str, ...]:
@@ -150,7 +153,9 @@ _TABLES = (
     CapturedTable("did_meta", DID, _DID, ("meta",), _SHARED),
     CapturedTable("contents", ATTACHMENT, _EDGE, (), _SHARED),
     CapturedTable("archive_contents", CONSTITUENT, _EDGE, (), _SHARED),
-    CapturedTable("replicas", REPLICA, (*_DID, "rse_id"), ("state", "path", "bytes"), _MIRRORED),
+    CapturedTable(
+        "replicas", REPLICA, (*_DID, "rse_id"), ("state", "path", "bytes"), _MIRRORED, is_protected_sql("{row}")
+    ),
     CapturedTable("dids_opendata", DID, _DID, ("state",), _ALL),
     CapturedTable("dids_opendata_doi", DID, _DID, ("doi",), _ALL),
     CapturedTable(release.RECORD_TABLE, DID, _DID, ("record_id",), _ALL),

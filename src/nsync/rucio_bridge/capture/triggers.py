@@ -50,8 +50,11 @@ def _trigger(table: CapturedTable, event: str) -> Trigger:
     row = "OLD" if event == "DELETE" else "NEW"
     when = table.shared.format(row=row, schema="")
     if event == "UPDATE":
-        when = f"({' OR '.join(f'OLD.{c} IS NOT NEW.{c}' for c in table.columns)}) AND {when}"
-    of = f" OF {', '.join(table.columns)}" if event == "UPDATE" else ""
+        changes = [f"OLD.{column} IS NOT NEW.{column}" for column in table.columns]
+        if table.condition:
+            changes.append(f"{table.condition.format(row='OLD')} <> {table.condition.format(row='NEW')}")
+        when = f"({' OR '.join(changes)}) AND {when}"
+    of = f" OF {', '.join(table.columns)}" if event == "UPDATE" and not table.condition else ""
     into = ", ".join("abcd"[: len(table.names)])
     values = ", ".join(f"{row}.{name}" for name in table.names)
     name = f"{PREFIX}{table.table}_{event.lower()}"

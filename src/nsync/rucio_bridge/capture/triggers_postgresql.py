@@ -120,6 +120,9 @@ def _source(table: CapturedTable, event: str) -> str:
     if event != "UPDATE":
         return "changed"
     columns = ", ".join((*table.names, *(f"{c}::text" if c in _JSON else c for c in table.columns)))
+    if table.condition:
+        now, before = (table.condition.format(row=rows) for rows in ("changed", "was"))
+        return f"(SELECT {columns}, {now} FROM changed EXCEPT SELECT {columns}, {before} FROM was)"
     return f"(SELECT {columns} FROM changed EXCEPT SELECT {columns} FROM was)"
 
 

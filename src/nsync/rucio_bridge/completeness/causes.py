@@ -13,11 +13,13 @@ from nsync.core.namespace.keys import Did, Fact, Replica
 from nsync.core.namespace.storage import DOWN
 from nsync.rucio_bridge import changed_fields, parked
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.rucio_bridge.sums.values import CauseCount
 from nsync.rucio_bridge.tables.metadata import is_json
 from nsync.store import comparisons as codes
 from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE, Verdict
+from nsync.store.peers.freshness import LEFT
 
 TEXT_CHARS_MAX = 600
 """How long the example of a cause may be."""
@@ -61,13 +63,17 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
     stated = tx.catalogue.about([did])[did].slots
     foreign = [key for key in stated if isinstance(key, Replica) and key.rse.instance != tx.me.name]
     entries = tx.catalogue.entries([*foreign, *(replica.rse for replica in foreign)])
-    fix = ""
+    fix, absent = "", absent_instances(tx)
     for replica in foreign:
         entry, rse = entries.get(replica), entries.get(replica.rse)
         if isinstance(entry, ReplicaEntry) and entry.state == fields.AVAILABLE and isinstance(rse, RseEntry):
-            if DOWN not in rse.attributes:
+            if replica.rse.instance in absent:
+                why = "has left" if absent[replica.rse.instance] == LEFT else "has not been heard for too long"
+                fix = f"{replica.rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add'"
+            elif DOWN not in rse.attributes:
                 return FIX_UNREADABLE_HERE
-            fix = f"{replica.rse.instance} has closed {replica.rse.rse} for reading; this ends with its downtime"
+            else:
+                fix = f"{replica.rse.instance} has closed {replica.rse.rse} for reading; this ends with its downtime"
     return fix
 
 

@@ -13,22 +13,16 @@ from nsync.core.catalogue.inventory import is_compared, keeper_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact, Replica, Rse, Scope, child_of, did_of
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.storage import readable
 from nsync.rucio_bridge.sums import table as sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables import opendata, scope_names
 from nsync.rucio_bridge.tables.lookup import Names, internal
-from nsync.rucio_bridge.tables.rows import Rows
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.due import COMPARISONS, COUNTS, add_to_counts, recount_all
-from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, has_row, same
 from nsync.store.sql.queries import chunks
-
-_READABLE = "readable RSEs"
-"""The name of the stored value with the RSEs that could be read at the last check."""
 
 
 class DueCollections:
@@ -145,17 +139,9 @@ def begin_sums(tx: RucioTransaction) -> bool:
     return False
 
 
-def readable_rses(rows: Rows) -> dict[str, bool]:
-    """Returns the ids of the RSEs that can be read here, each with whether others can read it
-    too."""
-    shared, found = rows.shared_rse_ids(), rows.session.execute(_READABLE_RSES)
-    return {id_: bool(is_foreign or (has_wan and id_ in shared)) for id_, is_foreign, has_wan in found}
-
-
 def note_rses(tx: RucioTransaction) -> None:
     """Marks the collections with files at RSEs that can be read now, or no longer."""
-    now = readable_rses(tx.rows)
-    before = json.loads(named_values.read(tx.connection, _READABLE) or b"{}")
+    now, before = readable.readable_rses(tx), readable.noted(tx.connection)
     if now == before:
         return
     changed = {rse_id for rse_id, _ in now.items() ^ before.items()}
@@ -165,7 +151,7 @@ def note_rses(tx: RucioTransaction) -> None:
         # The sums of those that are due may not name the RSE yet, and may be being compared.
         COMPARISONS.mark_all(tx.connection, schema.comparison.c.due > 0)
         COMPARISONS.mark(tx.connection, due.found)
-    named_values.write(tx.connection, _READABLE, json.dumps(now, sort_keys=True).encode())
+    readable.note(tx.connection, now)
 
 
 _PUBLIC_TABLES = (schema.comparison, schema.dataset)
@@ -209,15 +195,3 @@ def _above(sql: KeyedSql) -> str:
 
 
 _ABOVE = BoundQuery(("scope", "name", "with_content boolean"), _above)
-_WAN, _LAN = release.priority_sql("p.read_wan"), release.priority_sql("p.read_lan")
-_READABLE_RSES = text(
-    f"""
-    SELECT replace(CAST(s.id AS VARCHAR(36)), '-', ''),
-        EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = s.id AND a.key = '{ORIGIN}'),
-        EXISTS (SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND {_WAN} IS NOT NULL)
-    FROM rses s
-    WHERE NOT s.deleted AND s.availability_read AND EXISTS (
-        SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND coalesce({_WAN}, {_LAN}) IS NOT NULL
-    )
-    """
-)

@@ -19,7 +19,7 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable
 from nsync.rucio_bridge.completeness.digests import AS_KEEPER, AS_PEER, THOROUGH, Member, RowDigester
-from nsync.rucio_bridge.completeness.due import readable_rses
+from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, files_in
 from nsync.store import comparisons as codes
@@ -27,6 +27,7 @@ from nsync.store import withheld
 from nsync.store.comparisons import COMPLETE, NOT_COMPARED, UNSTATED, Verdict
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql.queries import chunks
+from nsync.wording import counted
 
 PART_ROOTS = 16
 """How many collections are read together."""
@@ -46,7 +47,8 @@ class Inspector:
 
     def __init__(self, sums: Sums, digester: RowDigester) -> None:
         self.tx, self.sums, self.digester = sums.tx, sums, digester
-        self.rses = readable_rses(self.tx.rows)
+        self.rses = readable_rses(self.tx)
+        self.spoilt = codes.spoilt_datasets(self.tx.connection)
 
     def inspect(self, roots: Collection[Did]) -> Iterator[dict[Did, Inspected]]:
         """Compares some collections at a time, as long as the caller takes the results."""
@@ -92,6 +94,7 @@ class _Inspection:
         # What only the home itself can read is not open.
         self.rse_ids = {rse_id for rse_id, is_shared in inspector.rses.items() if is_shared or not self.is_keeper}
         self.archives = (SHOWN, SUSPENDED) if self.is_keeper else (SHOWN, SUSPENDED, PRIVATE)
+        self.spoilt = inspector.spoilt
         self.causes = Causes()
         self.collections: dict[Did, int] = {}
         """The collection and those in it, each with how many DIDs it holds."""
@@ -170,6 +173,9 @@ class _Inspection:
         for spread, amount in files_in(ranges):
             if self.rse_ids.isdisjoint(spread.available_at(self.archives)):
                 self._add_unreadable(Did(spread.scope, amount.example), amount.files)
+        for did in sorted(self.spoilt.keys() & below.keys()):
+            text = f"checks have found every shared replica of {counted(self.spoilt[did], 'file')} of {did} bad"
+            self.causes.add(codes.UNREADABLE, text, f"'nsync copies {did}' names them", self.spoilt[did])
         return added(digest.inventory for digest in digests)
 
     def _add_unreadable(self, did: Did, files: int) -> None:

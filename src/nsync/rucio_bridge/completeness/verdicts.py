@@ -19,8 +19,9 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable
-from nsync.rucio_bridge.completeness.due import DueCollections, readable_rses
+from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.content import ContentReader
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
@@ -92,7 +93,7 @@ class CurrentVerdicts:
         if not entries:
             return {}
         found, rows = {}, ContentReader(self._tx, with_entries=True).named(entries)
-        readable = readable_rses(self._tx.rows)
+        readable = readable_rses(self._tx)
         troubles = Troubles(self._tx, entries)
         for did, entry in entries.items():
             causes, file = Causes(), rows.get(did)

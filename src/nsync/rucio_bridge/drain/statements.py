@@ -25,7 +25,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.sharing import is_public
-from nsync.rucio_bridge.tables import metadata
+from nsync.rucio_bridge.tables import metadata, replica_marks
 from nsync.store import schema, withheld
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in
@@ -61,7 +61,10 @@ class StatementMaker:
         allowed = self.catalogue.allowed_statements(self.me, wanted.values())
         untrue = self._untrue_replicas(wanted.keys() - {s.key for s in allowed}, rows, shown)
         others = self._replicas_of_other_files(allowed, rows, shown)
-        allowed = [s for s in allowed if s.key not in others]
+        asserted = {keys.fact_of(s.key) for s in allowed if isinstance(s, Assert)}
+        available = [fact for fact in asserted if getattr(rows.get(fact), "state", None) == fields.AVAILABLE]
+        unconfirmed = replica_marks.unconfirmed_among(self.rows, available)
+        allowed = [s for s in allowed if s.key not in others and keys.fact_of(s.key) not in unconfirmed]
         refused = self._refused(allowed, shown)
         unshared = self._unshared_dids(rows, shown, {s.key for s in allowed}, refused)
         left_out = {

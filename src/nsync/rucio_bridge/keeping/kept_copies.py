@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from itertools import groupby
 from typing import NamedTuple
 
@@ -12,7 +12,10 @@ from sqlalchemy.orm import Session
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
+from nsync.rucio_bridge.storage import readable
+from nsync.rucio_bridge.tables.replica_marks import plain_id
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.store.sql.bound_rows import has_row
 
 COUNT_MAX = 10_000
 """How many files of one rule are counted for a summary, which must not take longer with a
@@ -35,7 +38,7 @@ class KeptFile(NamedTuple):
     rses: tuple[str, ...]
     """Where the rule locks it."""
     may_be_last: bool
-    """Tells whether no other instance offers an available replica."""
+    """Tells whether no other member offers a replica that can be read."""
 
 
 class KeptGroup(NamedTuple):
@@ -48,12 +51,13 @@ class KeptGroup(NamedTuple):
     """How many of these may be the last copies."""
 
 
-class Released(NamedTuple):
-    """Counts the files that rules do not keep any more."""
+class LockChoice(NamedTuple):
+    """Selects locks of one rule."""
 
-    files: int
-    last: int
-    """Counts those that may be the last copies, and have no other rule that lasts."""
+    rule_id: str
+    where: str = "TRUE"
+    """An SQL condition on a lock `k`."""
+    values: Mapping[str, str] = {}
 
 
 def listing(connection: Connection) -> Iterator[KeptFile]:
@@ -72,21 +76,37 @@ def groups(connection: Connection) -> list[KeptGroup]:
     return found
 
 
-def release(session: Session, dids: Collection[str], last_too: bool) -> Released:
+def _stands_for_all(did: str, keeping: Keeping) -> bool:
+    return did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{name}" for name in keeping.names))
+
+
+def locks_of(session: Session, dids: Collection[str]) -> list[LockChoice]:
+    """Returns the locks that `release` would end."""
+    found = []
+    for keeping in containers.keepings(session.connection()):
+        rules = session.scalars(_RULE_IDS, {"container": keeping.container}).all()
+        for did in dids:
+            scope, _, name = did.partition(":")
+            where = _IS_KEPT if _stands_for_all(did, keeping) else f"k.scope = :scope AND k.name = :name AND {_IS_KEPT}"
+            values = {"dataset": keeping.dataset, "scope": scope, "name": name}
+            found += [LockChoice(rule_id, where, values) for rule_id in rules]
+    return found
+
+
+def release(session: Session, dids: Collection[str]) -> int:
     """Lets Rucio's judge unlock kept files: those among `dids`, and all that the rules of these
-    collections keep. Raises ConfigError if a DID stands for none, or without `last_too` if a last
-    copy would lose its last rule; the transaction must then be rolled back."""
-    known, files, last = containers.keepings(session.connection()), 0, 0
+    collections keep. Returns how many. Call it only behind the guard of R7.18. Raises ConfigError
+    if a DID stands for none; the transaction must then be rolled back."""
+    known, files = containers.keepings(session.connection()), 0
     for did in dids:
         scope, _, name = did.partition(":")
         before = files
         for keeping in known:
-            is_all = did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{name}" for name in keeping.names))
+            is_all = _stands_for_all(did, keeping)
             where = "" if is_all else "AND c.child_scope = :scope AND c.child_name = :name"
             values = {"dataset": keeping.dataset, "container": keeping.container, "scope": scope, "name": name}
             count = session.execute(text(f"SELECT count(*) {_KEPT} {where}"), values).scalar_one()
-            at_risk = f"SELECT count(*) {_KEPT} {where} AND {_IS_LAST} AND NOT {_HAS_ANOTHER_RULE}"
-            files, last = files + count, last + session.execute(text(at_risk), values).scalar_one()
+            files += count
             if count and is_all:
                 containers.end(session, keeping)
             elif count and containers.is_taken_over(session, keeping):
@@ -100,24 +120,22 @@ def release(session: Session, dids: Collection[str], last_too: bool) -> Released
                 containers.end_if_unused(session, keeping)
         if files == before:
             raise ConfigError(f"nothing is kept for {did}, and nothing is released; 'nsync did kept' lists what is")
-    if last and not last_too:
-        raise ConfigError(
-            f"nothing is released: no other instance offers {last} of these {files} files, and no lasting rule protects"
-            " them here. Give them a rule without a lifetime first ('rucio rule add'), or add --last-copies to let"
-            " them go"
-        )
-    return Released(files, last)
+    return files
+
+
+def _values(connection: Connection, keeping: Keeping) -> dict[str, str]:
+    return {"dataset": keeping.dataset, "container": keeping.container, "rses": " ".join(readable.noted(connection))}
 
 
 def _count(connection: Connection, keeping: Keeping, where: str) -> int:
     query = text(f"SELECT count(*) FROM (SELECT 1 {_KEPT} {where} LIMIT {COUNT_MAX}) found")
-    return int(connection.execute(query, {"dataset": keeping.dataset, "container": keeping.container}).scalar_one())
+    return int(connection.execute(query, _values(connection, keeping)).scalar_one())
 
 
 def _files(connection: Connection, keeping: Keeping, where: str, limit: str = "") -> Iterator[KeptFile]:
     query = text(_FILES.format(where=where, limit=limit)).execution_options(stream_results=not limit)
     origin, dataset = f"{keeping.scope}:{keeping.name}", f"{KEPT_SCOPE}:{keeping.dataset}"
-    with connection.execute(query, {"dataset": keeping.dataset, "container": keeping.container}) as rows:
+    with connection.execute(query, _values(connection, keeping)) as rows:
         for (did, rule, account, *why, is_last), its in groupby(rows, lambda row: row[:-1]):
             rses = tuple(row[-1] for row in its if row[-1] is not None)
             taken_from, changeset, since_ms = why
@@ -125,19 +143,18 @@ def _files(connection: Connection, keeping: Keeping, where: str, limit: str = ""
 
 
 _ITS_RULES = f"rules u WHERE u.scope = '{KEPT_SCOPE}' AND u.name = :container"
+_RULE_IDS = text(f"SELECT {plain_id('u.id')} FROM {_ITS_RULES}")
 _KEPT = f"FROM contents c WHERE c.scope = '{KEPT_SCOPE}' AND c.name = :dataset AND EXISTS (SELECT 1 FROM {_ITS_RULES})"
 _IS_LAST = f"""
     (SELECT 1 FROM replicas r JOIN rse_attr_map a ON a.rse_id = r.rse_id AND a.key = '{ORIGIN}'
-     WHERE r.scope = c.child_scope AND r.name = c.child_name AND CAST(r.state AS VARCHAR(1)) = 'A' LIMIT 1) IS NULL
+     WHERE r.scope = c.child_scope AND r.name = c.child_name AND CAST(r.state AS VARCHAR(1)) = 'A'
+     AND :rses LIKE '%' || {plain_id("r.rse_id")} || '%' LIMIT 1) IS NULL
     """
-_HAS_ANOTHER_RULE = f"""
-    EXISTS (
-        SELECT 1 FROM locks k JOIN rules o ON o.id = k.rule_id
-        WHERE k.scope = c.child_scope AND k.name = c.child_name AND k.state = 'O'
-        AND (o.expires_at IS NULL OR o.locked)
-        AND NOT (o.scope = '{KEPT_SCOPE}' AND o.name IN (SELECT container FROM nsync_keeping))
-    )
-    """
+_IS_KEPT = has_row(
+    "contents",
+    "c",
+    f"c.scope = '{KEPT_SCOPE}' AND c.name = :dataset AND c.child_scope = k.scope AND c.child_name = k.name",
+)
 _FILES = f"""
     SELECT f.scope || ':' || f.name, replace(CAST(u.id AS VARCHAR(36)), '-', ''), u.account,
         coalesce(w.from_scope || ':' || w.from_name, ''), coalesce(w.changeset, ''), coalesce(w.since_ms, 0),

@@ -93,8 +93,9 @@ class Attempt:
         self.collections = CollectionWriter(self.session, stage)
         self.removal = Removal(tx, stage)
         self.keeper = Keeper(tx, stage)
-        self.published_drafts: set[Fact] = set()
-        """The drafts here that others have made open data."""
+        self.to_read_again: set[Fact] = set()
+        """The drafts here that others have made open data, and the own replicas that have changed
+        while their files were not shown."""
         self._added: dict[Fact, DidEntry] = {}
         """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
@@ -225,7 +226,7 @@ class Attempt:
         changes = self.catalogue.changes
         closing = (did for did, entry in entries.items() if entry.closed != getattr(actual.get(did), "closed", None))
         changes.add(closing, _Later.COLLECTIONS.value)
-        self.published_drafts.update(
+        self.to_read_again.update(
             did for did in entries.keys() - new.keys() if _ends_a_draft(actual[did], entries[did])
         )
         changes.add(opendata.changed(wanted, gone, actual), _Later.OPEN_DATA.value)
@@ -285,7 +286,17 @@ class Attempt:
         for replica, entry in wanted.items():
             assert isinstance(replica, Replica) and isinstance(entry, ReplicaEntry)
             by_rse.setdefault(replica.rse, {})[replica] = entry
-        rses = {rse for rse in by_rse if not (self.is_captured and rse.instance == self.instance)}
+        rses = set(by_rse)
+        own = {rse for rse in rses if rse.instance == self.instance}
+        author = self.charter.by_name(self.parking.batch.changeset.partition(" ")[0])
+        if self.is_captured:
+            rses -= own
+        elif author is not None and author.name != self.instance:
+            # Another instance has shown a file again, and with it an old statement (R7.17).
+            rses -= own
+            for rse in own:
+                rows = self._read(by_rse[rse])
+                self.to_read_again.update(fact for fact, entry in by_rse[rse].items() if rows.get(fact) != entry)
         if self._has_rses(rses):
             here = {(rse.instance, rse.rse): local for rse in rses if (local := self.rows.rse_of(rse)) is not None}
             for is_own in (False, True):

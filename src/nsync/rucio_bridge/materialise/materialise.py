@@ -79,7 +79,7 @@ class Materialise:
         self.parking = Parking(self.tx, self.checks, self.changed, Batch(changeset, self.kind), now_ms)
         of_runs = writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches()
-        is_settled, drafts = False, set[Fact]()
+        is_settled, outdated = False, set[Fact]()
         while not is_settled:
             # Before each try, since one that fails may list more facts. The locks come first, so
             # that no user changes a row between the check and the write (ADR 34).
@@ -87,11 +87,11 @@ class Materialise:
             LocalChanges(self.tx).require_published()
             attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured, self.due.ranges)
             is_settled = self._try(attempt)
-            drafts |= attempt.published_drafts
+            outdated |= attempt.to_read_again
         self.parking.report()
         needs_follow_up = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
         if needs_follow_up and not self.parking.is_as_before:
-            self._follow_up(of_runs | attempt.sheet_rows.holders, drafts)
+            self._follow_up(of_runs | attempt.sheet_rows.holders, outdated)
         self.catalogue.changes.clear()  # last, since the follow-up reads them
         return self.parking.is_whole
 
@@ -106,16 +106,16 @@ class Materialise:
         sums.mark_all(self.tx.connection)
         self.catalogue.changes.clear()
 
-    def _follow_up(self, holders: Collection[Fact], drafts: Collection[Fact]) -> None:
+    def _follow_up(self, holders: Collection[Fact], outdated: Collection[Fact]) -> None:
         """Lets the node compare the collections again in which something changed. Lets it read
-        again what was withheld of these facts, and `drafts`, which others have published. `holders`
+        again what was withheld of these facts, and `outdated`, whose rows say more. `holders`
         has the collections of the files in sheets and runs."""
         due, changes = self.due, self.catalogue.changes
         due.add_above(holders)
         for run in changes.runs:
             names, *_ = run.columns()
             due.ranges.add_files(run.topic.scope, names)
-        withholds, again = bool(withheld.codes(self.tx.connection)), set(drafts)
+        withholds, again = bool(withheld.codes(self.tx.connection)), set(outdated)
         for part in (part for kind in FACTS for part in changes.parts(kind)):
             due.add_changed(part)
             if withholds:

@@ -15,7 +15,7 @@ import zstandard
 from rucio.db.sqla.constants import ReplicaState
 
 from nsync.core.namespace import codec, fields, runs
-from nsync.core.namespace.keys import Did, Fact, Rse, key_of
+from nsync.core.namespace.keys import Did, Fact, Rse, did_of, key_of
 from nsync.core.namespace.ops import Assert, Statement, checked_op
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import hashed_paths
@@ -24,6 +24,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
 from nsync.rucio_bridge.sums.table import ChangedRanges
+from nsync.rucio_bridge.tables import replica_marks
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.metadata import COLUMNS, agree, holds_json, of_json, shared_values
 from nsync.rucio_bridge.tables.paths import PathRule
@@ -181,6 +182,9 @@ class RunFinder:
         paths = [None] * len(names) if rule is None else _paths(rule, topic.scope, names, part)
         different = _different(names, shown.shown(topic), paths)
         others = self._not_plain(topic, names, shown) | self._not_allowed(topic, different)
+        if replica_marks.has_unconfirmed(self._tx.connection):
+            unconfirmed = replica_marks.unconfirmed_among(self._tx.rows, topic.facts(list(different)))
+            others.update(did_of(replica).name for replica in unconfirmed)
         others.update(name for name, state in zip(names, states) if state in _OTHER_STATES and name in different)
         if not self._tx.charter.is_home(self._tx.me, topic.scope):
             others.update(name for name in _other_identities(shown, part) if different.get(name))

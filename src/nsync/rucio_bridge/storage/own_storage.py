@@ -177,6 +177,11 @@ def overlapping_rses(session: Session, rse_ids: Collection[str]) -> dict[str, tu
     return {rse_id: tuple(sorted(others)) for rse_id, others in found.items()}
 
 
+def addresses_below(protocols: Iterable[StorageProtocol], path: str) -> set[object]:
+    """Returns the places of a path at an RSE, in a normal form. It needs no class of a protocol."""
+    return {area._replace(path=_normal(area.path + path)) for protocol in protocols for area in _areas(protocol)}
+
+
 def normal_addresses(pfns: Iterable[str]) -> set[object]:
     """Returns values that are equal for addresses of one file, whatever their protocols are."""
     found: set[object] = set()

@@ -18,6 +18,9 @@ DISTANCE = 100
 """The default distance from a foreign RSE. Sites use smaller numbers among their own RSEs, so
 Rucio takes a local source if there is one."""
 
+HEARD_WITHIN_S = 7 * 86_400
+"""A week: longer than a usual downtime."""
+
 _NAME = "storage settings"
 
 
@@ -30,6 +33,8 @@ class StorageSettings(NamedTuple):
     """Their distance to each local RSE."""
     allowed: Sequence[str] = ()
     """The URLs below which their protocols may lie, although that is storage of this site."""
+    heard_within_s: int = HEARD_WITHIN_S
+    """For how long after the last word of an instance its replicas count."""
 
 
 def stored(connection: Connection) -> StorageSettings:

@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace import fields, holds
+from nsync.core.namespace.keys import Did, Replica
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.values import AVAILABLE, BAD, PRIVATE, SHOWN, SUSPENDED, Spread, StoredAt
 from nsync.rucio_bridge.tables.did_rows import DidRows
 from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
+from nsync.rucio_bridge.tables.replica_marks import is_about, is_protected_sql
 from nsync.rucio_bridge.tables.visibility import is_shared_sql
+from nsync.store.catalogue import acknowledgements
 from nsync.store.sql.bound_rows import BoundQuery, BoundRows, KeyedSql, has_row, same
 
 FIRST: Names = ("", "")
@@ -29,6 +31,13 @@ FIRST: Names = ("", "")
 _SPAN = ("scope", "name", "start_scope", "start_name", "end_scope", "end_name")
 SPANS = BoundRows(*_SPAN)
 """The bound rows of `links_sql`, each made by `Span.row`."""
+
+_HOLD = f"""
+    CASE WHEN NOT {is_protected_sql("p")} THEN '{holds.UNLOCKED}'
+    WHEN (SELECT 1 FROM nsync_replica_mark LIMIT 1) IS NULL THEN '{holds.HELD}'
+    ELSE coalesce((SELECT max(k.word) FROM nsync_replica_mark k WHERE {is_about("k", "p")}), '{holds.HELD}') END
+    """
+"""The word for a replica `p`. Most often there are no marks, and the second test is made once."""
 
 
 class Span(NamedTuple):
@@ -63,6 +72,7 @@ class ContentReader:
     def __init__(self, tx: RucioTransaction, with_entries: bool) -> None:
         self._tx = tx
         self._sql = KeyedSql.of(tx.connection)
+        self._may_wait = cache(self._has_waiting_ops)
         self._entries = DidRows(tx.session, tx.shared_records) if with_entries else None
         self._source = f"dids d LEFT JOIN dids_opendata o ON {same('o', 'scope', 'name', of='d')}"
         if self._entries is not None:
@@ -76,14 +86,43 @@ class ContentReader:
         found: list[list[HeldDid]] = [[] for _ in spans]
         rows = _first_children(table, columns, self._source, most).rows(self._tx.connection, bound)
         for number, its_rows in groupby(rows, itemgetter(-1)):
-            found[number].extend(self._children(list(its_rows)))
+            found[number] += self._without_retracted(list(self._children(list(its_rows))))
         return found
 
     def named(self, dids: Collection[Did]) -> dict[Did, HeldDid]:
         """Returns those of `dids` that have a row."""
         columns, names = f"{self._columns(is_other='TRUE')}, 0 AS span", [names_of(did) for did in dids]
         rows = list(look_up(self._tx.session, columns, self._source, ("d.scope", "d.name"), names))
-        return {child.did: child for child in self._children(rows)}
+        return {child.did: child for child in self._without_retracted(list(self._children(rows)))}
+
+    def _without_retracted(self, children: list[HeldDid]) -> list[HeldDid]:
+        """Leaves out the replicas whose retraction waits for the home. Their rows are still
+        here."""
+        places = {
+            (spread.scope, at.rse_id) for spread in {child.spread for child in children} for at in spread.replicas
+        }
+        rses = self._tx.rows.rses({rse_id for _, rse_id in places})
+        waiting = {(scope, rse_id) for scope, rse_id in places if self._may_wait(scope, rses[rse_id].fact.instance)}
+        if not waiting:
+            return children
+        asked = {
+            (child.did, at): Replica(child.did, rses[at.rse_id].fact)
+            for child in children
+            for at in child.spread.replicas
+            if (child.did.scope, at.rse_id) in waiting and not at.archive
+        }
+        retracted = acknowledgements.retracted_by_holders(self._tx.catalogue, asked.values())
+        found = []
+        for child in children:
+            replicas = tuple(at for at in child.spread.replicas if asked.get((child.did, at)) not in retracted)
+            found.append(child._replace(spread=child.spread._replace(replicas=replicas)))
+        return found
+
+    def _has_waiting_ops(self, scope: str, holder: str) -> bool:
+        tx = self._tx
+        return acknowledgements.waits_for_another(
+            tx.catalogue, tx.me, tx.charter.by_name(holder), tx.charter.home(scope)
+        )
 
     def _children(self, rows: Sequence[Any]) -> Iterator[HeldDid]:
         read: Iterable[tuple[Any, Did, Optional[DidEntry]]]
@@ -104,7 +143,7 @@ class ContentReader:
         joined, array = "group_concat", "json_group_array(json_array(h.scope, h.name))"
         if self._sql.is_postgresql:
             joined, array = "string_agg", "CAST(json_agg(json_build_array(h.scope, h.name)) AS text)"
-        replica = "CAST(p.rse_id AS VARCHAR(36)) || ' ' || CAST(p.state AS VARCHAR(1))"
+        replica = f"CAST(p.rse_id AS VARCHAR(36)) || ' ' || CAST(p.state AS VARCHAR(1)) || ' ' || {_HOLD}"
         archive_state = f"(SELECT y.state FROM dids_opendata y WHERE {same('y', 'scope', 'name', of='z')})"
         return f"""
             {"d.scope, d.name" if self._entries is None else self._entries.columns},

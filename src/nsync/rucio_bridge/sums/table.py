@@ -198,6 +198,14 @@ def holders_at(connection: Connection, rse_ids: Collection[str]) -> set[Did]:
     return found
 
 
+def rse_ids_of(connection: Connection, holders: Collection[Did]) -> dict[Did, set[str]]:
+    """Returns the RSEs at which each holder had a replica when it was summed."""
+    found: dict[Did, set[str]] = {did: set() for did in holders}
+    for scope, name, *_, rse_ids in _RSE_IDS.rows(connection, [names_of(did) for did in holders]):
+        found[Did(external(scope), name)].update(rse_ids.split())
+    return found
+
+
 def _rows_of(sql: KeyedSql, columns: str) -> str:
     return f"SELECT {_COLUMNS}, {columns} FROM {sql.rows} {sql.join('nsync_sum', 't', same('t', *_HOLDER))}"
 
@@ -208,6 +216,7 @@ _LOAD = BoundQuery(
         f"{_rows_of(sql, 't.due, t.saved_ms, t.is_changed, t.sums')} ORDER BY t.start_scope DESC, t.start_name DESC"
     ),
 )
+_RSE_IDS = BoundQuery(_HOLDER, lambda sql: _rows_of(sql, "t.rse_ids"))
 _VERSIONS = BoundQuery(_HOLDER, lambda sql: _rows_of(sql, "t.due, t.saved_ms"))
 
 

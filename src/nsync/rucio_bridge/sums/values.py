@@ -13,6 +13,7 @@ from rucio.db.sqla.constants import ReplicaState
 
 from nsync.core.catalogue.inventory import added
 from nsync.core.namespace.fields import Inventory
+from nsync.core.namespace.holds import HELD
 from nsync.core.namespace.keys import Did
 
 PRIVATE, SUSPENDED, SHOWN = "private", "suspended", "shown"
@@ -28,6 +29,8 @@ class StoredAt(NamedTuple):
 
     rse_id: str
     state: str
+    hold: str = HELD
+    """A word of `core.namespace.holds`, by the rows here. It means nothing at a foreign RSE."""
     archive: str = ""
     """Empty for a replica of the file itself; otherwise what its archive is to readers."""
 

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from sqlalchemy import Connection, select, text
 from sqlalchemy.orm import Session
 
+from nsync.rucio_bridge.tables import replica_marks
 from nsync.rucio_bridge.tables.rows import RSE_ID
 from nsync.store import schema
 from nsync.store.sql.bound_rows import KeyedSql, same
@@ -41,6 +42,7 @@ class Returned(NamedTuple):
 def remember(session: Session, rows: Sequence[tuple[str, str, str]]) -> None:
     """Stores the scopes, names and RSE ids of replicas."""
     bulk_insert(session.connection(), _RETURNED.name, ("scope", "name", "rse_id"), rows, skip_known=True)
+    replica_marks.doubt(session.connection(), rows)
 
 
 def listing(connection: Connection) -> list[Returned]:

@@ -10,11 +10,11 @@ from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.opendata import claimed_name
-from nsync.core.charter.charter import Instance
+from nsync.core.charter.charter import Instance, Organisation
 from nsync.core.charter.permissions import WAITING
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, fact_of, key_of
+from nsync.core.namespace.keys import Did, Key, Replica, fact_of, key_of
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -102,3 +102,49 @@ def _waits_for_order(state: Catalogue, position: LogPosition, op: DecodedOp) -> 
         return True
     claims = {fact_of(key) for key in keys if isinstance(key, Did) or claimed_name(key, "") is not None}
     return bool(claims) and bool(state.conflicts(claims))
+
+
+# ---- what a third instance knows while others wait for their home
+
+
+def waits_for_another(state: Catalogue, me: Instance, holder: Optional[Instance], home: Optional[Organisation]) -> bool:
+    """Tells whether another instance has made statements that another home has yet to
+    acknowledge."""
+    if holder is None or home is None or holder.name == me.name or home.name in (me.organisation, holder.organisation):
+        return False
+    seen = state.branches.seen_by(home)
+    for branch in state.branches.all_of(holder):
+        is_unseen = (_DECIDER.home == home.name, _DECIDER.branch == branch.id, _DECIDER.seq > seen.get(branch.id, 0))
+        if state.connection.execute(select(_DECIDER.seq).where(*is_unseen).limit(1)).first() is not None:
+            return True
+    return False
+
+
+def ops_since_waiting(state: Catalogue, me: Instance, author: bytes, seqs: range) -> list[LogPosition]:
+    """Returns those of an author's ops that are about the scopes of a home for which it waits."""
+    if query_cache.is_known_empty(state.connection, schema.decider):
+        return []
+    holder = state.charter.by_author(author)
+    parties = (me.organisation, holder and holder.organisation)
+    third = [home for home in state.charter.organisations if home.name not in parties]
+    homes = {name: home for home in third for name in (home.name, only_revokes(home.name))}
+    if not homes:
+        return []
+    query = select(_DECIDER.home, _DECIDER.branch, _DECIDER.seq).where(
+        _DECIDER.home.in_(homes),
+        _DECIDER.branch.in_([branch.id for branch in state.branches.of(author)]),
+        _DECIDER.seq.between(seqs[0], seqs[-1]),
+    )
+    rows = state.connection.execute(query).all()
+    awaited = {name for name in {row.home for row in rows} if waits_for_another(state, me, holder, homes[name])}
+    return [LogPosition(row.branch, row.seq) for row in rows if row.home in awaited]
+
+
+def retracted_by_holders(state: Catalogue, replicas: Collection[Replica]) -> set[Key]:
+    """Returns the replicas about which the last word of their own instance is a retraction."""
+    found: set[Key] = set()
+    for holder in state.charter.instances:
+        if its := [replica for replica in replicas if replica.rse.instance == holder.name]:
+            branches = {branch.id for branch in state.branches.all_of(holder)}
+            found.update(key for key, slot in state.statements.newest_on(branches, its).items() if slot.retract)
+    return found

@@ -199,11 +199,14 @@ class Statements:
         """Returns the newest statement about each of `wanted` that this database has signed for
         `instance`, whether it is valid or not. Other branches of its log are left out: they were
         signed elsewhere."""
-        own = {self._branches.own_branch(key.author) for key in instance.keys}
+        return self.newest_on({self._branches.own_branch(key.author) for key in instance.keys}, wanted)
+
+    def newest_on(self, branches: Collection[Optional[int]], wanted: Collection[Key]) -> dict[Key, Slot]:
+        """Returns the newest statement about each of `wanted` on some branches, valid or not."""
         wanted = set(wanted)
         ends = self._ends(_AT_KEY, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
         found: dict[Key, Slot] = {}
-        for position, op in self.ops(position for position in ends if position.branch in own):
+        for position, op in self.ops(position for position in ends if position.branch in branches):
             for key in map(key_of, wanted.intersection(op.values)):
                 slot = self.slot_of(key, position, op)
                 found[key] = max(slot, found.get(key, slot), key=lambda slot: slot.order)

@@ -11,9 +11,32 @@ from sqlalchemy import Connection, exists, select
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.store import schema
+from nsync.store.logs.branches import Branches
 from nsync.store.peers import peer_table
 
-_BRANCH = schema.branch.c
+LEFT, SILENT = "left", "silent"
+"""The ways in which an instance can be absent."""
+
+UNTRIED_MS = 3_600_000
+"""How much longer a peer counts as heard if no exchange with it has failed. Its record is written
+only now and then."""
+
+_BRANCH, _PEER = schema.branch.c, schema.peer.c
+
+
+def silent(connection: Connection, branches: Branches, now_ms: int, limit_ms: int) -> set[str]:
+    """Returns the peers that have not answered, asked or signed anything for longer than a
+    limit."""
+    found = set()
+    for peer in connection.execute(select(_PEER.name, _PEER.contact_ms, _PEER.heads_ms, _PEER.since_ms)):
+        instance = branches.charter.by_name(peer.name)
+        if instance is None or (peer.contact_ms is None and peer.since_ms is None):
+            continue
+        signed_ms = [branch.applied_stamp_ms for branch in branches.all_of(instance)]
+        heard_ms = max(filter(None, [peer.contact_ms, peer.heads_ms, *signed_ms]), default=peer.since_ms)
+        if now_ms - heard_ms > limit_ms + (UNTRIED_MS if peer.since_ms is None else 0):
+            found.add(peer.name)
+    return found
 
 
 def ages_s(connection: Connection, charter: Charter, me: Instance, now_ms: int) -> dict[str, Optional[int]]:

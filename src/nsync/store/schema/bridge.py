@@ -86,6 +86,20 @@ returned = Table(
 """Replicas of this instance that a restored database had lost, and peers have sent back, by Rucio's
 names (rucio_bridge.returned)."""
 
+replica_mark = Table(
+    "nsync_replica_mark",
+    metadata,
+    Column("run", String(16), primary_key=True),
+    Column("scope", Text, primary_key=True),
+    Column("name", Text, primary_key=True),
+    Column("rse_id", String(32), primary_key=True),
+    Column("rule_id", String(32), primary_key=True),
+    Column("word", String(16)),
+    Index("nsync_replica_mark_file", "scope", "name"),
+)
+"""Own replicas that must not be counted on, by Rucio's names
+(rucio_bridge.tables.replica_marks)."""
+
 audit = Table(
     "nsync_audit",
     metadata,

@@ -76,12 +76,15 @@ dataset = Table(
     Column("copies", Integer, nullable=False),
     Column("holdings", Text, nullable=False),
     Column("reports", Text),
+    Column("spoilt", BigInteger, nullable=False, server_default="0"),
+    Index("nsync_dataset_spoilt", "spoilt", **partial_index("spoilt > 0")),
     Index("nsync_dataset_digest", "digest"),
     Index("nsync_dataset_due", "counted_ms", **partial_index("due > 0")),
     Index("nsync_dataset_rare", "copies", "scope", "name"),
     Index("nsync_dataset_reported", "scope", "name", **partial_index("reports IS NOT NULL")),
 )
-"""Each public dataset and PUBLIC file with its last count. `due` counts the changes since.
+"""Each public dataset and PUBLIC file with its last count. `due` counts the changes since, and
+`spoilt` the files of which every available replica was found bad.
 
 A PUBLIC container has a row of the type C without numbers: when it is due, its datasets are listed
 again."""

@@ -16,6 +16,8 @@ from rucio.db.sqla.constants import RSEType
 from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
+from nsync.preservation.copies.count import Counting
+from nsync.preservation.copies.reasons import rank
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN, SHARED_NAME, shared_rse
 from nsync.rucio_bridge.tables.scope_names import swapped
@@ -62,7 +64,9 @@ def describe(view: PublicView, files: Sequence[Did]) -> list[dict[str, Any]]:
     rses = open_rses(view)
     asked = [{"scope": InternalScope(swapped(did.scope)), "name": did.name} for did in files]
     listed = list_replicas(asked, all_states=True, domain="wan", resolve_archives=False, session=view.session)
-    found = {Did(swapped(file["scope"].external), file["name"]): _file(view, file, rses) for file in listed}
+    by_did = {Did(swapped(file["scope"].external), file["name"]): file for file in listed}
+    judged = Counting(view.sums).of_files(by_did)
+    found = {did: _file(view, by_did[did], rses, file.reasons) for did, file in judged.items()}
     lost = [names_of(did) for did, file in found.items() if file["problem"] == NO_REPLICA]
     source, on = "archive_contents c", ("c.child_scope", "c.child_name")
     for scope, name, is_shown in look_up(
@@ -73,7 +77,9 @@ def describe(view: PublicView, files: Sequence[Did]) -> list[dict[str, Any]]:
     return [{**view.named(did), **found[did]} for did in files if did in found]
 
 
-def _file(view: PublicView, listed: Mapping[str, Any], rses: Mapping[str, OpenRse]) -> dict[str, Any]:
+def _file(
+    view: PublicView, listed: Mapping[str, Any], rses: Mapping[str, OpenRse], reasons: Mapping[str, str]
+) -> dict[str, Any]:
     replicas, problems = [], {NO_REPLICA}
     for rse_id, state in listed["states"].items():
         if (rse := rses.get(rse_id)) is None:
@@ -82,9 +88,13 @@ def _file(view: PublicView, listed: Mapping[str, Any], rses: Mapping[str, OpenRs
             problems.update([DAMAGED] if state in _DAMAGED else [])
         elif rse.is_tape or rse.is_down:
             problems.add(TAPE if rse.is_tape else STORAGE_DOWN)
-        else:
+        elif rse_id in reasons:  # otherwise its holder has retracted it
+            said = {"rse": rse.rse, "instance": rse.instance}
+            if reasons[rse_id]:
+                said["not_counted"] = reasons[rse_id]
             pfns = (pfn for pfn in listed["rses"].get(rse_id, ()) if not pfn.startswith("file:"))
-            replicas += [{"rse": rse.rse, "instance": rse.instance, "pfn": pfn} for pfn in pfns]
+            replicas += [{**said, "pfn": pfn} for pfn in pfns]
     replicas.sort(key=lambda replica: (replica["instance"] != view.me, listed["pfns"][replica["pfn"]]["priority"]))
+    replicas.sort(key=lambda replica: rank(replica.get("not_counted", "")))
     problem = None if replicas else min(problems, key=PROBLEMS.index)
     return {**{key: listed[key] for key in ("bytes", "adler32", "md5")}, "replicas": replicas, "problem": problem}

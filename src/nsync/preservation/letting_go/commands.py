@@ -1,0 +1,109 @@
+"""Does what `nsync mirror remove` and `nsync did release` do."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple, Optional
+
+from sqlalchemy import select
+
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
+from nsync.preservation.letting_go.guard import AllowedLoss, CopyGuard, risk
+from nsync.preservation.letting_go.outside import Outside
+from nsync.preservation.letting_go.remaining import CopyLoss
+from nsync.preservation.mirrors import manage, moves, progress, rules
+from nsync.preservation.mirrors.rules import EndedRules
+from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES
+from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.keeping import kept_copies
+from nsync.rucio_bridge.keeping.kept_copies import LockChoice
+from nsync.store.sql.transactions import retried
+from nsync.wording import counted
+
+
+class RemovedMirror(NamedTuple):
+    """Says what a removal has done."""
+
+    rules: EndedRules
+    loss: CopyLoss
+
+
+class Released(NamedTuple):
+    """Counts the files that rules do not keep any more."""
+
+    files: int
+    last: int
+    """Counts those that may be the last copies, and have no other rule that lasts."""
+
+
+def remove_mirror(
+    database: RucioDatabase,
+    name: str,
+    dialogue: Dialogue,
+    second_too: bool = False,
+    last_too: bool = False,
+    outside: Optional[Outside] = None,
+) -> RemovedMirror:
+    """Ends the rules that a mirror has made, and forgets it. Raises ConfigError, and changes
+    nothing, if a file would be left with no other holder, or with one, and that is not allowed."""
+    with database.reading() as tx:
+        taken = progress.amounts(tx, manage.mirror_named(tx.connection, name)).taken
+
+    def confirm(loss: CopyLoss) -> None:
+        dialogue.note(f"mirror {name} has {taken}. The reaper may then delete {counted(loss.files, 'file')} here")
+        if loss.last or loss.second:
+            dialogue.warn(risk(loss))
+        dialogue.confirm(f"End the rules of mirror {name}?")
+
+    guard = CopyGuard(database, dialogue, AllowedLoss(second_too, last_too), "nothing is removed", outside)
+    guarded = _rules_to_end(database, name)
+    loss = guard.prepare(map(LockChoice, guarded.values()), confirm)
+    if any(guarded.get(did, rule_id) != rule_id for did, rule_id in _rules_to_end(database, name).items()):
+        guard.run.cancel()
+        raise ConfigError(f"nothing is removed: a rule of mirror {name} was moved meanwhile; run this again")
+    return RemovedMirror(rules.end(database, name), loss)
+
+
+def _rules_to_end(database: RucioDatabase, name: str) -> dict[Did, str]:
+    """Returns the id of the rule for each dataset of a mirror, unless somebody has locked it."""
+    moves.follow(database, name)
+    query = select(MIRRORED.scope, MIRRORED.name, RULES.c.id).where(
+        MIRRORED.mirror == name,
+        MIRRORED.state == RULED,
+        RULES.c.id == MIRRORED.rule_id,
+        MIRRORED.is_made_locked | ~RULES.c.locked,
+    )
+    with database.quick_read() as tx:
+        return {Did(row.scope, row.name): row.id for row in tx.connection.execute(query)}
+
+
+def release_kept(
+    database: RucioDatabase,
+    dids: Collection[str],
+    dialogue: Dialogue,
+    last_too: bool = False,
+    outside: Optional[Outside] = None,
+) -> Released:
+    """Releases the kept copies of these files, or all that the rules on these collections keep.
+    Raises ConfigError, and then releases nothing."""
+    refusal = "nothing is released"
+    guard = CopyGuard(database, dialogue, AllowedLoss(True, last_too), refusal, outside)
+
+    @retried
+    def release() -> int:
+        with database.writing_known_rucio(refusal) as tx:
+            if guard.run.add_within(tx.connection, kept_copies.locks_of(tx.session, dids)) and not last_too:
+                raise ConfigError(f"{refusal}: more files were taken out of the collection meanwhile; run this again")
+            return kept_copies.release(tx.session, dids)
+
+    with database.reading() as tx:
+        database.require_known(tx, refusal)
+        choices = kept_copies.locks_of(tx.session, dids)
+    loss = guard.prepare(choices)
+    try:
+        return Released(release(), loss.last)
+    except Exception:
+        guard.run.cancel()
+        raise

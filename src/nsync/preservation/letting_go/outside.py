@@ -1,0 +1,125 @@
+"""Reaches what lies outside this database: the storages, and through the node the peers."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import NamedTuple
+
+from nsync.clocks import wall_ms
+from nsync.core.charter.charter import Place
+from nsync.peer_record import PeerRecord
+from nsync.preservation.verify import local_copies, probe
+from nsync.preservation.verify.credentials import operator_access
+from nsync.preservation.verify.local_copies import NEVER_ASKED, FileCopy
+from nsync.preservation.verify.probe import Prober
+from nsync.preservation.verify.probe_pool import ProbePool
+from nsync.preservation.verify.request import VerifyRequest
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.store.peers import peer_table, running_nodes
+
+THREADS = 8
+POLL_S = 0.3
+RESTART_S_MAX = 15.0
+"""How long a node may be away, as it is when the charter changes."""
+EXCHANGE_S_MAX = 120.0
+"""How long peers may take to answer. The node stores what it has heard at least every 30 s."""
+FAILING_S_MAX = 15.0
+"""How long a peer is waited for whose last exchange has failed."""
+
+
+class AddressedCopy(NamedTuple):
+    """A replica with its addresses."""
+
+    rse: LocalRse
+    copy: FileCopy
+
+
+AskStorage = Callable[[Sequence[AddressedCopy], bool], list[str]]
+"""Checks replicas, by reading all their bytes if the flag is set. Returns for each what is wrong
+with it, and an empty text if it is right."""
+
+
+class Outside:
+    """Does so for one instance."""
+
+    def __init__(self, database: RucioDatabase) -> None:
+        self._database = database
+
+    @contextmanager
+    def storages(self, tick: Callable[[], None]) -> Iterator[AskStorage]:
+        """Asks storages as `nsync verify` does. `tick` is called while an answer takes long."""
+        me = self._database.me
+        access = operator_access(me.url)
+
+        def ask(files: Sequence[AddressedCopy], must_read: bool) -> list[str]:
+            asked = [None if local_copies.never_asked(rse) else pool.ask(rse, copy, must_read) for rse, copy in files]
+            faults = []
+            for (rse, _), question in zip(files, asked):
+                if question is None:
+                    faults.append(f"{rse.name} was not asked: {NEVER_ASKED[local_copies.never_asked(rse) or '']}")
+                elif (answer := pool.answer(question)) is None:
+                    faults.append(pool.halts[rse.id].text)
+                else:
+                    faults.append("" if answer.outcome == probe.RIGHT else answer.text or answer.outcome)
+                tick()
+            return faults
+
+        with (
+            Prober(False, access) as quick,
+            Prober(True, access) as reading,
+            closing(ProbePool((quick, reading), me.name, VerifyRequest(threads=THREADS), tick)) as pool,
+        ):
+            yield ask
+
+    def let_node_work(self) -> bool:
+        """Waits for a moment. Tells whether a node runs."""
+        end_s = time.monotonic() + RESTART_S_MAX
+        while time.monotonic() < end_s:
+            time.sleep(POLL_S)
+            with self._database.quick_read() as tx:
+                if any(node.runs(wall_ms()) for node in running_nodes.load(tx.connection)):
+                    return True
+        return False
+
+    def exchange(self, peers: Collection[str], since_ms: int) -> set[str]:
+        """Waits until these peers have all that this instance has signed, and all that they had
+        signed by then is applied here. Returns those for which that has happened in time."""
+        with self._database.writing() as tx:
+            own_branch = tx.branches.own_branch(tx.me.author)
+            signed = 0 if own_branch is None else tx.branches.by_id[own_branch].last
+            for name in peers:
+                peer_table.ask_reset(tx.connection, name, wall_ms())
+        began_s, done = time.monotonic(), set[str]()
+        answers: dict[str, PeerRecord] = {}
+        while self.let_node_work():
+            with self._database.quick_read() as tx:
+                records = [record for record in peer_table.load(tx.connection) if record.name in peers]
+                for record in records:
+                    if (record.heads_ms or 0) >= since_ms and _has_own_ops(tx, record, signed):
+                        answers.setdefault(record.name, record)  # the first one, since a busy peer stays ahead
+                done = {name for name, record in answers.items() if _is_applied(tx, record)}
+            awaited, took_s = set(peers) - done, time.monotonic() - began_s
+            if took_s > FAILING_S_MAX:
+                awaited -= {record.name for record in records if record.failures}
+            if not awaited or took_s > EXCHANGE_S_MAX:
+                break
+        return done
+
+
+def _has_own_ops(tx: RucioTransaction, peer: PeerRecord, seq: int) -> bool:
+    """Tells whether a peer has the branch on which this database signs, up to `seq`."""
+    own_branch = tx.branches.own_branch(tx.me.author)
+    for head in peer.heads or ():
+        if head.author == tx.me.author and head.seq >= seq:
+            position = tx.branches.find(head.author, Place(head.seq, head.hash))
+            if position is not None and position.branch == own_branch:
+                return True
+    return own_branch is None
+
+
+def _is_applied(tx: RucioTransaction, peer: PeerRecord) -> bool:
+    its_heads = (head for head in peer.heads or () if tx.charter.name_of(head.author) == peer.name)
+    return all(tx.branches.find(head.author, Place(head.seq, head.hash)) is not None for head in its_heads)

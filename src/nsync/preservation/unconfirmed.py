@@ -1,0 +1,109 @@
+"""Reports the own replicas whose rows came back from a log or a backup, and looks for their bytes
+(R7.17). `nsync verify` confirms those that it finds right, too."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple, Optional
+
+from sqlalchemy import text
+
+from nsync.errors import ConfigError
+from nsync.instance.checks import Fault, Subject
+from nsync.instance.dialogue import Dialogue
+from nsync.preservation.letting_go.outside import AddressedCopy, Outside
+from nsync.preservation.verify import local_copies
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables import replica_marks
+from nsync.rucio_bridge.tables.replica_marks import MarkedReplica, is_available_sql, plain_id
+from nsync.store.sql.transactions import retried
+from nsync.wording import choices, counted
+
+PAGE_FILES = 1000
+COUNT_MAX = 10_000
+"""How many are counted for `nsync status`, which must not take longer with a million."""
+NAMED_MAX = 20
+
+_FIRST = text(
+    f"""
+    SELECT count(*) OVER (), u.scope, u.name, (SELECT s.rse FROM rses s WHERE {plain_id("s.id")} = u.rse_id) FROM (
+        SELECT t.* FROM nsync_replica_mark t WHERE t.run = '' AND {is_available_sql("t")} LIMIT {COUNT_MAX}
+    ) u LIMIT 1
+    """
+)
+
+
+def faults(subject: Subject) -> Iterator[Fault]:
+    """Tells `nsync status` of such replicas."""
+    if not replica_marks.has_unconfirmed(subject.connection):
+        return
+    for count, scope, name, rse in subject.connection.execute(_FIRST):
+        amount = f"{'at least ' if count == COUNT_MAX else ''}{counted(count, 'own replica')}"
+        yield Fault(
+            f"this Rucio and the log of this instance have disagreed about {amount}, such as {scope}:{name} at {rse},"
+            " as they do after a restore. These are no copies until their bytes are found",
+            things=count,
+        )
+
+
+class Confirmation(NamedTuple):
+    """Counts what has become of the unconfirmed replicas."""
+
+    confirmed: int = 0
+    unconfirmed: int = 0
+
+
+def confirm(
+    database: RucioDatabase, dialogue: Dialogue, tapes: Collection[str] = (), outside: Optional[Outside] = None
+) -> Confirmation:
+    """Opens each such replica, and lets the right ones count. Those at the RSEs `tapes` count by
+    the word of the operator. Raises ConfigError."""
+    with database.reading() as tx:
+        database.require_known(tx, "nothing is confirmed")
+        _require_tapes(tx, tapes)
+    confirmed = unconfirmed = 0
+    with (outside or Outside(database)).storages(lambda: None) as ask:
+        for files in _pages(database):
+            right = []
+            for file, fault in zip(files, ask(files, False)):
+                if not fault or file.rse.name in tapes:
+                    right.append(file)
+                    continue
+                unconfirmed += 1
+                if unconfirmed <= NAMED_MAX:
+                    dialogue.warn(f"{file.copy.did}: {fault}")
+            _store(database, right)
+            confirmed += len(right)
+            if len(files) == PAGE_FILES:
+                dialogue.note(f"{confirmed + unconfirmed} replicas done")
+    return Confirmation(confirmed, unconfirmed)
+
+
+def _require_tapes(tx: RucioTransaction, names: Collection[str]) -> None:
+    own = (rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name)
+    tapes = [rse.name for rse in own if local_copies.never_asked(rse) == local_copies.TAPE]
+    for name in names:
+        if name not in tapes:
+            raise ConfigError(f"{name!r} is no tape of this instance; it has {choices(name, tapes)}")
+
+
+def _pages(database: RucioDatabase) -> Iterator[list[AddressedCopy]]:
+    after: Optional[MarkedReplica] = None
+    while True:
+        with database.reading() as tx:
+            page = replica_marks.page(tx.connection, "", after, PAGE_FILES, is_available_sql("t"))
+            rows = local_copies.of_files(tx.session, {replica.did for replica in page})
+            marked = [rows[rse_id, did]._replace(is_available=True) for did, rse_id in page if (rse_id, did) in rows]
+            rses = tx.rows.rses({copy.rse_id for copy in marked})
+            files = [AddressedCopy(rses[copy.rse_id], copy) for copy in local_copies.with_addresses(tx.session, marked)]
+        if not page:
+            return
+        yield files
+        after = page[-1]
+
+
+@retried
+def _store(database: RucioDatabase, right: Sequence[AddressedCopy]) -> None:
+    with database.writing_rucio() as tx:
+        for rse_id in {file.rse.id for file in right}:
+            replica_marks.confirm(tx.connection, rse_id, [file.copy.did for file in right if file.rse.id == rse_id])

@@ -1,0 +1,272 @@
+"""Tests that only held, distinct replicas of members that are heard are copies (R7.13, R7.16), that
+no old word makes one (R7.17), and that no command relies on another (R7.18)."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
+
+from nsync.clocks import wall_ms
+from nsync.core.namespace import holds
+from nsync.core.namespace.keys import Did, Rse
+from nsync.core.namespace.ops import Retract
+from nsync.errors import ConfigError
+from nsync.failpoints import watched
+from nsync.instance.dialogue import Dialogue
+from nsync.peer_record import PeerRecord
+from nsync.preservation import unconfirmed
+from nsync.preservation.copies import count
+from nsync.preservation.letting_go import runs
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.keeping.kept_copies import LockChoice
+from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.storage import readable
+from nsync.rucio_bridge.storage.settings import StorageSettings
+from nsync.rucio_bridge.sums.summing import Sums
+from nsync.store.peers.peer_table import PeerTable
+from tests.support.bridge import mirrors, storage
+from tests.support.bridge.counts import FILES, D, agreed, counted, grant, sign, state
+from tests.support.bridge.curating import causes, compare, settle_and_compare
+from tests.support.bridge.letting_go import InProcess, release
+from tests.support.bridge.restoring import machines
+from tests.support.databases.instances import settle
+from tests.support.scenarios import daemons
+
+__all__ = ["machines"]  # a fixture
+
+AT_DISK = "rse_id = (SELECT id FROM rses WHERE rse = 'DISK')"
+BURY = f"UPDATE replicas SET tombstone = created_at WHERE {AT_DISK}"
+
+
+def mirrored(instances, *holders, files=3):
+    instances[0].publish_dataset("atlas", "d", files=files)
+    for at in holders:
+        grant(instances[0], at)
+        settle_and_compare([instances[0], at])
+        mirrors.add(at, "atlas:d")
+        mirrors.copy_all(at, [at])
+    assert agreed(instances).copies == 1 + len(holders)
+
+
+def reasons(dataset):
+    return {f"{at.instance} {at.rse}": at.reason for held in dataset.holdings for at in held.rses if at.reason}
+
+
+def offered(at, name="d.f0"):
+    with at.bridge.database.reading() as tx:
+        (file,) = count.Counting(Sums(tx)).of_files([Did("atlas", name)]).values()
+        return {tx.rows.rses([rse_id])[rse_id].fact.instance: why for rse_id, why in file.reasons.items()}
+
+
+def reap(at):
+    daemons.judge_cleaner(at)
+    return len(daemons.reaper(at))
+
+
+def change_withdrawal(change, at):
+    change(at.bridge.database, at.bridge.publisher, D, at.now_ms)
+
+
+# ---- held, distinct and heard
+
+
+@pytest.mark.parametrize("files", [3, 70])
+def test_files_that_wait_for_the_reaper_are_no_copy(either, files):
+    atlas, cms, _ = either
+    atlas.publish_dataset("atlas", "d", files=files)
+    assert agreed([atlas, cms]).copies == 1
+    atlas.edit("UPDATE replicas SET lock_cnt = 2, accessed_at = created_at")
+    atlas.edit(BURY)
+    assert atlas.query("SELECT count(*) FROM nsync_outbox") == [(0,)], "they were held all the time"
+    atlas.edit("UPDATE replicas SET lock_cnt = 0")
+    found = agreed([atlas, cms])
+    assert (found.copies, reasons(found)) == (0, {"atlas DISK": "unlocked"})
+    assert offered(cms) == {"atlas": "unlocked"}
+    atlas.edit("UPDATE replicas SET tombstone = NULL")
+    assert agreed([atlas, cms]).copies == 1
+
+
+def test_what_a_move_leaves_behind_costs_no_copy_unless_it_went_to_a_cache(federation):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d")
+    storage.add_rse(atlas, storage.protocol("https"))
+    storage.copy(atlas, FILES[:1])
+    atlas.edit(f"{BURY} AND name = 'd.f0'")
+    assert agreed([atlas, cms]).copies == 1
+    storage.update(atlas, volatile=True)
+    assert reasons(agreed([atlas, cms])) == {"atlas DISK": "unlocked", "atlas SE": "cache"}
+
+
+def test_without_a_word_a_copy_counts_and_is_marked(federation):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d")
+    assert not agreed([atlas, cms]).holdings[0].rses[0].is_assumed
+    state(atlas, Retract(holds.hold_key(Rse("atlas", "DISK"), D)))
+    cms.fetch(atlas)
+    settle_and_compare([cms])
+    assert counted(cms)["d"].copies == 1 and counted(cms)["d"].holdings[0].rses[0].is_assumed
+
+
+def test_one_folder_is_one_copy_and_no_removal_deletes_the_original(federation):
+    atlas, cms, belle2 = federation
+    mirrored(federation, cms, belle2)
+    ((scheme, host, prefix),) = atlas.query(f"SELECT scheme, hostname, prefix FROM rse_protocols WHERE {AT_DISK}")
+    for at in (atlas, cms):
+        storage.restart(at, StorageSettings(allowed=[f"{scheme}://{host}/"]))
+    cms.edit(f"UPDATE rse_protocols SET hostname = :host, prefix = :prefix WHERE {AT_DISK}", host=host, prefix=prefix)
+    found = agreed(federation)
+    assert (found.copies, reasons(found)) == (2, {"cms DISK": "same-address"})
+    with pytest.raises(ConfigError, match="the same file as at ATLAS_DISK"):
+        mirrors.remove(cms, second_too=True)
+
+
+def test_a_silent_member_has_no_copy_and_makes_nothing_complete(federation, monkeypatch):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d")
+    assert causes([atlas, cms], D) == ["", ""]
+    now_ms = max(wall_ms(), atlas.now_ms)
+    PeerTable(cms.engine).save([PeerRecord("atlas", contact_ms=now_ms, failures=1, since_ms=now_ms)])
+    for days, copies, cause in ((6, 1, ""), (8, 0, "unreadable"), (0, 1, "")):
+        monkeypatch.setattr(readable, "wall_ms", lambda days=days: now_ms + days * 86_400_000)
+        assert (causes([cms], D), counted(cms)["d"].copies) == ([cause], copies)
+        assert offered(cms) == {"atlas": "" if copies else "silent"}
+
+
+def test_data_whose_only_replica_was_found_bad_are_not_complete(federation):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d")
+    settle_and_compare([atlas, cms])
+    sign(atlas, "d.f1")
+    assert causes([atlas, cms], D) == ["unreadable"] * 2
+    assert (offered(cms, "d.f0"), offered(cms, "d.f1")) == ({"atlas": ""}, {"atlas": "found-bad"})
+    sign(atlas, ms=2000)
+    assert causes([atlas, cms], D) == [""] * 2
+
+
+@pytest.mark.parametrize("files", [3, 70])
+def test_a_retraction_ends_a_copy_before_the_home_has_acknowledged_it(either, files):
+    atlas, cms, belle2 = either
+    atlas.publish_dataset("atlas", "d", files=files)
+    grant(atlas, cms)
+    names = [f"d.f{number}" for number in range(files)]
+    storage.copy(cms, names, "DISK")
+    assert agreed(either).copies == 2
+    cms.edit(f"DELETE FROM replicas WHERE {AT_DISK} AND name <> 'd.f0'")
+    assert agreed([cms, belle2]).copies == 1 and offered(belle2, "d.f1") == {"atlas": ""}
+    assert belle2.query("SELECT count(*) FROM replicas") == [(2 * files,)], "the merge rule stays"
+    storage.copy(cms, names[1:], "DISK")
+    assert agreed([cms, belle2]).copies == 2
+
+
+# ---- old statements and old rows
+
+
+def test_an_undone_withdrawal_brings_back_no_deleted_copy(either):
+    atlas, cms, belle2 = either
+    mirrored(either, cms, belle2)
+    change_withdrawal(withdrawing.withdraw, atlas)
+    settle_and_compare(either)
+    mirrors.remove(cms, last_too=True)
+    assert reap(cms) == 3
+    change_withdrawal(withdrawing.undo, atlas)
+    assert agreed([atlas, belle2]).copies == 2, "also before cms has heard of it"
+    assert [held.organisation for held in agreed(either).holdings] == ["atlas", "belle2"]
+    assert mirrors.add(cms, "atlas:d").report.amounts.copied.files == 0
+
+
+def test_rows_from_a_backup_are_no_copy_until_their_bytes_are_found(either, machines):
+    atlas, cms, _ = either
+    mirrored([atlas, cms], cms)
+    backup = machines.back_up(cms)
+    mirrors.remove(cms, second_too=True)
+    assert reap(cms) == 3 and agreed([atlas, cms]).copies == 1
+    again = machines.start(backup, cms)
+    settle_and_compare([atlas, again])
+    with again.bridge.database.writing() as tx:
+        audit.request(tx.connection, "a test")
+    settle_and_compare([atlas, again])
+    assert reasons(counted(again)["d"]) == {"cms DISK": "unconfirmed"} and offered(atlas) == {"atlas": ""}
+    assert "unconfirmed" in mirrors.problems(again)
+    with storage.subject_of(again) as subject:
+        assert [fault.things for fault in unconfirmed.faults(subject)] == [3]
+
+    database = again.bridge.database
+    assert unconfirmed.confirm(database, Dialogue(), outside=InProcess(again, down=["cms"])) == (0, 3)
+    with pytest.raises(ConfigError, match="no tape"):
+        unconfirmed.confirm(database, Dialogue(), ["DISK"])
+    assert unconfirmed.confirm(database, Dialogue(), outside=InProcess(again)) == (3, 0)
+    assert agreed([atlas, again]).copies == 2 and not mirrors.problems(again)
+
+
+def test_two_copies_of_a_machine_do_not_correct_each_other_for_ever(federation, machines):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d")
+    settle_and_compare([atlas, cms])
+    clone = machines.start(machines.back_up(atlas), atlas)
+    clone.edit(BURY)
+    for _ in range(4):
+        settle([atlas, clone, cms])
+        has_signed = [compare(atlas), compare(clone)]
+    assert has_signed == [False, False]
+
+
+# ---- letting go
+
+
+def test_a_copy_that_does_not_answer_rightly_is_none(federation):
+    atlas, cms, _ = federation
+    mirrored([atlas, cms], cms)
+    for fault, why in (("down", "ATLAS_DISK fails"), ("rotten", "ATLAS_DISK fails"), ("unheard", "no exchange")):
+        with pytest.raises(ConfigError, match=f"last copy of 3 files.*{why}"):
+            mirrors.remove(cms, second_too=True, outside=InProcess(cms, [atlas], **{fault: ["atlas"]}))
+    assert reap(cms) == 0 and agreed([atlas, cms]).copies == 2
+
+
+@pytest.mark.parametrize("is_suspended", [False, True])
+def test_of_two_that_let_go_at_once_one_keeps_its_copy(federation, is_suspended):
+    atlas, cms, belle2 = federation
+    mirrored(federation, cms, belle2)
+    if is_suspended:
+        atlas.set_open_data("atlas", "d", state=OpenDataDIDState.SUSPENDED)
+        settle_and_compare(federation)
+    others = [belle2]
+
+    def let_belle2_go(point):  # after cms has looked, and before it has signed
+        if point == "letting-go-announced" and others:
+            mirrors.remove(others.pop(), second_too=True, outside=InProcess(belle2, down=["atlas"]))
+
+    with watched(let_belle2_go), pytest.raises(ConfigError, match="BELLE2_DISK do not count: their holder is ending"):
+        mirrors.remove(cms, second_too=True, outside=InProcess(cms, [belle2], down=["atlas"]))
+    assert (reap(cms), reap(belle2)) == (0, 3)
+
+
+def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either):
+    atlas, cms, _ = either
+    mirrored([atlas, cms], cms)
+    killed = runs.MarkedRun(cms.bridge.database)
+    killed.add([LockChoice(str(rule_id)) for (rule_id,) in cms.query("SELECT id FROM rules")])
+    killed.announce()
+    runs.tidy(cms.bridge.database, wall_ms())
+    assert reasons(agreed([atlas, cms])) == {"cms DISK": "ending"}
+    runs.tidy(cms.bridge.database, wall_ms() + runs.LEASE_MS + 1)
+    assert agreed([atlas, cms]).copies == 2
+    with pytest.raises(ConfigError, match="stood still"):
+        killed.renew()
+
+    mirrors.remove(cms, second_too=True)
+    assert agreed([atlas, cms]).copies == 1, "although the judge has not removed the locks yet"
+    mirrors.add(cms, "atlas:d")
+    assert reap(cms) == 0
+    runs.tidy(cms.bridge.database, wall_ms())
+    assert agreed([atlas, cms]).copies == 2
+
+
+def test_a_kept_file_is_released_only_if_the_home_sends_it(federation):
+    atlas, cms, belle2 = federation
+    mirrored(federation, cms, belle2)
+    atlas.set_open("atlas", "d", True)
+    atlas.detach("atlas", "d", [("atlas", "d.f0")])
+    settle_and_compare(federation)
+    with pytest.raises(ConfigError, match=r"last copy of 1 file.*in no shared dataset"):
+        release(cms, "atlas:d.f0", outside=InProcess(cms, down=["atlas"]))
+    assert release(cms, "atlas:d.f0") == (1, 0)
