@@ -20,7 +20,6 @@ from nsync.preservation.letting_go import runs
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.operations import withdrawing
-from nsync.rucio_bridge.storage import readable
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.store.peers.peer_table import PeerTable
@@ -70,7 +69,7 @@ def change_withdrawal(change, at):
 # ---- held, distinct and heard
 
 
-@pytest.mark.parametrize("files", [3, 70])
+@pytest.mark.parametrize("files", [pytest.param(3, marks=pytest.mark.long), 70])
 def test_files_that_wait_for_the_reaper_are_no_copy(either, files):
     atlas, cms, _ = either
     atlas.publish_dataset("atlas", "d", files=files)
@@ -120,14 +119,13 @@ def test_one_folder_is_one_copy_and_no_removal_deletes_the_original(federation):
         mirrors.remove(cms, second_too=True)
 
 
-def test_a_silent_member_has_no_copy_and_makes_nothing_complete(federation, monkeypatch):
+def test_a_silent_member_has_no_copy_and_makes_nothing_complete(federation):
     atlas, cms, _ = federation
     atlas.publish_dataset("atlas", "d")
     assert causes([atlas, cms], D) == ["", ""]
-    now_ms = max(wall_ms(), atlas.now_ms)
-    PeerTable(cms.engine).save([PeerRecord("atlas", contact_ms=now_ms, failures=1, since_ms=now_ms)])
     for days, copies, cause in ((6, 1, ""), (8, 0, "unreadable"), (0, 1, "")):
-        monkeypatch.setattr(readable, "wall_ms", lambda days=days: now_ms + days * 86_400_000)
+        now_ms = atlas.now_ms + days * 86_400_000
+        PeerTable(cms.engine).save([PeerRecord("atlas", now_ms, atlas.now_ms, failures=1, since_ms=atlas.now_ms)])
         assert (causes([cms], D), counted(cms)["d"].copies) == ([cause], copies)
         assert offered(cms) == {"atlas": "" if copies else "silent"}
 
@@ -143,7 +141,7 @@ def test_data_whose_only_replica_was_found_bad_are_not_complete(federation):
     assert causes([atlas, cms], D) == [""] * 2
 
 
-@pytest.mark.parametrize("files", [3, 70])
+@pytest.mark.parametrize("files", [pytest.param(3, marks=pytest.mark.long), 70])
 def test_a_retraction_ends_a_copy_before_the_home_has_acknowledged_it(either, files):
     atlas, cms, belle2 = either
     atlas.publish_dataset("atlas", "d", files=files)

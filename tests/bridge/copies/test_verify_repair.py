@@ -80,7 +80,7 @@ def test_a_mirror_with_a_bad_file_is_not_called_done(pair):
         one.damage(file)
     cms.verify()
     problem = mirrors.problems(cms.instance)["bad-file"]
-    assert not problem.is_note and problem.text == f"1 copied file is missing or damaged, such as atlas:{file}"
+    assert not problem.is_note and problem.text == f"1 copied file is found bad, such as atlas:{file}"
 
 
 def test_a_damaged_and_a_missing_file_come_back_from_the_mirror(either):

@@ -188,7 +188,7 @@ def test_readers_see_no_damaged_copy_as_whole(three):
         assert at_atlas("damaged.f1") == (False, 1, None, 0)
         page = client.get("/nsync/public/page", query_string={"scope": SCOPE, "name": "damaged"}).text
     said = " ".join(re.sub("<.*?>", " ", page).split())
-    assert "No organisation holds all files. atlas 2 of 3 files, on disk 1 replica found missing or damaged" in said
+    assert "No organisation holds all files. atlas 2 of 3 files, on disk 1 replica found bad" in said
 
 
 def test_no_count_is_settled_that_may_be_wrong(three):

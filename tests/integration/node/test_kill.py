@@ -27,6 +27,7 @@ import pytest
 import nsync
 from nsync.core.log import segment
 from nsync.core.log.segment import decode_frame
+from nsync.core.namespace import holds
 from nsync.core.namespace.fields import INVENTORY
 from nsync.core.namespace.ops import decode_op
 from nsync.errors import TransportError
@@ -453,11 +454,12 @@ class Publisher:
 
 def statements(site: Site) -> list[str]:
     """Returns all statements in the log of `site`, each as often as it is there.
-    Inventories are left out, since only a running node states them."""
+    Inventories and holds are left out, since only a running node states them."""
     ops = ask(
         site.path, "SELECT o.raw FROM nsync_op o JOIN nsync_branch b ON b.id = o.branch WHERE b.author = ?", site.author
     )
-    return sorted(repr(said) for (op,) in ops for said in decode_op(op) if said.key[1] != INVENTORY)
+    stated = (said for (op,) in ops for said in decode_op(op))
+    return sorted(repr(said) for said in stated if said.key[1] != INVENTORY and not holds.digest_in(said.key))
 
 
 def publisher(survivors: Survivors, bed: Federation) -> Publisher:

@@ -117,9 +117,7 @@ def bad_files(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
     if row is None:
         return []
     count, scope, name = row
-    found = (
-        f"{counted(count, 'copied file')} {'is' if count == 1 else 'are'} missing or damaged, such as {scope}:{name}"
-    )
+    found = f"{counted(count, 'copied file')} {'is' if count == 1 else 'are'} found bad, such as {scope}:{name}"
     return [MirrorProblem("bad-file", found, "'nsync verify' says why it is not repaired")]
 
 

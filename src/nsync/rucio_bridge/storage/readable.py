@@ -6,7 +6,6 @@ import json
 
 from sqlalchemy import Connection, text
 
-from nsync.clocks import wall_ms
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import settings
@@ -22,7 +21,7 @@ _NOTED = "readable RSEs"
 def absent_instances(tx: RucioTransaction) -> dict[str, str]:
     """Returns the other instances whose replicas nobody vouches for, each with LEFT or SILENT."""
     limit_ms = settings.stored(tx.connection).heard_within_s * 1000
-    absent = dict.fromkeys(freshness.silent(tx.connection, tx.branches, wall_ms(), limit_ms), SILENT)
+    absent = dict.fromkeys(freshness.silent(tx.connection, tx.branches, limit_ms), SILENT)
     absent.update((instance.name, LEFT) for instance in tx.charter.instances if instance.is_closed)
     absent.pop(tx.me.name, None)
     return absent

@@ -17,25 +17,20 @@ from nsync.store.peers import peer_table
 LEFT, SILENT = "left", "silent"
 """The ways in which an instance can be absent."""
 
-UNTRIED_MS = 3_600_000
-"""How much longer a peer counts as heard if no exchange with it has failed. Its record is written
-only now and then."""
-
 _BRANCH, _PEER = schema.branch.c, schema.peer.c
 
 
-def silent(connection: Connection, branches: Branches, now_ms: int, limit_ms: int) -> set[str]:
-    """Returns the peers that have not answered, asked or signed anything for longer than a
-    limit."""
+def silent(connection: Connection, branches: Branches, limit_ms: int) -> set[str]:
+    """Returns the failing peers that had not answered, asked or signed anything for longer than a
+    limit when the node last wrote their records."""
     found = set()
-    for peer in connection.execute(select(_PEER.name, _PEER.contact_ms, _PEER.heads_ms, _PEER.since_ms)):
-        instance = branches.charter.by_name(peer.name)
-        if instance is None or (peer.contact_ms is None and peer.since_ms is None):
-            continue
-        signed_ms = [branch.applied_stamp_ms for branch in branches.all_of(instance)]
-        heard_ms = max(filter(None, [peer.contact_ms, peer.heads_ms, *signed_ms]), default=peer.since_ms)
-        if now_ms - heard_ms > limit_ms + (UNTRIED_MS if peer.since_ms is None else 0):
-            found.add(peer.name)
+    times = select(_PEER.name, _PEER.written_ms, _PEER.contact_ms, _PEER.heads_ms, _PEER.since_ms)
+    for peer in connection.execute(times.where(_PEER.since_ms.is_not(None))):
+        if (instance := branches.charter.by_name(peer.name)) is not None:
+            signed_ms = [branch.applied_stamp_ms for branch in branches.all_of(instance)]
+            heard_ms = max(filter(None, [peer.contact_ms, peer.heads_ms, *signed_ms]), default=peer.since_ms)
+            if peer.written_ms - heard_ms > limit_ms:
+                found.add(peer.name)
     return found
 
 
