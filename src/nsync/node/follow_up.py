@@ -5,13 +5,15 @@ One snapshot without a lock reads for all three, so each changed range is read o
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple, Optional
 
 from nsync.preservation.copies import job as counting
 from nsync.preservation.copies import own_holds
 from nsync.preservation.copies.job import Recount
 from nsync.preservation.copies.own_holds import HoldChange
+from nsync.preservation.copies.tables import PublicDataset
+from nsync.preservation.verify import signed_results
 from nsync.rucio_bridge import comparer
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.comparer import Compared
@@ -32,6 +34,12 @@ class FollowUp(NamedTuple):
     recount: Optional[Recount]
     renewed: Renewed
     holds: Sequence[HoldChange] = ()
+    corrects_checks: bool = False
+
+    @property
+    def counted(self) -> Collection[PublicDataset]:
+        """Returns the new counts."""
+        return () if self.recount is None else self.recount.datasets.values()
 
     @property
     def has_numbers(self) -> bool:
@@ -52,15 +60,17 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
         recount, renewed = counting.read_due(sums), sums.renew_due()
         public = set() if recount is None else recount.dids
         holds = own_holds.changes(sums, {*public, *renewed.ranges, *renewed.unshared}, public)
-        if holds and bridge.publisher.held_back is not None:
-            return None  # all stays due until it can be signed
         found = FollowUp(compared, recount, renewed, holds)
+        if found.counted and signed_results.outdated(tx, found.counted, ()):
+            found = found._replace(corrects_checks=True)
+        if (holds or found.corrects_checks) and bridge.publisher.held_back is not None:
+            return None  # all stays due until it can be signed
     return found if found.compared or found.has_numbers else None
 
 
 def record(bridge: Bridge, found: FollowUp, now_ms: int) -> WorkReport:
     """Stores what `read` has found, and publishes the inventories and holds that have changed."""
-    if found.holds and bridge.publisher.may_sign():
+    if (found.holds or found.corrects_checks) and bridge.publisher.may_sign():
         return _record_at_once(bridge, found, now_ms)
     # The sums come first: a change of an RSE finds the results that it voids through them.
     if found.has_numbers:
@@ -73,7 +83,8 @@ def _record_at_once(bridge: Bridge, found: FollowUp, now_ms: int) -> WorkReport:
     """Takes one transaction: once the sums are stored, nothing else would bring the holds up."""
     with bridge.database.writing_known_rucio("nothing is counted") as tx:
         _save_numbers(tx, found, now_ms)
-        mine = comparer.record(tx, bridge.publisher, found.compared, now_ms, own_holds.ops(tx, found.holds))
+        checks = signed_results.ops(tx, signed_results.outdated(tx, found.counted, found.holds))
+        mine = comparer.record(tx, bridge.publisher, found.compared, now_ms, own_holds.ops(tx, found.holds) + checks)
     return WorkReport(count_ops(mine), tuple(mine), 0.0, audited=True)
 
 

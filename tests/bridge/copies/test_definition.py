@@ -85,6 +85,16 @@ def test_files_that_wait_for_the_reaper_are_no_copy(either, files):
     assert agreed([atlas, cms]).copies == 1
 
 
+def test_a_public_file_follows_its_own_word(federation):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d")
+    atlas.add_open_data("atlas", "d.f0")
+    atlas.set_open_data("atlas", "d.f0", state=OpenDataDIDState.PUBLIC)
+    assert agreed([atlas, cms], Did("atlas", "d.f0")).copies == 1
+    atlas.edit(BURY)
+    assert agreed([atlas, cms], Did("atlas", "d.f0")).copies == 0
+
+
 def test_what_a_move_leaves_behind_costs_no_copy_unless_it_went_to_a_cache(federation):
     atlas, cms, _ = federation
     atlas.publish_dataset("atlas", "d")

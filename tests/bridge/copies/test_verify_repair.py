@@ -13,10 +13,14 @@ from rucio.db.sqla.constants import RSEType
 
 from nsync import failpoints
 from nsync.core.namespace.checks import BadFile
+from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import encode_revoke
-from nsync.preservation.verify import repair
+from nsync.preservation.letting_go.outside import AddressedCopy, Outside
+from nsync.preservation.verify import local_copies, repair
 from nsync.preservation.verify.request import VerifyWatcher
-from tests.support.bridge import mirrors, storage
+from nsync.rucio_bridge.operations import withdrawing
+from tests.support.bridge import counts, mirrors, storage
+from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.scenarios import daemons
 
@@ -330,3 +334,42 @@ def test_a_declaration_waits_for_a_daemon_that_holds_the_rule(prepared_postgresq
             with at_point("verify-found-right", ending.start):
                 assert atlas.verify().bad[0].declared
             ending.join()
+
+
+def test_damage_stays_known_through_a_withdrawal_and_its_undo(pair):
+    atlas, cms = pair
+    file, home, both = mirrored(atlas, cms)[0], atlas.instance, [atlas.instance, cms.instance]
+    for holder in pair:
+        holder.damage(file)
+    atlas.verify()
+    withdrawing.withdraw(home.bridge.database, home.bridge.publisher, counts.D, home.now_ms)
+    settle_and_compare(both)
+    assert [len(holder.verify().bad) for holder in pair] == [1, 1]
+    withdrawing.undo(home.bridge.database, home.bridge.publisher, counts.D, home.now_ms)
+    assert [(held.is_whole, held.files) for held in counts.agreed(both).holdings] == [(False, 3)] * 2
+
+
+def test_a_check_ends_with_its_replicas(pair):
+    atlas, cms = pair
+    mirrored(atlas, cms)
+    both = [atlas.instance, cms.instance]
+    set_state = "UPDATE replicas SET state = :state WHERE rse_id = (SELECT id FROM rses WHERE rse = 'SE')"
+    cms.verify()
+    assert counts.agreed(both).holdings[1].checked_ms is not None
+    cms.instance.edit(set_state, state="B")  # the reaper deletes them
+    assert counts.agreed(both).copies == 1
+    cms.instance.edit(set_state, state="A")
+    assert [(held.is_whole, held.checked_ms) for held in counts.agreed(both).holdings] == [(True, None)] * 2
+
+
+def test_an_own_bad_file_that_another_command_finds_does_not_count(pair):
+    atlas, cms = pair
+    file, database = mirrored(atlas, cms)[0], cms.instance.bridge.database
+    cms.damage(file)
+    with daemons.as_rucio(cms.instance):
+        with database.reading() as tx:
+            rse = tx.rows.rse_of(Rse("cms", "SE"))
+            (copy,) = local_copies.in_use_at(tx.session, rse.id, [Did("atlas", file)])
+        with Outside(database).storages(lambda: None) as ask:
+            assert "run 'nsync verify'" in ask([AddressedCopy(rse, copy)], True)[0]
+    assert counts.agreed([atlas.instance, cms.instance]).copies == 1

@@ -13,6 +13,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Did, Rse
+from nsync.preservation.copies import tables
 from nsync.preservation.copies.definition import CopyDefinition, CountedRse, Words
 from nsync.preservation.copies.reasons import FOUND_BAD, rank
 from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
@@ -58,7 +59,10 @@ class Counting:
         files = self._sums.of_files(types.keys() - datasets.keys())
         spreads = {did: _shown([files[did]] if did in files else files_in(datasets.get(did, ()))) for did in types}
         datasets_of = {did: spread.datasets for did, (spread, _) in files.items()}
-        checks, words = self._checks(spreads, datasets_of), self.definition.words(spreads, datasets_of)
+        checks = self._checks(spreads, datasets_of)
+        # A PUBLIC file goes by its own word, since only that makes its stored count due.
+        public = tables.of(self._sums.tx.connection, files) if files else {}
+        words = self.definition.words(spreads, {did: datasets_of[did] for did in files if did not in public})
         return {did: self._counted(did, types[did], spreads[did], checks[did], words[did]) for did in types}
 
     def of_files(self, files: Collection[Did]) -> dict[Did, JudgedFile]:

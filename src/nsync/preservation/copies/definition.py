@@ -108,7 +108,7 @@ class CopyDefinition:
         self, spreads: Mapping[Did, Collection[Spread]], datasets_of: Mapping[Did, Collection[Did]]
     ) -> dict[Did, Words]:
         """Returns the words for datasets and files: the own ones by the rows, and the others as
-        signed. A file is held if one of its datasets is; only without any it has a word itself."""
+        signed. A file is held if one of its datasets is; if none is given, its own word holds."""
         asked: set[tuple[Did, Rse, Did]] = set()
         for did in spreads:
             for place in self.at(at.rse_id for spread in spreads[did] for at in spread.replicas):

@@ -37,9 +37,7 @@ def changes(sums: Sums, dids: Collection[Did], public: Collection[Did] = ()) -> 
     if not dids or not shared or tx.me.is_closed:
         return []
     definition = CopyDefinition(tx)
-    spreads, above_files = _spreads(sums, dids, public)
-    dids, public = {*dids, *above_files}, {*public, *above_files}
-    earlier = table.rse_ids_of(tx.connection, dids)
+    spreads, earlier = _spreads(sums, dids, public), table.rse_ids_of(tx.connection, dids)
     by_id: dict[tuple[str, Did], str] = {}
     for did in dids:
         by_id.update(((rse_id, did), holds.NOT_HELD) for rse_id in earlier[did] if rse_id in shared)
@@ -55,19 +53,14 @@ def changes(sums: Sums, dids: Collection[Did], public: Collection[Did] = ()) -> 
     return _without_repeats(tx, found)
 
 
-def _spreads(sums: Sums, dids: Collection[Did], public: Collection[Did]) -> tuple[dict[Did, list[Spread]], set[Did]]:
-    """Returns the shared files of datasets, and the PUBLIC files that are in no dataset. Also
-    returns the datasets of the other PUBLIC files, which speak for them."""
+def _spreads(sums: Sums, dids: Collection[Did], public: Collection[Did]) -> dict[Did, list[Spread]]:
+    """Returns the shared files of datasets, and the files that are PUBLIC themselves."""
     types = shared_types(sums.tx, dids)
-    found, above_files = {}, set[Did]()
-    for did, (spread, _) in sums.of_files([did for did in public if types.get(did) == fields.FILE]).items():
-        above_files.update(spread.datasets)
-        if not spread.datasets:
-            found[did] = [spread]
-    datasets = above_files.union(did for did, kind in types.items() if kind == fields.DATASET)
-    for did, ranges in sums.of(dict.fromkeys(datasets, fields.DATASET)).items():
+    files = sums.of_files([did for did in public if types.get(did) == fields.FILE])
+    found = {did: [spread] for did, (spread, _) in files.items()}
+    for did, ranges in sums.of({did: kind for did, kind in types.items() if kind == fields.DATASET}).items():
         found[did] = [spread for spread, _ in files_in(ranges) if spread.visibility != PRIVATE]
-    return found, above_files
+    return found
 
 
 def _without_repeats(tx: RucioTransaction, found: list[HoldChange]) -> list[HoldChange]:

@@ -52,7 +52,9 @@ def remove_mirror(
         taken = progress.amounts(tx, manage.mirror_named(tx.connection, name)).taken
 
     def confirm(loss: CopyLoss) -> None:
-        dialogue.note(f"mirror {name} has {taken}. The reaper may then delete {counted(loss.files, 'file')} here")
+        deleted = counted(loss.files + loss.replaced, "file")
+        replaced = f", of which another RSE here keeps {loss.replaced}" if loss.replaced else ""
+        dialogue.note(f"mirror {name} has {taken}. The reaper may then delete {deleted} here{replaced}")
         if loss.last or loss.second:
             dialogue.warn(risk(loss))
         dialogue.confirm(f"End the rules of mirror {name}?")

@@ -10,11 +10,12 @@ from typing import NamedTuple
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Place
 from nsync.peer_record import PeerRecord
-from nsync.preservation.verify import local_copies, probe
+from nsync.preservation.verify import bad_copies, local_copies, probe
+from nsync.preservation.verify.bad_copies import BadCopy
 from nsync.preservation.verify.credentials import operator_access
 from nsync.preservation.verify.local_copies import NEVER_ASKED, FileCopy
-from nsync.preservation.verify.probe import Prober
-from nsync.preservation.verify.probe_pool import ProbePool
+from nsync.preservation.verify.probe import Probed, Prober
+from nsync.preservation.verify.probe_pool import FINDINGS, ProbePool
 from nsync.preservation.verify.request import VerifyRequest
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
@@ -57,11 +58,13 @@ class Outside:
         def ask(files: Sequence[AddressedCopy], must_read: bool) -> list[str]:
             asked = [None if local_copies.never_asked(rse) else pool.ask(rse, copy, must_read) for rse, copy in files]
             faults = []
-            for (rse, _), question in zip(files, asked):
+            for (rse, copy), question in zip(files, asked):
                 if question is None:
                     faults.append(f"{rse.name} was not asked: {NEVER_ASKED[local_copies.never_asked(rse) or '']}")
                 elif (answer := pool.answer(question)) is None:
                     faults.append(pool.halts[rse.id].text)
+                elif answer.outcome in FINDINGS:
+                    faults.append(self._note_bad(rse, copy, answer))
                 else:
                     faults.append("" if answer.outcome == probe.RIGHT else answer.text or answer.outcome)
                 tick()
@@ -73,6 +76,16 @@ class Outside:
             closing(ProbePool((quick, reading), me.name, VerifyRequest(threads=THREADS), tick)) as pool,
         ):
             yield ask
+
+    def _note_bad(self, rse: LocalRse, copy: FileCopy, found: Probed) -> str:
+        """Remembers an own bad replica. Returns what the operator is told of any."""
+        if rse.fact.instance != self._database.me.name:
+            return f"{found.text}; it is counted until {rse.fact.instance} runs 'nsync verify --read', so tell them"
+        with self._database.writing_rucio(snapshot=False) as tx:
+            if copy.is_like(local_copies.of_files(tx.session, [copy.did]).get((rse.id, copy.did))):
+                bad = BadCopy(rse.id, copy.did, FINDINGS[found.outcome], found.text, wall_ms(), wall_ms())
+                bad_copies.note_found(tx, bad)
+        return f"{found.text}; run 'nsync verify'"
 
     def let_node_work(self) -> bool:
         """Waits for a moment. Tells whether a node runs."""

@@ -42,6 +42,8 @@ class CopyLoss(NamedTuple):
     """Names a last copy, or else a second one."""
     why: str = ""
     """Why its other replicas are no copies."""
+    replaced: int = 0
+    """How many further ones have a right copy under a lasting rule at another RSE here."""
 
 
 @dataclass
@@ -90,7 +92,9 @@ class RemainingCopies:
             self._ask_about(first, self._must_read)
             self._ask_about(further, must_read=False)
         for search in searches:
-            if not search.stays_here:
+            if search.stays_here:
+                self.loss = self.loss._replace(replaced=self.loss.replaced + 1)
+            else:
                 self._add(search)
         self.files_seen += len(page)
 

@@ -19,7 +19,9 @@ from nsync.preservation.verify import local_copies, progress
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, names_of
 from nsync.store import schema
-from nsync.store.sql.bound_rows import are_among
+from nsync.store.due import COUNTS
+from nsync.store.sql import query_cache
+from nsync.store.sql.bound_rows import KeyedSql, are_among
 from nsync.store.sql.queries import chunks, using_indexes
 
 FOUND, HELD, UNREPAIRED, DECLARED = "found", "held", "unrepaired", "declared"
@@ -103,6 +105,29 @@ def datasets_of(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[D
         for child in held[parent] & found.keys():
             found[child].add(parent)
     return found
+
+
+def places(connection: Connection) -> set[tuple[Did, str]]:
+    """Returns each dataset with an undeclared bad file, and each such file that is open data, with
+    the id of its RSE."""
+    sql = KeyedSql.of(connection)
+    collation = ' COLLATE "default"' if sql.is_postgresql else ""  # that of Rucio's index
+    holders = sql.join("contents", "c", f"c.child_scope = b.scope{collation} AND c.child_name = b.name{collation}")
+    query = f"""
+        SELECT c.scope, c.name, b.rse_id FROM nsync_bad_copy b {holders} WHERE b.standing <> '{DECLARED}'
+        UNION SELECT CAST(d.scope AS text), CAST(d.name AS text), b.rse_id FROM nsync_bad_copy b
+        JOIN dids_opendata d ON d.scope = b.scope AND d.name = b.name WHERE b.standing <> '{DECLARED}'
+        """
+    if query_cache.is_known_empty(connection, _TABLE):
+        return set()
+    return {(Did(external(scope), name), rse_id) for scope, name, rse_id in connection.execute(text(query))}
+
+
+def note_found(tx: RucioTransaction, bad: BadCopy) -> None:
+    """Stores what another command than `verify` has found. The node then signs it."""
+    if not of(tx.connection, bad.rse_id, [bad.did]):
+        store(tx, bad.rse_id, [bad])
+        COUNTS.mark(tx.connection, datasets_of(tx, [bad.did])[bad.did])
 
 
 def store(tx: RucioTransaction, rse_id: str, bad: Sequence[BadCopy], ended: Collection[Did] = ()) -> None:

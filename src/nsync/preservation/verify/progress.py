@@ -200,7 +200,7 @@ def mark_signed(connection: Connection, verified: Verified, signed_as: Optional[
     if verified.tried_ms == FORGOTTEN:
         connection.execute(delete(schema.verified).where(*where))
     else:
-        connection.execute(update(schema.verified).where(*where).values(is_changed=False, signed_as=signed_as))
+        _write(connection, verified.did, verified.rse_id, {"is_changed": False, "signed_as": signed_as})
 
 
 def troubles(connection: Connection, most: int) -> list[tuple[str, int, str]]:

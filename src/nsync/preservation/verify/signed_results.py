@@ -8,12 +8,13 @@ from typing import Optional
 
 from sqlalchemy import Connection
 
-from nsync.core.namespace import checks
+from nsync.core.namespace import checks, holds
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, Retract, Statement, encode_op
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import signed_checks
+from nsync.preservation.copies.own_holds import HoldChange
 from nsync.preservation.copies.tables import DamageReport, PublicDataset
 from nsync.preservation.verify import bad_copies, not_public, progress
 from nsync.preservation.verify.progress import Verified
@@ -43,6 +44,32 @@ def open_reports(
 def sign(tx: RucioTransaction, publisher: Publisher, rows: Sequence[Verified], now_ms: int) -> None:
     """Makes the signed results equal to what is stored. Raises ConfigError if this instance may not
     sign."""
+    if changes := ops(tx, rows):
+        publisher.publish_ops(tx, changes, now_ms)
+
+
+def outdated(tx: RucioTransaction, counted: Iterable[PublicDataset], changes: Iterable[HoldChange]) -> list[Verified]:
+    """Finds the results that the node must correct, since no check may run for long: those that
+    lack a known bad file, as after an undone withdrawal, and those whose replicas have all gone."""
+    bad, found = bad_copies.places(tx.connection), []
+    for dataset in counted if bad else ():
+        for at in (at for holding in dataset.holdings for at in holding.rses if at.instance == tx.me.name):
+            rse = tx.rows.rse_of(Rse(at.instance, at.rse))
+            if rse is not None and (dataset.did, rse.id) in bad and not (at.check and at.check.undeclared):
+                found.append(progress.at_rse(tx.connection, dataset.did, rse.id)._replace(tried_ms=0))
+    for change in changes:
+        if change.word == holds.NOT_HELD and (rse := tx.rows.rse_of(change.rse)) is not None:
+            stored = progress.at_rse(tx.connection, change.did, rse.id)
+            is_clean = stored.latest is not None and stored.latest.is_done and not stored.latest.bad
+            if is_clean and not bad_copies.in_dataset(tx, rse.id, change.did, 1).files:
+                found.append(stored._replace(tried_ms=progress.FORGOTTEN))
+    return found
+
+
+def ops(tx: RucioTransaction, rows: Sequence[Verified]) -> list[bytes]:
+    """Returns the ops for `sign`, and notes them as signed. Publish them in this transaction."""
+    if not rows:
+        return []
     rses, shared = tx.rows.rses({verified.rse_id for verified in rows}), tx.rows.shared_rse_ids()
     facts = {
         verified.rse_id: rses[verified.rse_id].fact
@@ -71,8 +98,7 @@ def sign(tx: RucioTransaction, publisher: Publisher, rows: Sequence[Verified], n
         ):
             statements.append(Assert(checks.result_key(rse, verified.did), checks.result_value(result)))
         progress.mark_signed(tx.connection, verified, signed_as)
-    if statements:
-        publisher.publish_ops(tx, [encode_op([op]) for op in statements], now_ms)
+    return [encode_op([statement]) for statement in statements]
 
 
 def _result(tx: RucioTransaction, verified: Verified) -> Optional[SignedCheck]:

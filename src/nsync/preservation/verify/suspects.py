@@ -56,12 +56,12 @@ def _update(database: RucioDatabase, listed: Sequence[BadCopy]) -> list[BadCopy]
 
 
 def _now(tx: RucioTransaction, listed: Sequence[BadCopy]) -> list[BadCopy]:
-    """Returns those that are still replicas of checked data. One that somebody has declared bad by
-    hand is declared."""
+    """Returns those that are still replicas, also of withdrawn data, which may come back. One that
+    somebody has declared bad by hand is declared."""
     files = {copy.did for copy in listed}
-    rows, datasets, found = local_copies.of_files(tx.session, files), bad_copies.datasets_of(tx, files), []
+    rows, found = local_copies.of_files(tx.session, files), []
     for copy in listed:
-        if (row := rows.get((copy.rse_id, copy.did))) is not None and datasets[copy.did] and not row.is_leaving:
+        if (row := rows.get((copy.rse_id, copy.did))) is not None and not row.is_leaving:
             is_taken_up = row.is_being_repaired and copy.standing != DECLARED
             found.append(copy._replace(standing=DECLARED, why="declared bad by somebody else") if is_taken_up else copy)
     return found
