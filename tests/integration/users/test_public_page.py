@@ -129,7 +129,10 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
     expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
     expect(page.locator(".held")).to_have_text("2 organisations hold all files.")
     expect(page.locator(".copies li")).to_have_text(
-        ["atlas all files, on tape never checked", "cms all files, on disk checked on 2023-11-14"]
+        [
+            "atlas all files, on tape assumed to be protected from deletion never checked",
+            "cms all files, on disk checked on 2023-11-14, all bytes read",
+        ]
     )
     expect(page.locator(".prose li")).to_contain_text(["|η| < 2.4", "validated runs"])
     expect(page.get_by_role("link", name="Record 1002")).to_have_attribute("href", "./?text=1002")
