@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from nsync.records import markup
+from nsync.records import forms, markup
 from nsync.records.description import RecordKeys
 
 CREATORS_MAX = 10_000
@@ -53,11 +53,36 @@ def _named(values: Iterable[Any]) -> list[Creator]:
 
 
 def _author(value: Any) -> Creator:
+    """Reads a name, or an author in the form of the portal, DataCite, InvenioRDM or Zenodo."""
     said = value if isinstance(value, dict) else {"name": value}
-    name, orcid = markup.line(said.get("name")), _ORCID.fullmatch(markup.line(said.get("orcid")))
+    said = {**said, **forms.as_object(said.get("person_or_org"))}
+    is_organisation = markup.line(said.get("nameType") or said.get("type")).lower() == "organizational"
+    name = _name(said)
     return Creator(
         name,
-        is_collaboration=name.lower().endswith(" collaboration"),
-        orcid=f"https://orcid.org/{orcid[1]}" if orcid else "",
+        is_collaboration=is_organisation or name.lower().endswith(" collaboration"),
+        orcid=_orcid(said),
         affiliations=RecordKeys(said, None).lines("affiliation", "affiliations"),
     )
+
+
+def _name(author: dict[str, Any]) -> str:
+    whole = markup.line(author.get("name"))
+    family = markup.line(author.get("familyName") or author.get("family_name"))
+    given = markup.line(author.get("givenName") or author.get("given_name"))
+    if family and given and "," not in whole:
+        return f"{family}, {given}"
+    name = whole or family or given
+    return "" if forms.is_unknown(name) else name
+
+
+def _orcid(author: dict[str, Any]) -> str:
+    """Returns the address of an author's ORCID. An ISNI looks the same, so the scheme decides."""
+    identifiers = [author.get("orcid")]
+    for entry in forms.entries(author.get("nameIdentifiers") or author.get("identifiers")):
+        if markup.line(entry.get("nameIdentifierScheme") or entry.get("scheme")).lower() == "orcid":
+            identifiers.append(entry.get("nameIdentifier") or entry.get("identifier"))
+    for identifier in identifiers:
+        if found := _ORCID.fullmatch(markup.line(identifier)):
+            return f"https://orcid.org/{found[1]}"
+    return ""

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Optional
 
-from nsync.records import doi, markup
+from nsync.records import doi, forms, markup
 from nsync.records.authors import Creator, creators_of
 from nsync.records.description import RecordKeys, describe
 
@@ -19,11 +19,18 @@ TEXT_AUTHORS_MAX = 10
 SUSPENDED = "SUSPENDED: its publisher has withdrawn this record"
 """Marks the citation of a record that is no longer public."""
 
-_SPDX = re.compile(
-    r"CC0-1\.0|CC-BY(-NC)?(-SA|-ND)?-[34]\.0|(GPL-[23]\.0|AGPL-3\.0|LGPL-(2\.1|3\.0))-(only|or-later)"
-    r"|MIT|Apache-2\.0|BSD-[23]-Clause|ODbL-1\.0|ODC-By-1\.0|PDDL-1\.0"
+_USUAL_LICENCES = (
+    *("CC0-1.0", "MIT", "Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "ODbL-1.0", "ODC-By-1.0", "PDDL-1.0"),
+    *(f"CC-BY{terms}-{version}.0" for terms in ("", "-SA", "-ND", "-NC", "-NC-SA", "-NC-ND") for version in (3, 4)),
+    *(
+        f"{name}-{versions}"
+        for name in ("GPL-2.0", "GPL-3.0", "AGPL-3.0", "LGPL-2.1", "LGPL-3.0")
+        for versions in ("only", "or-later")
+    ),
 )
-"""Matches the identifiers of the usual licences of data and software."""
+_SPDX = {name.lower(): name for name in _USUAL_LICENCES} | {"cc-zero": "CC0-1.0", "mit-license": "MIT"}
+"""Gives the SPDX identifier of the usual licences of data and software. Repositories write them in
+lower case, and Zenodo has older names for some."""
 
 
 @dataclass(frozen=True)
@@ -103,11 +110,21 @@ def as_text(citation: Citation) -> str:
 
 
 def _licence(keys: RecordKeys) -> tuple[str, str]:
-    """Returns the name and the address of the licence."""
+    """Returns the name and the address of the licence. Several licences have no common address."""
     for value in keys.values("license", "licence"):
-        said = RecordKeys(value if isinstance(value, dict) else {"name": value}, None)
-        name = " and ".join(said.lines("attribution", "id", "name", "url"))
-        known = f"https://spdx.org/licenses/{name}.html" if _SPDX.fullmatch(name) else ""
-        if name:
-            return name, markup.link(said.line("url") or name) or known
+        listed = value[: forms.ENTRIES_MAX] if isinstance(value, list) else [value]
+        addresses = {name: url for name, url in map(_single_licence, listed) if name}
+        if len(addresses) == 1:
+            return addresses.popitem()
+        if addresses:
+            return " and ".join(addresses), ""
     return "", ""
+
+
+def _single_licence(value: Any) -> tuple[str, str]:
+    said = RecordKeys(value if isinstance(value, dict) else {"name": value}, None)
+    name = " and ".join(said.lines("attribution", "id", "name", "title", "url"))
+    url = markup.link(said.line("url") or name)
+    if identifier := _SPDX.get(name.lower()):
+        return identifier, url or f"https://spdx.org/licenses/{identifier}.html"
+    return name, url or ""

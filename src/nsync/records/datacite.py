@@ -7,10 +7,7 @@ from typing import Any
 
 from nsync.records.authors import Creator
 from nsync.records.citation import SUSPENDED, Citation
-
-UNAVAILABLE, UNKNOWN_YEAR = ":unav", "9999"
-"""Stands for a mandatory value that is unknown, as the schema's appendix on unknown information
-has it."""
+from nsync.records.forms import UNAVAILABLE, UNKNOWN_YEAR
 
 _TYPES = {"": "Dataset", "dataset": "Dataset", "software": "Software", "documentation": "Text"}
 """Maps the curators' words to those of DataCite. All others are "Other"."""

@@ -1,7 +1,7 @@
 """Reads what a record says about itself from its open-data document, which can be any JSON.
 
-The keys are those of the CERN Open Data portal, and plain ones (docs/user/citing.md). Nothing here
-raises an error: a value of an unexpected type says nothing.
+The keys are those of the CERN Open Data portal, and plain ones (docs/user/citing.md); `forms`
+translates others. Nothing here raises an error: a value of an unexpected type says nothing.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
-from nsync.records import markup
+from nsync.records import forms, markup
 from nsync.records.markup import Paragraph
 
 LINES_MAX = 100
@@ -42,7 +42,7 @@ class RecordKeys:
     and then an earlier key over a later one."""
 
     def __init__(self, document: Any, metadata: Any) -> None:
-        self._sources = [one for one in (document, metadata) if isinstance(one, Mapping)]
+        self._sources = [forms.in_plain_keys(source) for source in (document, metadata) if isinstance(source, Mapping)]
 
     def values(self, *keys: str) -> Iterator[Any]:
         """Yields the values of these keys, the one that wins first."""
@@ -50,8 +50,11 @@ class RecordKeys:
 
     def lines(self, *keys: str) -> tuple[str, ...]:
         """Returns the different texts in the value that wins."""
-        found = (tuple(dict.fromkeys(filter(None, map(markup.line, _leaves(one))))) for one in self.values(*keys))
-        return next(filter(None, found), ())
+        for value in self.values(*keys):
+            texts = dict.fromkeys(map(markup.line, _leaves(value)))
+            if found := tuple(text for text in texts if text and not forms.is_unknown(text)):
+                return found
+        return ()
 
     def line(self, *keys: str) -> str:
         """Returns the first text in the value that wins."""
