@@ -403,6 +403,7 @@ components:
       properties:
         scope: {type: string}
         name: {type: string}
+        path: {type: string, description: 'Its true name: the path below the base folder of its record, or else its name.'}
         bytes: {type: integer}
         adler32: {type: string, nullable: true}
         md5: {type: string, nullable: true}

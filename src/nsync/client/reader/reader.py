@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Optional, Union
 
 from nsync.client.reader import addresses, wanted
 from nsync.client.reader.errors import DataNotFound, DataSuspended, WrongRequest
+from nsync.client.reader.families import PathFinder
 from nsync.client.reader.members import Members
 from nsync.client.reader.public import PublicSource
 from nsync.client.reader.shapes import Json, did_of, printable
@@ -98,8 +99,8 @@ class Reader:
         what: Union[str, int, Json, Iterable[Union[str, int, Json]]],
         on_incomplete: Callable[[str], object] = log.warning,
     ) -> Iterator[Json]:
-        """Yields each file once, with its replicas. `what` may be several, such as the results of
-        a search.
+        """Yields each file once, with its replicas and its true name as `path`. `what` may be
+        several, such as the results of a search.
 
         `on_incomplete` gets a sentence for each record that has files which cannot be listed.
         Raises TransportError after the last file if the record has another number of them.
@@ -154,11 +155,11 @@ class Reader:
 
     def _counted(self, record: Json) -> Iterator[Json]:
         """Yields the files of a record. An account may see more than the record counts."""
-        count, length = 0, record["length"]
+        count, length, finder = 0, record["length"], PathFinder(self, record)
         for count, file in enumerate(self._source.files(did_of(record)), 1):
             if self.is_anonymous and length is not None and count > length:
                 raise _miscounted(record, "more")
-            yield file
+            yield {**file, "path": finder.path_of(file)}
         if length is not None and count < length:
             raise _miscounted(record, str(count))
 

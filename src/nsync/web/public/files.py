@@ -21,6 +21,7 @@ from nsync.rucio_bridge.sums.table import SummedRange
 from nsync.rucio_bridge.tables.visibility import as_in_nsync, as_in_rucio
 from nsync.store.sql.queries import using_indexes
 from nsync.web.public import storage
+from nsync.web.public.paths import true_names
 from nsync.web.public.view import PublicView
 
 PAGE_MAX = 1000
@@ -31,9 +32,11 @@ def page(view: PublicView, scope: str, name: str, after: str = "", limit: int = 
     """Returns the next files in a collection at any depth, each once. A file lists itself."""
     found, start = view.locate(scope, name), _read(after)
     if found.did_type == fields.FILE:
-        return {"files": storage.describe(view, [found.did] if found.did > start else []), "next": None}
-    rows, following = _children(view, view.datasets_in(found.did), start, limit)
-    return {"files": storage.describe(view, [Did(row.scope, row.name) for row in rows]), "next": following}
+        files, following = [found.did] if found.did > start else [], None
+    else:
+        rows, following = _children(view, view.datasets_in(found.did), start, limit)
+        files = [Did(row.scope, row.name) for row in rows]
+    return {"files": storage.describe(view, files, true_names(view, found, files)), "next": following}
 
 
 def content(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:

@@ -59,8 +59,8 @@ def open_rses(view: PublicView) -> dict[str, OpenRse]:
     return found
 
 
-def describe(view: PublicView, files: Sequence[Did]) -> list[dict[str, Any]]:
-    """Returns each of these files with its size, checksums and replicas."""
+def describe(view: PublicView, files: Sequence[Did], paths: Mapping[Did, str]) -> list[dict[str, Any]]:
+    """Returns each of these files with its true name, size, checksums and replicas."""
     rses = open_rses(view)
     asked = [{"scope": InternalScope(swapped(did.scope)), "name": did.name} for did in files]
     listed = list_replicas(asked, all_states=True, domain="wan", resolve_archives=False, session=view.session)
@@ -74,7 +74,7 @@ def describe(view: PublicView, files: Sequence[Did]) -> list[dict[str, Any]]:
     ):
         if is_shown:
             found[Did(external(scope), name)]["problem"] = ARCHIVE
-    return [{**view.named(did), **found[did]} for did in files if did in found]
+    return [{**view.named(did), "path": paths.get(did, did.name), **found[did]} for did in files if did in found]
 
 
 def _file(

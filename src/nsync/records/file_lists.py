@@ -1,0 +1,89 @@
+"""Reads what the document of a record says about its files, and compares that with what it has.
+
+A document can be any JSON. Nothing here raises an error: a value of another type says nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Optional
+
+from nsync.records.relations import PART, relations_in
+from nsync.wording import counted, size
+
+INDICES = "_file_indices"
+"""The key under which the portal's API has the index files, with their entries."""
+ADDED = "_nsync"
+"""The key of what an import adds to a document (docs/operator/importing_records.md)."""
+
+
+def objects_in(value: Any, key: str) -> list[Mapping[str, Any]]:
+    """Returns the objects in a list of an object."""
+    listed = value.get(key) if isinstance(value, Mapping) else None
+    return [entry for entry in listed if isinstance(entry, Mapping)] if isinstance(listed, list) else []
+
+
+def object_in(value: Any, key: str) -> Mapping[str, Any]:
+    """Returns an object within an object; an empty one if there is none."""
+    inner = value.get(key) if isinstance(value, Mapping) else None
+    return inner if isinstance(inner, Mapping) else {}
+
+
+def whole_number(value: Any) -> Optional[int]:
+    """Reads a whole number that is not negative, also from a text or as 12.0."""
+    if isinstance(value, str) and re.fullmatch("[0-9]{1,20}", value.strip()):
+        return int(value)
+    is_whole = type(value) is int or (type(value) is float and value.is_integer() and value < 1 << 53)
+    return int(value) if is_whole and 0 <= value < 10**20 else None
+
+
+def index_files(document: Any) -> list[Mapping[str, Any]]:
+    """Returns those of a record's `files` that are lists of files."""
+    return [entry for entry in objects_in(document, "files") if str(entry.get("type")).startswith("index.")]
+
+
+def has_indexes(document: Any) -> bool:
+    """Tells whether a record has lists of files, in either form."""
+    return bool(index_files(document) or objects_in(document, INDICES))
+
+
+def is_expanded(document: Any) -> bool:
+    """Tells whether an import has taken the files that the indexes list."""
+    return object_in(document, ADDED).get("expanded") is True
+
+
+def is_on_demand(entry: Mapping[str, Any]) -> bool:
+    """Tells whether a file, or the distribution of a record, is only on tape."""
+    return str(entry.get("availability")).replace(" ", "").lower() == "ondemand"
+
+
+def shortfall(document: Any, files: int, files_bytes: int) -> Optional[str]:
+    """Says what a record with so many files lacks, after the words "it has"; None if nothing.
+
+    Either stated number alone proves nothing: real records count the files within an archive, or
+    keep the size of an earlier version. And a release states the sums of its parts.
+    """
+    stated, indexes = object_in(document, "distribution"), index_files(document)
+    stated_files, stated_bytes = whole_number(stated.get("number_files")), whole_number(stated.get("size"))
+    if stated_files is not None and files - len(indexes) >= stated_files:
+        return None
+    if has_indexes(document) and not is_expanded(document) and files <= len(objects_in(document, "files")):
+        cause = "the files that its indexes list were not imported"
+        if indexes:
+            cause = f"it holds {counted(len(indexes), 'index file')}, and the files listed there were not imported"
+    else:
+        if is_expanded(document):
+            files = max(0, files - len(indexes))
+            files_bytes = max(0, files_bytes - sum(whole_number(index.get("size")) or 0 for index in indexes))
+        if stated_files is None or stated_bytes is None or files >= stated_files or files_bytes >= stated_bytes:
+            return None
+        if any(relation.kind == PART for relation in relations_in(document)):
+            return None
+        cause = "its document states more than its home has registered"
+        if is_on_demand(stated):
+            cause = "its home gives the others only on demand"
+    if stated_files is None or files >= stated_files:
+        return f"only a part of its data: {cause}"
+    sizes = "" if stated_bytes is None else f" ({size(files_bytes)} of {size(stated_bytes)})"
+    return f"{files} of {counted(stated_files, 'file')}{sizes}: {cause}"

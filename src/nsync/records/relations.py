@@ -1,0 +1,71 @@
+"""Reads which other records a document names: its parts, its parent and its other versions.
+
+It knows the portal's `relations`, and the related identifiers of DataCite, InvenioRDM and Zenodo.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from nsync.records import doi
+from nsync.records.description import RecordKeys
+
+NEWER, PARENT, PART, OLDER = "IsPreviousVersionOf", "IsPartOf", "HasPart", "IsNewVersionOf"
+SOURCE, OTHER = "IsDerivedFrom", "References"
+HEADINGS = {
+    NEWER: "Newer version",
+    PARENT: "Part of",
+    PART: "Parts",
+    OLDER: "Older version",
+    SOURCE: "Derived from",
+    OTHER: "Related records",
+}
+"""The kinds of relations by DataCite's names, each with what a page calls it."""
+
+_KINDS = {
+    **{kind.lower(): kind for kind in HEADINGS},
+    **dict.fromkeys(("isobsoletedby", "issupersededby", "isreplacedby"), NEWER),
+    **dict.fromkeys(("obsoletes", "supersedes", "replaces"), OLDER),
+    "isparentof": PART,
+    "ischildof": PARENT,
+}
+
+
+class Relation(NamedTuple):
+    """Names another record as a document does. What it does not say is empty."""
+
+    kind: str
+    title: str
+    description: str
+    recid: str
+    doi: str
+
+
+def relations_in(document: Any) -> list[Relation]:
+    """Returns the relations that name a record, each once."""
+    keys = RecordKeys(document, None)
+    found = []
+    for listed in keys.values("relations", "relatedIdentifiers", "related_identifiers"):
+        if isinstance(listed, list):
+            found += [_relation(entry, keys) for entry in listed if isinstance(entry, Mapping)]
+    return [relation for relation in dict.fromkeys(found) if relation.recid or relation.doi or relation.title]
+
+
+def _relation(entry: Mapping[str, Any], record: RecordKeys) -> Relation:
+    said = RecordKeys(entry, None)
+    written = said.line("type", "relationType", "relation") or RecordKeys(entry.get("relation_type"), None).line("id")
+    description = said.line("description")
+    its_doi = doi.parse(said.line("doi", "relatedIdentifier", "identifier")) or ""
+    kind = _kind(written.lower(), description.lower(), record)
+    return Relation(kind, said.line("title"), description, said.line("recid"), its_doi)
+
+
+def _kind(written: str, description: str, record: RecordKeys) -> str:
+    """The portal has parents and children for three things: releases, derived data, and the same
+    events in another format. Only its texts tell them apart."""
+    if written in ("isparentof", "ischildof") and description.startswith("the corresponding"):
+        return OTHER
+    if written == "ischildof" and "derived" in (description or " ".join(record.lines("type")).lower()):
+        return SOURCE
+    return _KINDS.get(written, OTHER)

@@ -1,0 +1,97 @@
+"""Finds the true name of an imported file: its path below the base folder of its record (ADR 41).
+
+It needs only the name of the DID and the document of the record, and no replica.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cached_property
+from hashlib import sha256
+from typing import Any, Optional
+
+from nsync.records import addresses
+from nsync.records.file_lists import ADDED, index_files, object_in, objects_in
+
+SLASH = "--"
+"""Stands for a slash in the name of a DID."""
+MARK_CHARS = 16
+
+_MARKED = re.compile(rf"[0-9a-f]{{{MARK_CHARS}}}\.")
+_CORRECTED = re.compile(r"[0-9]+-[0-9a-f]*\.")
+
+
+def mark_of(path: str) -> str:
+    """Returns the hash with which a name begins that cannot hold its path."""
+    return sha256(path.encode(errors="surrogatepass")).hexdigest()[:MARK_CHARS]
+
+
+def may_have_true_name(name: str) -> bool:
+    """Tells whether an import can have made this name of another one."""
+    return SLASH in name or bool(_MARKED.match(name) or _CORRECTED.match(name))
+
+
+def common_folder(paths: Iterable[str]) -> str:
+    """Returns the deepest folder that has all paths, with its last slash."""
+    start = os.path.commonprefix(list(paths))  # noqa: RUF071 - commonpath follows the local system
+    return start[: start.rfind("/") + 1]
+
+
+class TrueNames:
+    """Knows the paths of the files of one record. Any member may have written its document."""
+
+    def __init__(self, document: Any) -> None:
+        self._document = document
+        self._added = object_in(document, ADDED)
+        self.stored = {name: path for name, path in object_in(self._added, "paths").items() if isinstance(path, str)}
+        """The true names that do not follow from the names of their DIDs."""
+
+    @cached_property
+    def folder(self) -> Optional[str]:
+        """Returns the base folder; None if the document tells of no files."""
+        if isinstance(folder := self._added.get("folder"), str):
+            return folder
+        return common_folder(self._listed) if self._listed else None
+
+    def of(self, name: str) -> str:
+        """Returns the true name of a file; its name if it has no other that is safe."""
+        path = self.stored.get(name) or self._derived(name)
+        if path is None or not {".", ".."}.isdisjoint(path.split("/")):
+            return name
+        return "/".join(filter(None, path.split("/"))) or name
+
+    def is_index(self, name: str) -> bool:
+        """Tells whether a file is a list of the record's data files."""
+        return bool(self._indexes) and f"{self.folder}{self.of(name)}" in self._indexes
+
+    def _derived(self, name: str) -> Optional[str]:
+        if self.folder is None or not may_have_true_name(name):
+            return None
+        path = name.replace(SLASH, "/")
+        if _MARKED.match(name):
+            mark = name[:MARK_CHARS]
+            # A name that is only too long has the end of its path, and the hash tells which end.
+            ends = (self.folder + path[slash.end() :] for slash in re.finditer("/", path))
+            path = self._by_mark.get(mark) or next((whole for whole in ends if mark_of(whole) == mark), path)
+        return path.removeprefix(self.folder) if path.startswith(self.folder) else None
+
+    @cached_property
+    def _listed(self) -> list[str]:
+        return list(_paths(objects_in(self._document, "files")))
+
+    @cached_property
+    def _by_mark(self) -> dict[str, str]:
+        return {mark_of(path): path for path in self._listed}
+
+    @cached_property
+    def _indexes(self) -> set[str]:
+        return set(_paths(index_files(self._document)))
+
+
+def _paths(entries: Iterable[Mapping[str, Any]]) -> Iterator[str]:
+    for entry in entries:
+        with suppress(ValueError):
+            yield addresses.parse(str(entry.get("uri"))).path

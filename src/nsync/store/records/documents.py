@@ -1,0 +1,87 @@
+"""Reads the documents of records, and finds the records that they name."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import Connection, Row, select, union_all
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.charter.charter import Charter
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.records import doi
+from nsync.records.file_lists import shortfall, whole_number
+from nsync.records.relations import Relation, relations_in
+from nsync.store import comparisons, schema
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.records.rows import document_of
+from nsync.store.sql.queries import chunks
+
+DOCUMENTS_AT_ONCE = 50
+"""How many documents are in memory at a time."""
+
+_ROW = schema.record.c
+
+
+class RelatedRecord(NamedTuple):
+    """Describes the PUBLIC record that a relation names."""
+
+    did: Did
+    title: Optional[str]
+    doi: Optional[str]
+
+
+def published_documents(catalogue: Catalogue, dids: Sequence[Did]) -> Iterator[tuple[Did, dict[str, Any]]]:
+    """Yields the documents of those DIDs that have one and are no drafts, in their order."""
+    for some in chunks(dids, DOCUMENTS_AT_ONCE):
+        entries = catalogue.entries(some)
+        for did in some:
+            entry = entries.get(did)
+            if isinstance(entry, DidEntry) and entry.opendata and entry.opendata_meta:
+                yield did, document_of(entry)
+
+
+def shortfalls(
+    connection: Connection, catalogue: Catalogue, amounts: Mapping[Did, tuple[int, int]]
+) -> Iterator[tuple[Did, str]]:
+    """Yields what PUBLIC datasets with these files and bytes lack of what their documents state. It
+    reads no document of one that was found complete."""
+    verdicts = comparisons.verdicts(connection, amounts)
+    unsure = sorted(did for did, verdict in verdicts.items() if verdict.state != comparisons.COMPLETE)
+    for did, document in published_documents(catalogue, unsure):
+        if lacking := shortfall(document, *amounts[did]):
+            yield did, lacking
+
+
+def related_records(
+    connection: Connection, charter: Charter, did: Did, document: Any
+) -> Iterator[tuple[Relation, Optional[RelatedRecord]]]:
+    """Yields each relation of a record, with the PUBLIC record that it names.
+
+    A recid means nothing at another portal, so it finds only records of the same home.
+    """
+    for relations in chunks(relations_in(document), DOCUMENTS_AT_ONCE):
+        rows = _candidates(connection, did.scope, relations)
+        by_doi = {row.doi_key: row for row in rows}
+        by_name = {row.name: row for row in rows if row.scope == did.scope}
+        by_id = {str(row.record_id): row for row in rows if charter.home(row.scope) == charter.home(did.scope)}
+        for relation in relations:
+            row = by_name.get(f"record-{relation.recid}") or by_doi.get(_doi_key(relation)) or by_id.get(relation.recid)
+            yield relation, None if row is None else RelatedRecord(Did(row.scope, row.name), row.title, row.doi)
+
+
+def _candidates(connection: Connection, scope: str, relations: Sequence[Relation]) -> Sequence[Row[Any]]:
+    numbers = (whole_number(relation.recid) for relation in relations)
+    ways = (
+        (_ROW.scope == scope) & _ROW.name.in_([f"record-{relation.recid}" for relation in relations]),
+        _ROW.doi_key.in_([_doi_key(relation) for relation in relations if relation.doi]),
+        _ROW.record_id.in_([number for number in numbers if number is not None and number <= fields.NUMBER_MAX]),
+    )
+    query = select(_ROW.scope, _ROW.name, _ROW.title, _ROW.doi, _ROW.doi_key, _ROW.record_id)
+    return connection.execute(union_all(*(query.where(way, _ROW.state == fields.PUBLIC) for way in ways))).all()
+
+
+def _doi_key(relation: Relation) -> str:
+    return relation.doi and doi.keys(relation.doi)[0]

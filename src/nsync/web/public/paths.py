@@ -1,0 +1,45 @@
+"""Finds the true names of the files in a listing."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.records.true_names import TrueNames, may_have_true_name
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.tables.visibility import Located
+from nsync.store.records.documents import published_documents
+from nsync.web.public.view import PublicView
+
+_CHILD = ("c.child_scope", "c.child_name")
+
+
+def true_names(view: PublicView, listed: Located, files: Sequence[Did]) -> dict[Did, str]:
+    """Returns the true names of the files that have any. In a container, each begins with the name
+    of its dataset, since two datasets can have the same path."""
+    by_record = _by_record(view, listed, [file for file in files if may_have_true_name(file.name)])
+    found: dict[Did, str] = {}
+    for record, document in published_documents(view.catalogue, sorted(by_record)):
+        names = TrueNames(document)
+        folder = f"{record.name}/" if listed.did_type == fields.CONTAINER else ""
+        for file in by_record[record]:
+            if (path := names.of(file.name)) != file.name:
+                found.setdefault(file, folder + path)
+    return found
+
+
+def _by_record(view: PublicView, listed: Located, files: list[Did]) -> dict[Did, list[Did]]:
+    if not files:
+        return {}
+    if listed.did_type == fields.DATASET:
+        return {listed.did: files}
+    if listed.did_type == fields.FILE:
+        return dict.fromkeys(listed.within[:1], files)
+    datasets, found = view.datasets_in(listed.did), defaultdict(list)
+    columns = f"c.scope, c.name, {', '.join(_CHILD)}"
+    for row in look_up(view.session, columns, "contents c", _CHILD, list(map(names_of, files))):
+        if (dataset := Did(external(row.scope), row.name)) in datasets:
+            found[dataset].append(Did(external(row.child_scope), row.child_name))
+    return found
