@@ -206,6 +206,17 @@ def test_search_engines_read_a_dataset(client: FlaskClient) -> None:
     assert (hostile["name"], hostile["keywords"], of_file) == (HOSTILE, [HOSTILE], [])
 
 
+def test_a_record_shows_its_events_formats_and_software(client, monkeypatch):
+    document = {
+        "distribution": {"formats": ["aod", "root"], "number_events": 29308627},
+        "system_details": {"release": "CMSSW_5_3_32", "container_images": [{"name": "example.org/cmssw"}]},
+    }
+    monkeypatch.setattr(records, "record", lambda *_: record(document, name=PLAIN))
+    shown = client.get(path_of(PLAIN)).text
+    for value in ("29\u202f308\u202f627", "aod, root", "CMSSW_5_3_32", "example.org/cmssw"):
+        assert f"<dd>{value}</dd>" in shown
+
+
 def test_a_file_has_the_citation_of_its_record(client: FlaskClient) -> None:
     assert f"CMS Collaboration (2017). {TITLE}." in client.get(path_of("muons_1.root")).text
     assert client.get(path_of("muons_1.root", cite="datacite")).json["doi"] == DOI

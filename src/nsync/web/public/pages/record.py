@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from collections.abc import Mapping
 from typing import Any, Callable, Optional
@@ -10,7 +11,7 @@ from typing import Any, Callable, Optional
 import flask
 from rucio.common.exception import DataIdentifierNotFound, InvalidObject
 
-from nsync.records import markup, pfn
+from nsync.records import facets, markup, pfn
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
@@ -18,7 +19,8 @@ from nsync.records.description import LINES_MAX, RecordKeys
 from nsync.records.markup import Paragraph, Phrase
 from nsync.records.schema_org import as_schema_org
 from nsync.web.public import access, files, records
-from nsync.web.public.pages.rendering import page_link, render, search_link
+from nsync.web.public.pages import addresses
+from nsync.web.public.pages.rendering import grouped, render, search_link
 from nsync.web.public.view import PublicView
 
 FILES_PER_PAGE = 50
@@ -58,16 +60,17 @@ def show() -> flask.Response:
         if "cite" in args:
             return _download(citation, args["cite"])
         listed = files.page(view, record["scope"], record["name"], args.get("after", ""), FILES_PER_PAGE)
-    rows, server = [{**one, "url": _url(one)} for one in listed["files"]], _server(view)
+    rows, server = [{**one, "url": _url(one)} for one in listed["files"]], addresses.own_server(view)
     keys = RecordKeys(record["document"], record["metadata"])
-    address = f"{server}/nsync/public/{page_link(record)}"
+    address = addresses.canonical(view, record)
     return render(
         "record.html",
         federation=view.charter.name,
         me=view.me,
         record=record,
         sections={heading: found for heading, its in _SECTIONS.items() if (found := _section(keys, its))},
-        facts={label: said for label, its in _FACTS.items() if (said := keys.lines(*its))},
+        facts=_facts(keys),
+        canonical=address,
         files=rows,
         after=args.get("after", ""),
         next=listed["next"],
@@ -96,10 +99,17 @@ def _download(citation: Citation, form: str) -> flask.Response:
     return flask.Response(f"{write(citation)}\n", headers=headers, content_type=media_type)
 
 
-def _server(view: PublicView) -> str:
-    """Returns the address of this server. Behind a proxy, only the charter knows it."""
-    published = next(instance.rucio for instance in view.charter.instances if instance.name == view.me)
-    return (published or flask.request.url_root).rstrip("/")
+def _facts(keys: RecordKeys) -> dict[str, tuple[str, ...]]:
+    """Returns what the record says of its data, by its label."""
+    facts = {label: keys.lines(*names) for label, names in _FACTS.items()}
+    facts["Events"] = tuple(map(_grouped, facets.events_of(keys)))
+    facts["Formats"] = facets.formats_of(keys)
+    facts.update(facets.software_of(keys))
+    return {label: values for label, values in facts.items() if values}
+
+
+def _grouped(count: str) -> str:
+    return grouped(int(count)) if re.fullmatch("[0-9]{1,20}", count) else count
 
 
 def _url(file: Mapping[str, Any]) -> Optional[str]:

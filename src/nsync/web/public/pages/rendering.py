@@ -39,12 +39,13 @@ def page_link(did: Mapping[str, Any], **args: str) -> str:
     return f"page?{urlencode({'scope': did['scope'], 'name': did['name'], **args}, safe='/')}"
 
 
-def _number(count: int) -> str:
+def grouped(count: int) -> str:
+    """Writes a number with its digits in groups of three."""
     return f"{count:,}".replace(",", "\u202f")
 
 
 def _counted(count: int, noun: str) -> str:
-    return f"{_number(count)} {noun}{'' if count == 1 else 's'}"
+    return f"{grouped(count)} {noun}{'' if count == 1 else 's'}"
 
 
 _TEMPLATES = jinja2.Environment(
@@ -55,7 +56,7 @@ _TEMPLATES = jinja2.Environment(
     lstrip_blocks=True,
     auto_reload=False,
 )
-_TEMPLATES.filters.update(size=wording.size, number=_number, counted=_counted, doi_url=doi.url, pieces=formulas.split)
+_TEMPLATES.filters.update(size=wording.size, number=grouped, counted=_counted, doi_url=doi.url, pieces=formulas.split)
 _TEMPLATES.globals.update(reasons=REASONS, methods=METHODS)
 _TEMPLATES.globals.update(search_link=search_link, page_link=page_link, style=Markup(_STYLE))  # noqa: S704 - our file
 

@@ -1,0 +1,59 @@
+"""Reads the facets of a record, by which readers narrow a search, and what it says of its data."""
+
+from __future__ import annotations
+
+import re
+
+from nsync.records.description import RecordKeys
+
+FACETS = ("experiment", "type", "year", "energy", "format")
+VALUES_MAX, VALUE_CHARS_MAX = 20, 100
+"""How many values a record has in one facet, and after how many characters each is cut."""
+
+_YEAR = re.compile(r"(?<![0-9])[12][0-9]{3}(?![0-9])")
+_UNIT = re.compile(r"(?<=[0-9]) ?(?=[kMGTP]eV)")
+
+
+def facets_of(keys: RecordKeys) -> dict[str, list[str]]:
+    """Returns the values of each facet. The year is that in which the data were taken or made."""
+    energies = _inner(keys, "collision_information", "energy") or keys.lines("energy")
+    found = {
+        "experiment": keys.lines("experiment"),
+        "type": keys.lines("type", "datatype"),
+        "year": _YEAR.findall(" ".join(keys.lines("date_created", "year"))),
+        "energy": [_UNIT.sub(" ", energy) for energy in energies],
+        "format": [name.lower() for name in formats_of(keys)],
+    }
+    facets = {}
+    for facet, values in found.items():
+        different = {compared(value[:VALUE_CHARS_MAX]): value[:VALUE_CHARS_MAX] for value in values}
+        facets[facet] = list(different.values())[:VALUES_MAX]
+    return facets
+
+
+def compared(value: str) -> str:
+    """Returns a value as it is compared: `13 TeV` is `13tev`."""
+    return "".join(value.casefold().split())
+
+
+def formats_of(keys: RecordKeys) -> tuple[str, ...]:
+    """Returns the formats of the files."""
+    return _inner(keys, "distribution", "formats") or keys.lines("formats", "format")
+
+
+def events_of(keys: RecordKeys) -> tuple[str, ...]:
+    """Returns the number of events, as it is written."""
+    return _inner(keys, "distribution", "number_events") or keys.lines("number_events", "events")
+
+
+def software_of(keys: RecordKeys) -> dict[str, tuple[str, ...]]:
+    """Returns what is needed to read the data, by its label."""
+    return {
+        "Software": _inner(keys, "system_details", "release") or keys.lines("software"),
+        "Global tag": _inner(keys, "system_details", "global_tag"),
+        "Container images": _inner(keys, "system_details", "container_images"),
+    }
+
+
+def _inner(keys: RecordKeys, outer: str, inner: str) -> tuple[str, ...]:
+    return RecordKeys(next(keys.values(outer), None), None).lines(inner)

@@ -1,0 +1,27 @@
+"""Gives the whole addresses of pages. Behind a proxy, only the charter knows them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import flask
+
+from nsync.web.public.pages.rendering import page_link
+from nsync.web.public.view import PublicView
+
+
+def own_server(view: PublicView) -> str:
+    """Returns the address of this server."""
+    published = next(instance.rucio for instance in view.charter.instances if instance.name == view.me)
+    return (published or flask.request.url_root).rstrip("/")
+
+
+def canonical(view: PublicView, did: Mapping[str, Any]) -> str:
+    """Returns the address that all members give for the page of a DID: that at the first instance
+    of its home. If the home has left or has no address, the first other member stands in."""
+    serving = [instance for instance in view.charter.instances if instance.rucio and not instance.is_closed]
+    serving.sort(key=lambda instance: instance.name)
+    homes = [instance for instance in serving if view.charter.is_home(instance, did["scope"])]
+    server = next((instance.rucio for instance in homes or serving), None) or own_server(view)
+    return f"{server.rstrip('/')}/nsync/public/{page_link(did)}"
