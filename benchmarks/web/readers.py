@@ -7,8 +7,8 @@ import json
 import random
 import statistics
 import time
-from collections.abc import Callable, Iterator
-from itertools import accumulate
+from collections.abc import Callable, Iterable, Iterator
+from itertools import accumulate, islice
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +42,13 @@ QUERIES = {
     "four words that no record has together": (300, 301, 302, 303),
 }
 """Holds the ranks of the words of each search."""
+FACETS = {
+    "experiment": ("CMS", "ATLAS", "ALICE", "LHCb", "DELPHI"),
+    "type": ("Dataset", "Software", "Documentation"),
+    "year": ("2016", "2015", "2012", "2011", "2010"),
+    "energy": ("13TeV", "8TeV", "7TeV"),
+    "format": ("root", "csv", "pdf"),
+}
 
 _ROWS = (
     "SET LOCAL session_replication_role = replica",  # without triggers: the index is written here
@@ -67,7 +74,7 @@ def _search(many: int) -> Iterator[Row]:
     with instances.on_postgres("atlas") as small, instances.on_postgres("cms") as large:
         sizes = {many // 10: small, many: large}
         for size, instance in sizes.items():
-            _fill(instance, size)
+            add_records(instance, _made_up(size))
         for _ in range(ROUNDS):
             for size, instance in sizes.items():
                 with serving(instance) as client:
@@ -91,28 +98,34 @@ def _search(many: int) -> Iterator[Row]:
     yield Row(NAMES[3], filter_s * 1000, f"ms for a filter that none of {many:,} documents meets; it reads them all")
 
 
-def _fill(instance: Any, count: int) -> None:
-    """Indexes records with 8 words in the title, 3 keywords and 60 in the abstract."""
+def _made_up(count: int) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yields records with 8 words in the title, 3 keywords, 60 in the abstract, and all facets."""
+    rng = random.Random(1)
+    for number in range(count):
+        title, keywords, abstract = (rng.choices(VOCABULARY, cum_weights=_ZIPF, k=k) for k in (8, 3, 60))
+        document = {"title": " ".join(title), "keywords": keywords, "abstract": {"description": " ".join(abstract)}}
+        facets = {facet: rng.choices(values, cum_weights=_ZIPF[: len(values)]) for facet, values in FACETS.items()}
+        yield f"r{number}", document | facets
+
+
+def add_records(instance: Any, documents: Iterable[tuple[str, dict[str, Any]]]) -> None:
+    """Indexes documents by their names, and adds the rows of Rucio that a search reads."""
     from nsync.core.catalogue.entries import DidEntry
     from nsync.core.namespace.fields import Identity
     from nsync.core.namespace.keys import Did
     from nsync.store.records import index
 
-    rng = random.Random(1)
-
-    def entry() -> DidEntry:
-        title, keywords, abstract = (rng.choices(VOCABULARY, cum_weights=_ZIPF, k=k) for k in (8, 3, 60))
-        document = {"title": " ".join(title), "keywords": keywords, "abstract": {"description": " ".join(abstract)}}
+    def entry(document: dict[str, Any]) -> DidEntry:
         return DidEntry(Identity("D"), "atlas", True, "PUBLIC", None, opendata_meta=json.dumps(document))
 
     instance.add_scope(SCOPE)
-    began = time.perf_counter()
+    began, remaining = time.perf_counter(), iter(documents)
     with instance.engine.begin() as connection:
-        for first in range(0, count, 1000):
-            index.update(connection, {Did(SCOPE, f"r{n}"): entry() for n in range(first, min(count, first + 1000))}, {})
+        while part := list(islice(remaining, 1000)):
+            index.update(connection, {Did(SCOPE, name): entry(document) for name, document in part}, {})
         for sql in _ROWS:
             connection.exec_driver_sql(sql)
-    say(f"{count:,} records were made and indexed in {time.perf_counter() - began:.0f} s")
+    say(f"the records were indexed in {time.perf_counter() - began:.0f} s")
     _analyse(instance)
 
 
