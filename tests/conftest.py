@@ -32,6 +32,7 @@ pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.ti
 pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("bridge", "network", "stores", "web")))
 
 gc.set_threshold(OBJECTS_BEFORE_GC)  # as in a node
+os.environ["NSYNC_PATIENCE"] = "0"  # many tests read from storage that fails for good
 
 _HOME = Path(tempfile.mkdtemp(prefix="nsync-tests-"))
 _SQLITE_CONFIG = _HOME / "sqlite.cfg"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import sys
 import time
 from collections import Counter
@@ -13,16 +14,18 @@ from pathlib import Path
 from typing import Optional
 
 import click
+from rich.progress import BarColumn, DownloadColumn, Task, TimeRemainingColumn, TransferSpeedColumn
 
 from nsync import exit_codes
-from nsync.cli import param_types
+from nsync.cli import param_types, progress
 from nsync.cli.options import examples, from_option, json_option, suspended_option
 from nsync.cli.output import fail, warn
 from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.download import Download, FileResult, results
 from nsync.client.download.download import PARALLEL, PARALLEL_MAX
 from nsync.client.reader import Reader, printable
-from nsync.wording import size
+from nsync.client.storage import patience
+from nsync.wording import counted, size
 
 _COUNTED = {
     results.DONE: "fetched",
@@ -55,6 +58,14 @@ _COUNTED = {
 )
 @click.option("--filter-name", help=FILTER_NAME_HELP)
 @click.option("--filter-regexp", help="Only files whose names contain this regular expression.")
+@click.option("--limit", type=click.IntRange(1), help="Only this many files: the first that pass the filters.")
+@click.option("--rse", type=param_types.NAME, help="Read only from this RSE, or from several, such as 'A_DISK|B_DISK'.")
+@click.option(
+    "--patience",
+    "patience_s",
+    type=param_types.Seconds(0),
+    help=f"How many seconds to try storage that fails.  [default: {patience.VARIABLE}, or {patience.PATIENCE_S}]",
+)
 @click.option(
     "--parallel",
     type=click.IntRange(1, PARALLEL_MAX),
@@ -73,6 +84,9 @@ def download(
     directory: Path,
     filter_name: Optional[str],
     filter_regexp: Optional[str],
+    limit: Optional[int],
+    rse: Optional[str],
+    patience_s: Optional[float],
     parallel: int,
     allow_suspended: bool,
     dry_run: bool,
@@ -91,11 +105,13 @@ def download(
         fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)
     dry_run = dry_run and not verify  # a verification writes nothing either
     is_wanted, report = name_filter(filter_name, filter_regexp), _Report(json_, dry_run)
+    rses = [name.strip() for name in re.split("[|,]", rse)] if rse else []
     try:
         with _warnings_shown(), Reader(url) as reader:
             what = [*dids, *(reader.resolve(doi, as_doi=True) if doi else ())]
             may_list = allow_suspended or verify  # it fetches nothing
-            with Download(reader, what, directory, is_wanted, may_list) as job, report.of(job) as on_bytes:
+            job = Download(reader, what, directory, is_wanted, may_list, limit=limit, rses=rses, patience_s=patience_s)
+            with job, report.of(job) as on_bytes:
                 each = job.preview() if dry_run else (job.verify if verify else job.fetch)(parallel, on_bytes)
                 with closing(each):
                     for result in each:
@@ -129,8 +145,10 @@ class _Report:
         if self._is_json:
             click.echo("[", nl=False)
         try:
-            with _progress(job.bytes, sys.stderr.isatty() and not self._is_preview) as on_bytes:
-                yield on_bytes
+            columns = (BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
+            with progress.shown(lambda task: self._progress(job, task), *columns) as bar:
+                task = bar.add_task("", total=job.bytes, visible=not self._is_preview)
+                yield lambda count: bar.advance(task, count)
         finally:
             if self._is_json:
                 click.echo("\n]")
@@ -150,37 +168,24 @@ class _Report:
         self._problems.update([result.problem] if result.problem else [])
         self._fetched_bytes += result.bytes if result.state == results.DONE else 0
 
+    def _progress(self, job: Download, task: Task) -> str:
+        files = f"{sum(self._counts.values())} of {counted(job.length, 'file')}"
+        return f"{files}, {size(int(task.completed))} of {size(job.bytes)}, after {task.elapsed or 0:.0f} s"
+
     def _summary(self, job: Download, seconds: float) -> str:
         counts = {words: self._counts[words] for words in _COUNTED.values()}
         counts["not finished"] = job.length - sum(counts.values())
         text = ", ".join(f"{count} {words}" for words, count in counts.items() if count)
         if self._problems:
             text += f" ({printable(', '.join(f'{code}: {count}' for code, count in sorted(self._problems.items())))})"
+        if job.beyond_limit:
+            text += f"; --limit leaves out {job.beyond_limit} more"
         if job.incomplete:
             text += "; more files exist, which cannot be listed"
         if self._fetched_bytes:
             text += f"; {size(self._fetched_bytes)} in {seconds:.1f} s"
         noun = "file" if job.length == 1 else "files"
         return f"{job.length} {noun}, {size(job.bytes)}: {text}"
-
-
-@contextmanager
-def _progress(total: int, is_shown: bool) -> Iterator[Callable[[int], object]]:
-    if not is_shown:
-        yield int
-        return
-    from rich import progress
-    from rich.console import Console
-
-    columns = (progress.BarColumn, progress.DownloadColumn, progress.TransferSpeedColumn, progress.TimeRemainingColumn)
-    with progress.Progress(
-        *(column() for column in columns),
-        console=Console(stderr=True, soft_wrap=True),
-        transient=True,
-        redirect_stdout=sys.stdout.isatty(),
-    ) as bar:
-        task = bar.add_task("", total=total)
-        yield lambda count: bar.advance(task, count)
 
 
 class _WarningPrinter(logging.Handler):

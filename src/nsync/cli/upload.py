@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Optional
 
 import click
-from rich.console import Console
-from rich.progress import MofNCompleteColumn, Progress
+from rich.progress import MofNCompleteColumn, Progress, Task
 
-from nsync.cli import param_types
+from nsync.cli import param_types, progress
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
 from nsync.errors import some_of
+from nsync.wording import counted
 
 NAMES_MAX = 10
 """Limits the names in the line that ends an upload."""
@@ -63,7 +63,7 @@ def upload(
         click.echo(f"skipped: {path!r} ({kind})", file=sys.stderr)
 
     columns = (*Progress.get_default_columns(), MofNCompleteColumn())
-    with Progress(*columns, console=Console(stderr=True), disable=not sys.stderr.isatty(), transient=True) as bar:
+    with progress.shown(_progress_line, *columns) as bar:
         task = bar.add_task("listing", total=None)
 
         def show(step: str, done: int, total: int) -> None:
@@ -78,6 +78,11 @@ def upload(
         names = [f"{name_of(path)}/" if path.is_dir() else name_of(path) for path in files if str(path) not in left_out]
         total = f" ({count} files)" if count > len(names) else ""
         click.echo(f"in {dataset} now: {some_of(names, NAMES_MAX)}{total}")
+
+
+def _progress_line(task: Task) -> str:
+    files = "" if task.total is None else f", {task.completed:.0f} of {counted(int(task.total), 'file')}"
+    return f"{task.description}{files}, after {task.elapsed or 0:.0f} s"
 
 
 def _run_at(instance: str, arguments: Sequence[str]) -> None:

@@ -25,6 +25,7 @@ from nsync.client import FilesMissing, download_files
 from nsync.client.download import disk
 from tests.support import cli
 from tests.support.waiting import wait_until
+from tests.support.web.downloading import download, here
 from tests.support.web.made_up_members import MadeUpFederation, Said, members  # noqa: F401 - a fixture
 
 LARGE = random.Random(0).randbytes(700_000)
@@ -35,17 +36,6 @@ def world(members: MadeUpFederation, tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setenv("NSYNC_FROM", members.ska.url)
     monkeypatch.chdir(tmp_path)
     return members
-
-
-def download(*words: str, code: int = 0) -> dict[str, dict[str, Any]]:
-    """Returns what is said of each file, by its name."""
-    done = cli.run("download", *words, "--json")
-    assert done.returncode == code, done.stdout + done.stderr
-    return {one["did"].partition(":")[2]: one for one in json.loads(done.stdout)}
-
-
-def here() -> dict[str, bytes]:
-    return {str(path): path.read_bytes() for path in Path().rglob("*") if path.is_file()}
 
 
 def test_each_missing_file_is_named_with_its_cause(world: MadeUpFederation) -> None:

@@ -25,6 +25,7 @@ from nsync.client.storage import (
     https,
     xrootd,
 )
+from nsync.client.storage.failures import StorageBusy
 from nsync.client.storage.outages import FAILURES_MAX, PAUSE_FACTOR, Outages
 from nsync.errors import ConfigError
 from tests.support.plugins import left_out
@@ -83,7 +84,7 @@ def test_ranges_are_right_from_a_server_that(kind: str, server: MadeUpServer) ->
     [
         (Said(404), FileAbsent, "DISK: it does not have the file"),
         (Said(403, b"no"), AccessRefused, "refuses to give"),
-        (Said(503, headers={"Retry-After": "0"}), StorageDown, "out of service"),
+        (Said(503, headers={"Retry-After": "0"}), StorageBusy, "out of service"),
         (Said(body=DATA, cut_at=3), StorageDown, "only a part"),
         (from_byte(100, 10), ReplicaFailed, "another part"),
         (Said(206, b"x"), ReplicaFailed, "another part"),

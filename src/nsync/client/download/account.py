@@ -106,6 +106,10 @@ class AccountSources(ReplicaSources):
         rucios: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
         return own + rucios if scheme_of(pfn) in https.SCHEMES and "?" not in pfn and not impl else rucios + own
 
+    def end_pause(self, replica: Json) -> None:
+        super().end_pause(replica)
+        self._outages.end_pause(_door_of(replica))
+
     def report(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
         self._traces.add(result, collection, replica, began_s)
 
@@ -151,7 +155,7 @@ class AccountSources(ReplicaSources):
     def _by_rucio(self, replica: Json, impl: Optional[str], start: int) -> Path:
         rse, pfn, path = replica["rse"], replica["pfn"], self._new_path()
         warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
-        with self._outages.waiting_for(f"{rse} {scheme_of(pfn)}"):
+        with self._outages.waiting_for(_door_of(replica)):
             began_s = time.monotonic()
             try:
                 protocol = self._protocol(rse, scheme_of(pfn), impl)
@@ -206,6 +210,11 @@ class AccountSources(ReplicaSources):
             if self._scratch is None:
                 self._scratch = Path(self._open.enter_context(TemporaryDirectory(".part", "nsync-", self._folder)))
         return self._scratch.absolute() / uuid.uuid4().hex
+
+
+def _door_of(replica: Json) -> str:
+    """Returns the name under which the failures of Rucio's protocols are counted."""
+    return f"{replica['rse']} {scheme_of(replica['pfn'])}"
 
 
 def _member(stack: ExitStack, archive: Path, name: str, size: int) -> IO[bytes]:

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Generator, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Optional, Union
 
 from nsync.client.download.plan import DownloadPlan, PlannedFile
 from nsync.client.download.results import FileResult, FilesMissing
 from nsync.client.download.sources import ReplicaSources
-from nsync.client.download.transfer import FileTransfer
-from nsync.client.reader import Reader, WrongRequest
+from nsync.client.download.speeds import RseSpeeds
+from nsync.client.download.transfer import FilePostponed, FileTransfer, TransferContext
+from nsync.client.reader import Reader, WrongRequest, did_of
 from nsync.client.storage import StorageClient
 from nsync.client.storage.https import CONNECTIONS_MAX
+from nsync.client.storage.patience import Patience
 from nsync.errors import NsyncError
 
 PARALLEL = 4
@@ -27,6 +29,7 @@ STOP_S = 1
 """Limits the wait for the threads after an interruption. One that waits for storage is left."""
 
 _Work = Callable[[FileTransfer], FileResult]
+_Handle = Callable[[PlannedFile], Optional[FileResult]]
 
 
 class _Stopped(BaseException):
@@ -40,6 +43,10 @@ class Download:
     NsyncError says why there is no file, or that data are SUSPENDED. Each method yields one result
     for each file, as soon as it is known. All files are here only if none has a `problem`, and
     `incomplete` is empty.
+
+    `limit` takes only the first files, and `beyond_limit` counts the others. `rses` names the only
+    RSEs to read from. `patience_s` is how long failing storage is tried, in place of
+    NSYNC_PATIENCE.
     """
 
     def __init__(
@@ -49,9 +56,18 @@ class Download:
         directory: Union[str, Path] = ".",
         is_wanted: Callable[[str], bool] = lambda name: True,
         allow_suspended: bool = False,
+        *,
+        limit: Optional[int] = None,
+        rses: Sequence[str] = (),
+        patience_s: Optional[float] = None,
     ) -> None:
+        if limit is not None and limit < 1:
+            raise WrongRequest(f"the limit should be at least 1 file, and not {limit}")
+        self._rses = [rses] if isinstance(rses, str) else list(rses)
+        self._patience_s = patience_s
         self._reader, self._folder = reader, Path(directory)
-        self._plan = DownloadPlan(reader, what, is_wanted, allow_suspended)
+        self._plan = DownloadPlan(reader, what, is_wanted, allow_suspended, limit)
+        self.beyond_limit = len(self._plan.beyond_limit)
         self.length, self.bytes = len(self._plan), self._plan.bytes
         self.incomplete, self.empty = self._plan.incomplete, self._plan.empty
 
@@ -90,55 +106,101 @@ class Download:
         return AccountSources(self._folder)
 
     def _each(self, work: _Work, parallel: int, on_bytes: Callable[[int], object]) -> Generator[FileResult, None, None]:
-        """Runs the threads. They are daemons, so that Ctrl-C does not wait for a silent storage."""
+        """Goes through all files without waiting for storage, and then through the postponed
+        ones."""
         if not 1 <= parallel <= PARALLEL_MAX:
             raise WrongRequest(f"1 to {PARALLEL_MAX} files can be fetched at a time, and not {parallel}")
-        todo: SimpleQueue[Optional[PlannedFile]] = SimpleQueue()
-        done: SimpleQueue[Union[FileResult, BaseException]] = SimpleQueue()
-        stop, warned = threading.Event(), set[str]()
+        workers = _Workers(min(parallel, self.length))
+        patience = Patience(self._patience_s, sleep=workers.sleep)
+        postponed: set[str] = set()
 
-        def handle(file: PlannedFile) -> FileResult:
+        def handle(file: PlannedFile) -> Optional[FileResult]:
             told = 0
 
             def reached(count: int) -> None:
                 nonlocal told
-                if stop.is_set():
-                    raise _Stopped
+                workers.check_running()
                 count = min(count, file.listed["bytes"])
                 on_bytes(count - told)
                 told = count
 
-            result = work(FileTransfer(file, self._folder, sources, reached, warned))
+            may_postpone = patience.seconds > 0 and did_of(file.listed) not in postponed
+            try:
+                result = work(FileTransfer(file, context, reached, may_postpone))
+            except FilePostponed:
+                postponed.add(did_of(file.listed))
+                reached(0)  # its next transfer counts the part again
+                return None
             on_bytes(result.bytes - told)
             return result
 
-        def run() -> None:
-            try:
-                while (file := todo.get()) is not None and not stop.is_set():
-                    done.put(handle(file))
-            except BaseException as error:
-                done.put(error)
+        with closing(self._sources()) as sources, workers:
+            context = TransferContext(self._folder, sources, self._rses, patience, RseSpeeds(), warned=set())
+            yield from workers.results(handle, self._plan)
+            if postponed:
+                yield from workers.results(handle, (file for file in self._plan if did_of(file.listed) in postponed))
 
-        def next_result() -> FileResult:
-            if isinstance(result := done.get(), BaseException):
+
+class _Workers:
+    """Runs the threads. They are daemons, so that Ctrl-C does not wait for a silent storage."""
+
+    def __init__(self, count: int) -> None:
+        self._todo: SimpleQueue[Optional[tuple[_Handle, PlannedFile]]] = SimpleQueue()
+        self._done: SimpleQueue[Union[FileResult, BaseException, None]] = SimpleQueue()
+        self._stop = threading.Event()
+        self._threads = [threading.Thread(target=self._run, daemon=True) for _ in range(count)]
+
+    def __enter__(self) -> None:
+        for thread in self._threads:
+            thread.start()
+
+    def __exit__(self, *error: object) -> None:
+        self._stop.set()
+        for _ in self._threads:
+            self._todo.put(None)
+        for thread in self._threads:
+            thread.join(STOP_S / len(self._threads))
+
+    def results(self, handle: _Handle, files: Iterable[PlannedFile]) -> Iterator[FileResult]:
+        """Yields the results that `handle` returns, and raises its errors."""
+        waiting = 0
+        for file in files:
+            self._todo.put((handle, file))
+            if waiting < 2 * len(self._threads):
+                waiting += 1
+            elif result := self._next_result():
+                yield result
+        for _ in range(waiting):
+            if result := self._next_result():
+                yield result
+
+    def check_running(self) -> None:
+        """Ends the calling thread if the download has ended."""
+        if self._stop.is_set():
+            raise _Stopped
+
+    def sleep(self, seconds: float) -> None:
+        """Waits in a thread, but not beyond the end of the download."""
+        self._stop.wait(seconds)
+        self.check_running()
+
+    def _next_result(self) -> Optional[FileResult]:
+        while True:
+            try:
+                result = self._done.get(timeout=STOP_S)  # on Windows, Ctrl-C does not end a wait
+            except Empty:
+                continue
+            if isinstance(result, BaseException):
                 raise result
             return result
 
-        with closing(self._sources()) as sources, ExitStack() as ending:
-            for _ in range(min(parallel, self.length)):
-                (thread := threading.Thread(target=run, daemon=True)).start()
-                ending.callback(thread.join, STOP_S / parallel)
-            for _ in range(parallel):
-                ending.callback(todo.put, None)
-            ending.callback(stop.set)
-            waiting = 0
-            for file in self._plan:
-                todo.put(file)
-                if (waiting := waiting + 1) > 2 * parallel:
-                    waiting -= 1
-                    yield next_result()
-            for _ in range(waiting):
-                yield next_result()
+    def _run(self) -> None:
+        try:
+            for handle, file in iter(self._todo.get, None):
+                self.check_running()
+                self._done.put(handle(file))
+        except BaseException as error:
+            self._done.put(error)
 
 
 def download_files(
@@ -148,12 +210,24 @@ def download_files(
     is_wanted: Callable[[str], bool] = lambda name: True,
     allow_suspended: bool = False,
     parallel: int = PARALLEL,
+    limit: Optional[int] = None,
+    rses: Sequence[str] = (),
+    patience_s: Optional[float] = None,
 ) -> list[Path]:
     """Downloads all files of DIDs, patterns, DOIs or record ids, and returns their paths in order.
     `url` is that of `Reader`. Raises FilesMissing after it has fetched all that it can."""
     with (
         Reader(url) as reader,
-        Download(reader, list(map(str, what)), Path(directory), is_wanted, allow_suspended) as download,
+        Download(
+            reader,
+            list(map(str, what)),
+            Path(directory),
+            is_wanted,
+            allow_suspended,
+            limit=limit,
+            rses=rses,
+            patience_s=patience_s,
+        ) as download,
     ):
         found = list(download.fetch(parallel))
     if (missing := [result for result in found if result.problem]) or download.incomplete:

@@ -36,8 +36,16 @@ class DownloadPlan:
     """Holds the wanted files, each once. Raises an NsyncError with the cause if there is none."""
 
     def __init__(
-        self, reader: Reader, what: Sequence[str], is_wanted: Callable[[str], bool], allow_suspended: bool
+        self,
+        reader: Reader,
+        what: Sequence[str],
+        is_wanted: Callable[[str], bool],
+        allow_suspended: bool,
+        limit: Optional[int],
     ) -> None:
+        self._limit = limit
+        self.beyond_limit: set[str] = set()
+        """The wanted files that come after the first `limit` ones."""
         self.bytes = 0
         self.incomplete: list[str] = []
         """A sentence for each record that has files which cannot be listed."""
@@ -84,7 +92,11 @@ class DownloadPlan:
             has_wanted = True
             if is_suspended:
                 self._suspended.add(did)
-            if did not in self._paths:
+            if did in self._paths:
+                continue
+            if len(self._paths) == self._limit:
+                self.beyond_limit.add(did)
+            else:
                 self._paths[did] = ()
                 self.bytes += file["bytes"]
                 self._spool.write(f"{json.dumps([file, collection])}\n")

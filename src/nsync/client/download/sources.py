@@ -34,6 +34,10 @@ class ReplicaSources:
         """Returns the ways to a replica. The next is tried if storage refuses one."""
         return [partial(self._storage.read, replica)]
 
+    def end_pause(self, replica: Json) -> None:
+        """Lets the next read ask the storage of a replica, although that has failed."""
+        self._storage.end_pause(replica["pfn"])
+
     def report(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
         """Tells the server of a download. A reader tells nobody."""
 

@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Callable, Optional
+from typing import Callable, NamedTuple, Optional
 
 from nsync.client.download import disk, results
 from nsync.client.download.disk import OnBytes, PartFile
 from nsync.client.download.plan import PlannedFile
 from nsync.client.download.results import FileResult, NotFetched
 from nsync.client.download.sources import ReplicaSources, ReplicaWay
+from nsync.client.download.speeds import FILE_BYTES_MIN, ReplicaSlow, RseSpeeds
 from nsync.client.local_names import PART
 from nsync.client.reader import did_of, printable, why_unreadable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageDown
-from nsync.errors import NsyncError
+from nsync.client.storage.failures import ServerError
+from nsync.client.storage.patience import Patience, RsePfn
+from nsync.errors import NsyncError, some_of
 
 log = logging.getLogger("nsync.client")
 
@@ -27,26 +30,39 @@ class _Damaged(ReplicaFailed):
     """Reports a replica with other bytes than those of its file."""
 
 
-_PROBLEMS = {StorageDown: "storage-down", ReplicaFailed: "refused", _Damaged: "damaged"}
-"""Gives the problem of a file for the failure of a replica. Of several, the first one here counts,
-since it leaves the most hope."""
+class FilePostponed(Exception):
+    """Reports a file whose storage fails for now. Come back to it after the other files."""
+
+
+class TransferContext(NamedTuple):
+    """Holds what all files of a download share."""
+
+    folder: Path
+    sources: ReplicaSources
+    rses: Collection[str]
+    """The only RSEs to read from; empty for all."""
+    patience: Patience
+    speeds: RseSpeeds
+    warned: set[str]
+    """The RSEs whose failures the user was told."""
 
 
 class FileTransfer:
-    """Holds one file on its way. `warned` has the RSEs whose failures the user was told."""
+    """Holds one file on its way. With `may_postpone` it does not wait for a failing storage."""
 
-    def __init__(
-        self, file: PlannedFile, folder: Path, sources: ReplicaSources, on_bytes: OnBytes, warned: set[str]
-    ) -> None:
-        self._file, self._listed, self._folder = file, file.listed, folder
-        self._sources, self._on_bytes, self._warned = sources, on_bytes, warned
-        self._paths = tuple(folder / path for path in file.paths)
+    def __init__(self, file: PlannedFile, context: TransferContext, on_bytes: OnBytes, may_postpone: bool) -> None:
+        self._file, self._listed, self._context = file, file.listed, context
+        self._folder, self._sources = context.folder, context.sources
+        self._on_bytes, self._may_postpone = on_bytes, may_postpone
+        self._paths = tuple(context.folder / path for path in file.paths)
         self._replicas: Sequence[Json] = file.listed["replicas"]
         self._used: Optional[Json] = None
         self._notes: list[str] = []
+        self._furthest = 0
 
     def fetch(self) -> FileResult:
-        """Makes sure that the file is here. Raises NsyncError if the disk is full."""
+        """Makes sure that the file is here. Raises FilePostponed, or NsyncError if the disk is
+        full."""
         began_s = time.time()
         result = self._result(self._fetch)
         self._sources.report(result, self._file.collection, self._used, began_s)
@@ -104,7 +120,7 @@ class FileTransfer:
         if not right:
             replicas = self._readable()
             disk.make_room(self._folder, source)
-            with PartFile(self._folder / f"{self._file.paths[0]}{PART}", self._listed, self._on_bytes) as part:
+            with PartFile(self._folder / f"{self._file.paths[0]}{PART}", self._listed, self._reached) as part:
                 self._install(self._from_replicas(replicas, part), source)
                 if part.path.exists():  # another protocol has fetched the whole file
                     part.clear()
@@ -119,6 +135,8 @@ class FileTransfer:
     def _readable(self) -> list[Json]:
         """Returns the replicas that this machine has a way to. Raises NotFetched for none."""
         self._replicas = self._sources.replicas(self._listed)
+        if self._replicas and self._context.rses:
+            self._replicas = self._at_chosen_rses()
         whys = [self._sources.why_unreadable(replica) for replica in self._replicas]
         if readable := [replica for replica, why in zip(self._replicas, whys) if why is None]:
             return readable
@@ -129,53 +147,103 @@ class FileTransfer:
             "no-protocol", "; ".join(f"{replica['rse']}: {why}" for replica, why in zip(self._replicas, whys))
         )
 
+    def _at_chosen_rses(self) -> list[Json]:
+        if chosen := [replica for replica in self._replicas if replica["rse"] in self._context.rses]:
+            return chosen
+        others = some_of(sorted({replica["rse"] for replica in self._replicas}))
+        why = f"it has no replica at {' or '.join(self._context.rses)}, but at {others}"
+        raise NotFetched("no-replica", why, results.FILE_NOT_FOUND)
+
     def _from_replicas(self, replicas: Sequence[Json], part: PartFile) -> Path:
-        """Returns a temporary file with the right bytes."""
+        """Returns a temporary file with the right bytes. It waits only if no replica is left."""
         if part.checksum.size and part.checksum.difference() is None:
             return part.path
-        failures: list[tuple[str, ReplicaFailed]] = []
-        for replica in replicas:
-            self._used = replica
-            try:
-                fetched = self._from_replica(replica, part)
-            except ReplicaFailed as error:
-                failures.append((replica["rse"], error))
-                continue
-            for rse, failure in failures:
-                if rse not in self._warned:
-                    self._warned.add(rse)
-                    log.warning(printable(f"{failure}; {did_of(self._listed)} comes from another replica"))
-            return fetched
-        kinds = {type(error) for _, error in failures}
-        problem = next((code for kind, code in _PROBLEMS.items() if kind in kinds), "refused")
-        raise NotFetched(problem, "; ".join(dict.fromkeys(str(error) for _, error in failures)))
+        failures: dict[RsePfn, ReplicaFailed] = {}
+        fetched = self._try_each(replicas, part, failures)
+        if fetched is None:
+            if self._may_postpone and any(failure.is_transient for failure in failures.values()):
+                raise FilePostponed
+            fetched = self._try_again(replicas, part, failures)
+        self._warn_of(failures)
+        return fetched
 
-    def _from_replica(self, replica: Json, part: PartFile) -> Path:
+    def _try_each(
+        self, replicas: Sequence[Json], part: PartFile, failures: dict[RsePfn, ReplicaFailed]
+    ) -> Optional[Path]:
+        """Tries the replicas until all have failed. A slow one is left only once."""
+        candidates = list(replicas)
+        while candidates:
+            replica = self._context.speeds.best(candidates)
+            was_left = _place_of(replica) in failures
+            others = [] if was_left else [other["rse"] for other in candidates]
+            try:
+                return self._from_replica(replica, part, others)
+            except ReplicaFailed as error:
+                failures[_place_of(replica)] = error
+                if not isinstance(error, ReplicaSlow):
+                    candidates.remove(replica)
+        return None
+
+    def _try_again(self, replicas: Sequence[Json], part: PartFile, failures: dict[RsePfn, ReplicaFailed]) -> Path:
+        """Waits for the replicas whose failures may pass. Raises NotFetched."""
+        by_place = {_place_of(replica): replica for replica in replicas}
+
+        def read(place: RsePfn) -> Path:
+            self._sources.end_pause(by_place[place])
+            return self._from_replica(by_place[place], part, others=[])
+
+        try:
+            return self._context.patience.retry(failures, read, lambda: self._furthest)
+        except ReplicaFailed:
+            raise NotFetched(_problem(failures.values()), _causes(failures.values())) from None
+
+    def _warn_of(self, failures: dict[RsePfn, ReplicaFailed]) -> None:
+        assert self._used is not None
+        for (rse, pfn), failure in failures.items():
+            if (rse, pfn) != _place_of(self._used) and rse not in self._context.warned:
+                self._context.warned.add(rse)
+                log.warning(printable(f"{failure}; {did_of(self._listed)} comes from another replica"))
+
+    def _from_replica(self, replica: Json, part: PartFile, others: Sequence[str]) -> Path:
+        """Tries each way to a replica. `others` are the RSEs for which it is left if it is slow."""
+        self._used = replica
         refusals: list[ReplicaFailed] = []
         for way in self._sources.ways(replica):
             try:
-                return self._checked(way, replica["rse"], part)
-            except (StorageDown, _Damaged):
+                return self._checked(way, replica["rse"], part, others)
+            except (StorageDown, ReplicaSlow, _Damaged):
                 raise
             except ReplicaFailed as error:
                 refusals.append(error)
-        raise ReplicaFailed("; ".join(dict.fromkeys(map(str, refusals))))
+        kind = ServerError if any(refusal.is_transient for refusal in refusals) else ReplicaFailed
+        raise kind(_causes(refusals))
 
-    def _checked(self, way: ReplicaWay, rse: str, part: PartFile) -> Path:
-        fetched = way(start := part.checksum.size)
+    def _reached(self, count: int) -> None:
+        """Notes how many bytes are here. Bytes that came before are no reason to wait longer."""
+        if count > self._furthest:
+            self._furthest = count
+            if self._used is not None:
+                self._context.patience.note_delivery(self._used["rse"])
+        self._on_bytes(count)
+
+    def _checked(self, way: ReplicaWay, rse: str, part: PartFile, others: Sequence[str]) -> Path:
+        start, began_s = part.checksum.size, time.monotonic()
+        fetched = way(start)
         if isinstance(fetched, Path):
-            if (found := disk.difference(fetched, self._listed, self._on_bytes)) is None:
+            if self._listed["bytes"] >= FILE_BYTES_MIN:
+                self._context.speeds.add(rse, self._listed["bytes"], time.monotonic() - began_s)
+            if (found := disk.difference(fetched, self._listed, self._reached)) is None:
                 return fetched
             fetched.unlink()
         else:
             with closing(fetched):
-                part.extend(fetched)
+                part.extend(self._context.speeds.watched(fetched, self._listed["bytes"] - start, rse, others))
             if (found := part.checksum.difference()) is None:
                 part.flush()
                 return part.path
             part.clear()
             if start:  # the wrong bytes may be the earlier ones
-                return self._checked(way, rse, part)
+                return self._checked(way, rse, part, others)
         raise _Damaged(f"Checksum validation failed, so the replica at {rse} is damaged: {found}")
 
     def _copy(self, source: Path, path: Path) -> None:
@@ -190,3 +258,18 @@ class FileTransfer:
     def _install(self, source: Path, path: Path) -> None:
         if kept := disk.install(source, path):
             self._notes.append(f"{path} was damaged or another file, and is now {kept.name}")
+
+
+def _place_of(replica: Json) -> RsePfn:
+    return replica["rse"], replica["pfn"]
+
+
+def _problem(failures: Collection[ReplicaFailed]) -> str:
+    """Returns the problem of a file. Of several, the one that leaves the most hope counts."""
+    if any(isinstance(failure, StorageDown) for failure in failures):
+        return "storage-down"
+    return "damaged" if all(isinstance(failure, _Damaged) for failure in failures) else "refused"
+
+
+def _causes(failures: Collection[ReplicaFailed]) -> str:
+    return "; ".join(dict.fromkeys(map(str, failures)))

@@ -57,7 +57,8 @@ class StorageClient:
     and the token that it returns for the name of the RSE. `member` is the URL of the server that
     names the replicas: unless it is on this machine, no storage on this machine is read. `x509` is
     shown in place of the user's proxy. With `is_strict`, a storage must prove who it is.
-    With `backs_off`, a storage is left alone for a while after several failures in a row.
+    With `backs_off`, a storage is left alone for a while after several failures in a row, or if
+    it asks for that; see also `Patience`. Without it, a busy storage is asked three times.
     """
 
     def __init__(
@@ -72,7 +73,9 @@ class StorageClient:
         self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
         self._x509 = x509
-        self._https = https.Connections(x509 or (user_proxy() if token_for else None), self._check_host, is_strict)
+        self._https = https.Connections(
+            x509 or (user_proxy() if token_for else None), self._check_host, is_strict, waits_if_busy=not backs_off
+        )
         self._outages = Outages() if backs_off else None
 
     def __enter__(self) -> StorageClient:
@@ -123,6 +126,11 @@ class StorageClient:
                 byte = xrootd.one_byte(pfn, self._login(rse, pfn), size)
             if not byte:
                 raise ReplicaFailed("it does not send the last byte of the file")
+
+    def end_pause(self, pfn: str) -> None:
+        """Lets the next read ask a storage that is left alone, since no other replica is left."""
+        if self._outages and can_read(pfn):
+            self._outages.end_pause(origin(address(pfn)))
 
     def _waiting_for(self, host: str) -> AbstractContextManager[None]:
         return self._outages.waiting_for(host) if self._outages else nullcontext()

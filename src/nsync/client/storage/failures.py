@@ -18,6 +18,9 @@ class ReplicaFailed(NsyncError):
     A storage may have written a part of the text, so it is made one line of printable characters.
     """
 
+    is_transient = False
+    """Tells whether the same request may succeed a little later."""
+
     def __init__(self, text: str = "") -> None:
         printable = "".join(char if char.isprintable() else " " for char in text[:TEXT_CHARS_MAX])
         super().__init__(" ".join(printable.split()))
@@ -25,6 +28,22 @@ class ReplicaFailed(NsyncError):
 
 class StorageDown(ReplicaFailed):
     """Reports a storage that does not answer. Try a replica elsewhere, or try later."""
+
+    is_transient = True
+
+
+class StorageBusy(StorageDown):
+    """Reports a storage that says it cannot serve now. Wait, and send fewer requests."""
+
+    def __init__(self, text: str = "", retry_after_s: float = 0) -> None:
+        super().__init__(text)
+        self.retry_after_s = retry_after_s
+
+
+class ServerError(ReplicaFailed):
+    """Reports an error inside a storage. It may pass, or the bytes of this file may be lost."""
+
+    is_transient = True
 
 
 class FileAbsent(ReplicaFailed):

@@ -29,7 +29,15 @@ from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[imp
 
 from nsync import net
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
-from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
+from nsync.client.storage.failures import (
+    AccessRefused,
+    FileAbsent,
+    ReplicaFailed,
+    ServerError,
+    StorageBusy,
+    StorageDown,
+    origin,
+)
 from nsync.net import HttpPolicy
 from nsync.records.pfn import WEB_SCHEMES, is_signed
 
@@ -42,6 +50,8 @@ SILENCE_S = 60
 """Limits the wait for the next byte. Busy storage queues a request for a while."""
 TRIES_MAX = 3
 """Limits the tries without a new byte. A server may close a kept connection at any time."""
+BUSY_WAIT_S = 0.2
+"""Sets the wait between these tries for a busy storage that names none."""
 CONNECTIONS_MAX = 64
 """Limits the kept connections to one host: one for each thread of the widest download."""
 SMALL_BODY_BYTES = 1 << 16
@@ -77,8 +87,9 @@ class Connections:
         check_host: Callable[[str], None],
         is_strict: bool,
         policy: HttpPolicy = HttpPolicy.STORAGE,
+        waits_if_busy: bool = False,
     ) -> None:
-        self._policy = policy
+        self._policy, self._waits_if_busy = policy, waits_if_busy
         self._check_host, self._is_strict, self._lock = check_host, is_strict, threading.Lock()
         self._tls = cache(lambda verifies: _tls(policy, verifies, x509))
         self._proxy_for = cache(lambda host: net.proxy_for(policy, host))
@@ -172,7 +183,8 @@ class Connections:
         answer = self._follow("PROPFIND", url, token, headers, SILENCE_S, _ASK_LOCALITY)
         try:
             if answer.status == 500 or answer.status in _BUSY:
-                raise _Interrupted(f"{origin(url)} does not say whether the file is on disk (HTTP {answer.status})")
+                kind = StorageBusy if answer.status in _BUSY else _Interrupted
+                raise kind(f"{origin(url)} does not say whether the file is on disk (HTTP {answer.status})")
             found = _LOCALITY.search(answer.read(SMALL_BODY_BYTES))
             return found[1].decode() if found else None
         except (exceptions.HTTPError, OSError) as error:
@@ -233,7 +245,7 @@ class Connections:
             headers["Authorization"] = f"Bearer {token}"
         first, chain = origin(url), net.RedirectChain(self._policy, url)
         while True:
-            answer = self._ask(method, chain.url, dict(headers), wait_s, body)
+            answer = self._ask_until_free(method, chain.url, dict(headers), wait_s, body)
             if not (location := answer.get_redirect_location()):
                 return answer
             _release(answer)
@@ -243,6 +255,20 @@ class Connections:
                 raise ReplicaFailed(f"{first} {error}") from None
             if origin(chain.url) != first:
                 headers.pop("Authorization", None)  # for good, also if a later redirect leads back
+
+    def _ask_until_free(
+        self, method: str, url: str, headers: dict[str, str], wait_s: float, body: Optional[bytes]
+    ) -> Any:
+        """Returns the answer to a request. With `waits_if_busy`, a busy storage gets more tries."""
+        answer = self._ask(method, url, headers, wait_s, body)
+        for _ in range(TRIES_MAX - 1):
+            if not self._waits_if_busy or answer.status not in _BUSY:
+                break
+            _release(answer)
+            asked_s = net.retry_after_s(answer.headers)
+            time.sleep(BUSY_WAIT_S if asked_s is None else min(asked_s, self._policy.wait_s_max))
+            answer = self._ask(method, url, headers, wait_s, body)
+        return answer
 
     def _ask(self, method: str, url: str, headers: dict[str, str], wait_s: float, body: Optional[bytes]) -> Any:
         host = origin(url)
@@ -393,12 +419,12 @@ def _is_other(answer: Any, told_size: Optional[int], file_size: int) -> bool:
 
 
 def _refusal(answer: Any, host: str) -> ReplicaFailed:
-    """Returns the failure for a status. It first waits for a storage that is busy."""
+    """Returns the failure for a status."""
     if answer.status in _BUSY:
-        wait_s = net.retry_after_s(answer.headers)
-        time.sleep(0.2 if wait_s is None else min(wait_s, HttpPolicy.STORAGE.wait_s_max))
-        return _Interrupted(f"{host} is out of service or too busy (HTTP {answer.status})")
-    kind, text = _STATUS.get(answer.status, (ReplicaFailed, "it answers with an error"))
+        wait_s = net.retry_after_s(answer.headers) or 0
+        return StorageBusy(f"{host} is out of service or too busy (HTTP {answer.status})", wait_s)
+    other = ServerError if answer.status >= 500 else ReplicaFailed
+    kind, text = _STATUS.get(answer.status, (other, "it answers with an error"))
     return kind(f"{text} (HTTP {answer.status} from {host})")
 
 
