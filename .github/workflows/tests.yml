@@ -48,6 +48,24 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global safe.directory "$PWD" && .ci/run
 
+  readers:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [windows-latest, macos-latest]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.12"}
+      - run: python -m pip install ".[client]" pytest pytest-timeout hypothesis
+      # tests/conftest.py prepares Rucio's server, which needs Linux.
+      - run: >-
+          python -m pytest --noconftest tests/unit/client/download tests/unit/client/test_local_names.py
+          tests/unit/client/storage/test_patience.py tests/unit/cli/test_files.py
+        env: {NSYNC_PATIENCE: "0"}
+
   wheel:
     runs-on: ubuntu-24.04
     steps:

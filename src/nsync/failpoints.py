@@ -17,7 +17,6 @@ from contextlib import contextmanager
 from typing import Callable, Optional
 
 _WANTED, _COUNT, _HOW = (*os.environ.get("NSYNC_FAILPOINT", "").split(":", 2), "", "")[:3]
-_SIGNAL = signal.SIGSTOP if _HOW == "stop" else signal.SIGKILL
 _left = int(_COUNT or "1")
 _watch: Optional[Callable[[str], None]] = None
 
@@ -30,7 +29,7 @@ def failpoint(name: str) -> None:
     if name == _WANTED:
         _left -= 1
         if _left == 0:
-            os.kill(os.getpid(), _SIGNAL)
+            os.kill(os.getpid(), signal.SIGSTOP if _HOW == "stop" else signal.SIGKILL)
 
 
 @contextmanager

@@ -9,8 +9,10 @@ from __future__ import annotations
 import atexit
 import configparser
 import gc
+import io
 import os
 import sys
+from functools import partial
 from importlib import import_module
 from typing import Callable, NamedTuple, Optional
 
@@ -217,7 +219,9 @@ tables. Other errors mean that a statement of nsync is wrong."""
 
 def main() -> None:
     """Runs the `nsync` program."""
-    call(cli, "nsync")
+    if sys.platform == "win32" and isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8")  # the code page of a pipe lacks most letters
+    call(partial(cli, windows_expand_args=False), "nsync")  # '*.root' does not mean local files
 
 
 def daemon() -> None:

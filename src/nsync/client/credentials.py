@@ -25,6 +25,8 @@ from rucio.common.exception import RucioException
 from rucio.common.utils import wlcg_token_discovery
 from rucio.rse import rsemanager
 
+from nsync.client.storage.facts import user_proxy
+
 _TOKEN_FILE = ("client", "auth_token_file_path")
 
 
@@ -96,7 +98,7 @@ def allow_anonymous(rses: Iterable[str], vo: str) -> None:
     URLs. So this is noted in the settings that the client has cached. A download reads them for
     nothing else.
     """
-    if os.environ.get("X509_USER_PROXY") or Path(f"/tmp/x509up_u{os.geteuid()}").is_file():  # noqa: S108 - Rucio's
+    if os.environ.get("X509_USER_PROXY") or user_proxy():
         return
     for rse in rses:
         with suppress(RucioException):  # the download asks again, and reports it

@@ -8,15 +8,18 @@ A file gets the first of these paths that no other file wants, and that is no fo
     COLLECTION/SCOPE/WHOLE-NAME             (only if a file of another scope is in the way)
     COLLECTION/WHOLE-NAME~DIGEST            SCOPE/NAME~DIGEST
 
-Any member can have written the names. So what has a meaning in a path is percent-encoded.
+Any member can have written the names. So what has a meaning in a path is percent-encoded. On
+Windows, so is all that it cannot hold in a name.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
+import sys
+import unicodedata
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple, Optional
 
 from nsync.errors import NsyncError
@@ -33,6 +36,15 @@ SUFFIX_CHARS_MAX = 10
 """Limits the suffix that stays at the end of a name with a digest, such as `.root`."""
 
 _UNFIT = re.compile(r"[:\\]|(?<=/)/|/\Z|(?<![^/])\.\.(?![^/])|(?<![^/])\.\Z|~(?=(?i:part)(?![^/]))")
+_UNFIT_ON_WINDOWS = re.compile(
+    r"""
+    [<>"|?*]
+    | [.\ ]\Z                                   # Windows would drop it
+    | ~(?=[0-9]{1,6}(\.[^.]{0,3})?\Z)           # as in LONGNA~1.TXT, the short name of another file
+    | \A(?=(CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(COM|LPT)[0-9¹²³])\ *(\.|\Z)).     # a device
+    """,
+    re.VERBOSE | re.IGNORECASE,
+)
 _AS_RUCIO, _WHOLE, _IN_SCOPE, _DIGESTED = range(4)
 
 
@@ -44,12 +56,12 @@ class WantedFile(NamedTuple):
     collection: Optional[str]
 
 
-def local_paths(files: Sequence[WantedFile], fold: Callable[[str], str] = str) -> list[str]:
+def local_paths(files: Sequence[WantedFile]) -> list[str]:
     """Returns a relative path for each file. Only equal DIDs get equal paths, and their order does
-    not matter. `fold` makes paths equal that the file system takes for one."""
+    not matter."""
     levels = bytearray(len(files))
     paths = [_path(file, _AS_RUCIO) for file in files]
-    while clashes := list(_clashes(files, [fold(path) for path in paths])):
+    while clashes := list(_clashes(files, [_folded(path) for path in paths])):
         moved = {at: is_other_scope for at, is_other_scope in clashes if levels[at] < _DIGESTED}
         if not moved:
             raise NsyncError(f"{files[clashes[0][0]].did!r} finds no path of its own; download it into another folder")
@@ -65,6 +77,13 @@ def with_digest(name: str, of: str, bytes_max: int = FILE_BYTES_MAX) -> str:
     stem, suffix = (stem, dot + suffix) if stem and len(suffix) <= SUFFIX_CHARS_MAX else (name, "")
     end = f"~{hashlib.sha256(of.encode(errors='surrogatepass')).hexdigest()[:DIGEST_CHARS]}{suffix}"
     return stem.encode()[: bytes_max - len(end.encode())].decode(errors="ignore") + end
+
+
+def _folded(path: str) -> str:
+    """Returns a path as the file system compares it. Those of macOS and Windows ignore the case."""
+    if sys.platform in ("darwin", "win32"):
+        return unicodedata.normalize("NFC", unicodedata.normalize("NFD", path).upper().casefold())
+    return path
 
 
 def _clashes(files: Sequence[WantedFile], paths: Sequence[str]) -> Iterator[tuple[int, bool]]:
@@ -100,7 +119,10 @@ def _parts(name: str) -> list[str]:
     fit = _UNFIT.sub(lambda found: _encoded(found[0]), name)
     if not fit.isprintable():
         fit = "".join(char if char.isprintable() else _encoded(char) for char in fit)
-    return [part for part in fit.removeprefix("/").split("/") if part != "."] if fit else ["%"]
+    parts = [part for part in fit.removeprefix("/").split("/") if part != "."] if fit else ["%"]
+    if sys.platform == "win32":
+        return [_UNFIT_ON_WINDOWS.sub(lambda found: _encoded(found[0]), part) for part in parts]
+    return parts
 
 
 def _encoded(text: str) -> str:

@@ -196,7 +196,9 @@ def made_up() -> Iterator[MadeUpFederation]:
 @pytest.fixture
 def members(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[MadeUpFederation]:
     """Provides a federation, for a reader with an empty home."""
-    monkeypatch.setenv("HOME", str(tmp_path_factory.mktemp("home")))
+    home = str(tmp_path_factory.mktemp("home"))
+    monkeypatch.setenv("HOME", home)
+    monkeypatch.setenv("USERPROFILE", home)  # for Windows
     monkeypatch.setattr("nsync.client.reader.backlog.CATCH_UP_S", 0)
     for name in ("XDG_CACHE_HOME", "NSYNC_FROM"):
         monkeypatch.delenv(name, raising=False)

@@ -6,12 +6,15 @@ import os
 from pathlib import Path, PurePosixPath
 from random import Random
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import Optional
+from unittest import mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nsync.client import local_names
 from nsync.client.local_names import WantedFile, local_paths
 
 PIECES = (
@@ -78,7 +81,29 @@ def test_a_name_is_changed_only_as_far_as_it_must_be(collection: Optional[str], 
     assert without_digests == list(places.values())
 
 
-def test_names_are_kept_apart_where_the_file_system_ignores_case() -> None:
-    files = [WantedFile("s:a.root", "s:d"), WantedFile("s:A.root", "s:d")]
-    assert local_paths(files) == ["d/a.root", "d/A.root"]
-    assert len({path.casefold() for path in local_paths(files, str.casefold)}) == 2
+def paths_on(platform, names):
+    with mock.patch.object(local_names, "sys", SimpleNamespace(platform=platform)):
+        return local_paths([WantedFile(f"s:{name}", "s:d") for name in names])
+
+
+@pytest.mark.parametrize("platform", ["darwin", "win32"])
+@pytest.mark.parametrize("names", [("a.root", "A.root"), ("\u00e9", "e\u0301"), ("a", "A/b")])
+def test_names_are_kept_apart_where_the_file_system_takes_them_for_one(platform, names):
+    assert paths_on("linux", names) == [f"d/{name}" for name in names]
+    assert "~" in paths_on(platform, names)[0]
+
+
+@pytest.mark.parametrize(
+    ("name", "on_windows"),
+    [
+        ('a?*"<>|', "a%3F%2A%22%3C%3E%7C"),
+        ("end./end ", "end%2E/end%20"),
+        ("aux/NUL.tar.gz", "%61ux/%4EUL.tar.gz"),
+        ("com1 .txt", "%63om1 .txt"),
+        ("LONGNA~1.TXT", "LONGNA%7E1.TXT"),
+        ("auxiliary/com10/a b.nul", "auxiliary/com10/a b.nul"),
+    ],
+)
+def test_only_windows_gets_the_names_that_only_it_needs(name, on_windows):
+    assert paths_on("win32", [name]) == [f"d/{on_windows}"]
+    assert paths_on("linux", [name]) == paths_on("darwin", [name]) == [f"d/{name}"]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import shutil
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -73,7 +74,10 @@ def install(source: Path, path: Path) -> Optional[Path]:
         stem = os.fsencode(path.name)[: FILE_BYTES_MAX - len(".old")].decode(errors="ignore")
         names = (path.with_name(f"{stem}.old{number or ''}") for number in count())
         path.rename(kept := next(name for name in names if not os.path.lexists(name)))
-    shutil.move(source, path)
+    if source.parent == path.parent:
+        source.rename(path)  # `move` would copy a file that Windows refuses to rename
+    else:
+        shutil.move(source, path)
     return kept
 
 
@@ -99,9 +103,22 @@ class PartFile:
         return self
 
     def __exit__(self, *error: object) -> None:
-        with self._file:
-            if not self.checksum.size and _is_at(self._file, self.path):
+        with closing(self._file):
+            if not self.checksum.size and not self._file.closed and _is_at(self._file, self.path):
+                self._allow_moving()
                 self.path.unlink()
+
+    def install(self, path: Path) -> Optional[Path]:
+        """Gives the complete part its name, as `install` does."""
+        os.close(os.dup(self._file.fileno()))  # a network file system keeps errors back until a close
+        self._allow_moving()
+        return install(self.path, path)
+
+    def _allow_moving(self) -> None:
+        """Closes the file on Windows, which renames and removes no open file. For the same reason,
+        it cannot be taken from another download that opens it meanwhile."""
+        if sys.platform == "win32":
+            self._file.close()
 
     def extend(self, chunks: Iterator[bytes]) -> None:
         """Writes the next bytes, until they end or are more than the file has. What was received
@@ -140,10 +157,6 @@ class PartFile:
         self._file.truncate()
         self.checksum = _checksum(self._listed)
 
-    def flush(self) -> None:
-        """Raises the errors that a network file system keeps back until a file is closed."""
-        os.close(os.dup(self._file.fileno()))
-
     def _count(self, chunk: bytes) -> None:
         self.checksum.add(chunk)
         self._on_bytes(self.checksum.size)
@@ -164,16 +177,28 @@ def _until_beyond(chunks: Iterator[bytes], count: int) -> Iterator[bytes]:
 def _locked(path: Path) -> BinaryIO:
     if path.is_symlink() or (path.exists() and (not path.is_file() or path.stat().st_nlink > 1)):
         raise NotFetched("local", f"{path} is a link or no file; move it away")
-    file = os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666), "r+b", buffering=0)
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        is_ours = _is_at(file, path)
-    except OSError as error:
-        is_ours = not isinstance(error, BlockingIOError)  # some cluster file systems have no locks
-    if not is_ours:
+    flags = os.O_RDWR | os.O_CREAT | getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_BINARY", 0)
+    file = os.fdopen(os.open(path, flags, 0o666), "r+b", buffering=0)
+    if not (_try_lock(file) and _is_at(file, path)):
         file.close()
         raise NotFetched("local", f"another download is writing {path}; wait for it")
     return file
+
+
+def _try_lock(file: BinaryIO) -> bool:
+    """Locks a file until it is closed. Returns False if somebody else has locked it."""
+    try:
+        if sys.platform == "win32":
+            import msvcrt
+
+            msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+        else:
+            import fcntl
+
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return error.errno not in (errno.EAGAIN, errno.EACCES)  # some cluster file systems have no locks
+    return True
 
 
 def _is_at(file: BinaryIO, path: Path) -> bool:

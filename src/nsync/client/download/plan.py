@@ -7,8 +7,6 @@ wait in a temporary file.
 from __future__ import annotations
 
 import json
-import sys
-import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from tempfile import TemporaryFile
 from typing import NamedTuple, Optional
@@ -105,7 +103,7 @@ class DownloadPlan:
 
     def _place(self) -> None:
         """Gives the wanted files their paths. These do not depend on which others are wanted."""
-        for file, path in zip(self._files, local_paths(self._files, _fold)):
+        for file, path in zip(self._files, local_paths(self._files)):
             if file.did in self._paths and path not in self._paths[file.did]:
                 self._paths[file.did] += (path,)
 
@@ -125,8 +123,3 @@ def _why_empty(record: Json, unwanted: Sequence[str]) -> str:
     if unwanted:
         return f"no file of {did_of(record)} passes the filter; it has names like {', '.join(map(repr, unwanted))}"
     return f"{did_of(record)} has no files{'' if record['incomplete'] is None else ' that can be listed here'}"
-
-
-def _fold(path: str) -> str:
-    """Returns a path as the file system compares it. That of macOS ignores the case of letters."""
-    return unicodedata.normalize("NFC", path).casefold() if sys.platform == "darwin" else path

@@ -121,8 +121,11 @@ class FileTransfer:
             replicas = self._readable()
             disk.make_room(self._folder, source)
             with PartFile(self._folder / f"{self._file.paths[0]}{PART}", self._listed, self._reached) as part:
-                self._install(self._from_replicas(replicas, part), source)
-                if part.path.exists():  # another protocol has fetched the whole file
+                fetched = self._from_replicas(replicas, part)
+                if fetched == part.path:
+                    self._note_kept(source, part.install(source))
+                else:  # another protocol has fetched the whole file
+                    self._note_kept(source, disk.install(fetched, source))
                     part.clear()
         for path in self._paths:
             if path != source and path not in right:
@@ -239,7 +242,6 @@ class FileTransfer:
             with closing(fetched):
                 part.extend(self._context.speeds.watched(fetched, self._listed["bytes"] - start, rse, others))
             if (found := part.checksum.difference()) is None:
-                part.flush()
                 return part.path
             part.clear()
             if start:  # the wrong bytes may be the earlier ones
@@ -252,11 +254,10 @@ class FileTransfer:
             part.clear()
             for chunk in disk.chunks_of(source):
                 part.append(chunk)
-            part.flush()
-            self._install(part.path, path)
+            self._note_kept(path, part.install(path))
 
-    def _install(self, source: Path, path: Path) -> None:
-        if kept := disk.install(source, path):
+    def _note_kept(self, path: Path, kept: Optional[Path]) -> None:
+        if kept:
             self._notes.append(f"{path} was damaged or another file, and is now {kept.name}")
 
 

@@ -41,8 +41,10 @@ class X509Files(NamedTuple):
 
 def user_proxy() -> Optional[X509Files]:
     """Returns the X.509 proxy where Rucio looks for it; None if there is none."""
-    path = os.environ.get("X509_USER_PROXY") or f"/tmp/x509up_u{os.geteuid()}"  # noqa: S108
-    return X509Files(path, path) if Path(path).exists() else None
+    path = os.environ.get("X509_USER_PROXY")
+    if not path and hasattr(os, "geteuid"):  # Windows has no usual place
+        path = f"/tmp/x509up_u{os.geteuid()}"  # noqa: S108
+    return X509Files(path, path) if path and Path(path).exists() else None
 
 
 def checksum_wait_s(size: int) -> int:
