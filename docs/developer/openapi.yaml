@@ -229,6 +229,7 @@ paths:
         - {name: name, in: query, schema: {type: string}}
         - {name: doi, in: query, schema: {type: string}}
         - {name: cite, in: query, schema: {type: string, enum: [bibtex, datacite]}, description: Gives only the citation.}
+        - {name: after_dataset, in: query, schema: {type: string}, description: Where the list of a container's datasets goes on.}
         - *after
       responses:
         '200':
@@ -395,6 +396,20 @@ components:
                   not_counted: {type: string, nullable: true, description: Why replicas of it are no copy.}
                   assumed: {type: boolean, description: It has not said that its replicas are held.}
             incomplete: {type: string, nullable: true, description: Says that it has files which this member cannot list.}
+            related:
+              type: array
+              description: The records that its document names. `scope`, `name` and `url` are null unless one is public here.
+              items:
+                type: object
+                properties:
+                  relation: {type: string, enum: [HasPart, IsPartOf, IsPreviousVersionOf, IsNewVersionOf, IsDerivedFrom, References]}
+                  scope: {type: string, nullable: true}
+                  name: {type: string, nullable: true}
+                  url: {type: string, nullable: true}
+                  title: {type: string, nullable: true}
+                  description: {type: string, nullable: true}
+                  recid: {type: string, nullable: true}
+                  doi: {type: string, nullable: true}
             within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is none itself.'}
             suspended: {type: array, items: {$ref: '#/components/schemas/did'}, description: What is SUSPENDED in it; empty without a login.}
     file:

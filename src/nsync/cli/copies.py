@@ -204,9 +204,10 @@ class CopyLines:
         lines = self._head(
             f"{dataset.did}", dataset.copies if dataset.files else None, _amount(dataset.files, dataset.bytes), doubt
         )
+        whole = "all listed files" if doubt is not None and doubt.code == "incomplete" else "all files"
         for holding in dataset.holdings:
             holder = holders.holder_of(holding, dataset.files)
-            part = "all files" if holder.is_whole else f"{holder.files} of {counted(dataset.files, 'file')}"
+            part = whole if holder.is_whole else f"{holder.files} of {counted(dataset.files, 'file')}"
             rses = ", ".join(_name(at, holder.organisation) for at in holding.rses)
             lines.append(f"{self._holder(holder, part, dataset.files, 'file')}  {rses}")
             lines += [

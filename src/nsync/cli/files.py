@@ -4,17 +4,17 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Optional
 
 import click
 
 from nsync import exit_codes
 from nsync.cli import param_types
-from nsync.cli.options import examples, from_option, json_option, suspended_option
-from nsync.cli.output import as_json, fail, stream_json
+from nsync.cli.options import examples, from_option, json_option, parts_option, suspended_option
+from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
-from nsync.client.reader import Reader, check_suspension, did_of, printable, why_unreadable
+from nsync.client.reader import Reader, did_of, families, printable, why_unreadable
 from nsync.client.reader.shapes import Json
 from nsync.records.pfn import address, scheme_of
 
@@ -49,6 +49,8 @@ SCHEMES = {
 @click.option(
     "--fileset", "tree", type=param_types.NAME, metavar="TREE", help="Print a fileset for coffea, for this tree."
 )
+@click.option("--by-dataset", is_flag=True, help="With --fileset: make a sample of each dataset in a container.")
+@parts_option()
 @suspended_option()
 @json_option("Print JSON, with sizes, checksums and all replicas.")
 def files(
@@ -57,6 +59,8 @@ def files(
     schemes: tuple[str, ...],
     filter_name: Optional[str],
     tree: Optional[str],
+    by_dataset: bool,
+    with_parts: bool,
     allow_suspended: bool,
     json_: bool,
 ) -> None:
@@ -69,15 +73,16 @@ def files(
     """
     if tree is not None and json_:
         fail("use --fileset or --json, not both", exit_codes.USAGE)
+    if by_dataset and tree is None:
+        fail("--by-dataset needs --fileset", exit_codes.USAGE)
     with Reader(url) as reader:
         if "file" in schemes and reader.is_anonymous:
             fail("--scheme file needs an account: only your own instance may name your files", exit_codes.USAGE)
         records = list({did_of(record): record for what in data for record in reader.records(what)}.values())
-        for record in records:
-            check_suspension(record, allow_suspended)
         listing = AddressListing(reader, schemes, filter_name)
+        records = list(families.chosen(reader, records, with_parts, allow_suspended, warn, listing.say))
         if tree is not None:
-            as_json({did_of(record): _dataset(record, listing.files([record]), tree) for record in records})
+            as_json(_fileset(reader, listing, records, tree, by_dataset))
         elif json_:
             stream_json({"problems": listing.problems}, "files", listing.files(records))
         else:
@@ -100,20 +105,23 @@ class AddressListing:
         self.problems: list[str] = []
         """What was said so far."""
 
-    def files(self, records: Sequence[Json]) -> Iterator[Json]:
-        """Yields each wanted file of the records once, with `did` and `address`."""
+    def files(self, records: Sequence[Json], without: Collection[str] = ()) -> Iterator[Json]:
+        """Yields each wanted file of the records once, with `did` and `address`. `without` has
+        DIDs."""
         listed = wanted = 0
-        for file in self._reader.files(records, self._say):
+        for file in self._reader.files(records, self.say):
+            if did_of(file) in without:
+                continue
             listed += 1
-            if self._is_wanted(file["name"]):
+            if self._is_wanted(file["name"]) or self._is_wanted(file["path"]):
                 wanted += 1
                 replicas = [{**replica, "address": address(replica["pfn"])} for replica in file["replicas"]]
                 yield {"did": did_of(file), "address": self._address(file, replicas), **file, "replicas": replicas}
         named = did_of(records[0]) if len(records) == 1 else f"the {len(records)} DIDs"
         if not listed:
-            self._say(f"there are no files in {named}")
+            self.say(f"there are no files in {named}")
         elif not wanted:
-            self._say(f"none of the {listed} files in {named} matches {self._filter_name}")
+            self.say(f"none of the {listed} files in {named} matches {self._filter_name}")
 
     def _address(self, file: Json, replicas: Sequence[Json]) -> Optional[str]:
         addresses = [replica["address"] for replica in replicas]
@@ -128,12 +136,28 @@ class AddressListing:
             dict.fromkeys(scheme_of(address) if address.isprintable() else "unprintable" for address in addresses)
         )
         why = f"its replicas have only such addresses: {offered}" if addresses else why_unreadable(file)
-        self._say(f"{did_of(file)} has no address: {why}")
+        self.say(f"{did_of(file)} has no address: {why}")
         return None
 
-    def _say(self, problem: str) -> None:
+    def say(self, problem: str) -> None:
+        """Reports a problem, which makes the command fail."""
         self.problems.append(printable(problem))
         click.echo(self.problems[-1], err=True)
+
+
+def _fileset(reader: Reader, listing: AddressListing, records: Sequence[Json], tree: str, by_dataset: bool) -> Json:
+    """Returns coffea's fileset, without index files."""
+    fileset = {}
+    for record in records:
+        samples: Iterable[Json] = [record]
+        if by_dataset and record["did_type"] == "CONTAINER":
+            samples = families.datasets_in(reader, record)
+            if record["incomplete"] or not record["length"]:  # none of its datasets may tell of that
+                listing.say(f"{did_of(record)} is incomplete: {record['incomplete'] or 'it has no files'}")
+        for sample in samples:
+            data_files = listing.files([sample], without=families.index_files_in(reader, sample))
+            fileset[did_of(sample)] = _dataset(sample, data_files, tree)
+    return fileset
 
 
 def _dataset(record: Json, found: Iterable[Json], tree: str) -> Json:

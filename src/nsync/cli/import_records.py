@@ -13,8 +13,8 @@ import click
 
 from nsync import exit_codes
 from nsync.cli import library, param_types
-from nsync.cli.options import examples, json_option
-from nsync.cli.output import Terminal, stream_json
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import AskingOnStderr, stream_json
 from nsync.client.reader.shapes import printable
 from nsync.wording import counted, size
 
@@ -41,6 +41,14 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
 @click.option(
     "--allow-removals", is_flag=True, help="Let a record take files, addresses or its DOI from published data."
 )
+@click.option("--allow-corrections", is_flag=True, help="Give a shared file with another size or checksum a new DID.")
+@click.option("--republish", is_flag=True, help="As --publish, and also for the records that are SUSPENDED.")
+@click.option("--expand-indexes", is_flag=True, help="Let published records gain the files that their indexes list.")
+@click.option(
+    "--indexes",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Read the index files from this folder, at any depth. Default: from their storage.",
+)
 @click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
 @click.option("--rse", type=param_types.NAME, help="The RSE of the files. Default: the one that has their address.")
 @click.option(
@@ -51,6 +59,7 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
     help="Make an RSE for this folder. Repeat it for other addresses of the same folder, the best first.",
 )
 @click.option("--account", type=param_types.NAME, default="root", show_default=True, help="Who owns the new DIDs.")
+@yes_option("With --expand-indexes: do not ask, although others mirror the records.")
 @json_option()
 def records(
     paths: tuple[Path, ...],
@@ -59,26 +68,44 @@ def records(
     publish: bool,
     suspend: bool,
     allow_removals: bool,
+    allow_corrections: bool,
+    republish: bool,
+    expand_indexes: bool,
+    indexes: Optional[Path],
     dry_run: bool,
     rse: Optional[str],
     storage: tuple[str, ...],
     account: str,
+    yes: bool,
     json_: bool,
 ) -> None:
     """Register records in the JSON form of the CERN Open Data portal.
 
     Each record becomes the dataset SCOPE:record-RECID, with its files, replicas, document, DOI and
-    record id. Run again, it changes only what differs.
+    record id. The files that its indexes list are imported too. Run again, it changes only what
+    differs.
 
     Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or lack something.
     """
+    publish = publish or republish
     if publish and suspend:
         raise click.UsageError("give --publish or --suspend, not both")
     state = "PUBLIC" if publish else "SUSPENDED" if suspend else None
-    options = library.record_import.RecordOptions(
-        scope, state, dry_run, rse, storage, new_scope, account, allow_removals
+    options = library.record_target.RecordOptions(
+        scope,
+        state,
+        dry_run,
+        rse,
+        storage,
+        new_scope,
+        account,
+        allow_removals,
+        allow_corrections,
+        republish,
+        expand_indexes,
+        indexes,
     )
-    job = library.record_import.RecordImport(paths, options, Terminal())
+    job = library.record_import.RecordImport(paths, options, AskingOnStderr(yes))
     report = _RecordReport(job, dry_run)
     try:
         if json_:
@@ -142,12 +169,15 @@ class _RecordReport:
 def _lines(record: RecordOutcome, is_dry: bool) -> Iterator[str]:
     outcome, where = record.outcome, f"{record.path}: record {record.recid}" if record.recid else str(record.path)
     if outcome.result == "refused":
-        yield f"{where} is refused: {'; '.join(text for _, text in outcome.notes)}"
+        done = "".join(f", and only {change}" for change in outcome.changes)
+        yield f"{where} is refused{done}: {'; '.join(text for _, text in outcome.notes)}"
         return
     if outcome.result != "unchanged":
         what = "; ".join(outcome.changes) if outcome.result == "changed" else counted(outcome.files, "file")
         result = f"would be {outcome.result}" if is_dry else outcome.result
         yield f"{outcome.did}  {result}  {what}  {' '.join(record.applied)}".rstrip()
+    if "suspended" in record.applied:
+        yield f"{outcome.did}  stays SUSPENDED"
     yield from (f"{where}: {text}" for _, text in outcome.notes)
 
 

@@ -34,6 +34,7 @@ _MODULES = {
     "peers": "nsync.monitoring.peers",
     "readers_setup": "nsync.federation.readers_setup",
     "record_import": "nsync.importing.records.record_import",
+    "record_target": "nsync.importing.records.target",
     "remotes": "nsync.importing.remote.remotes",
     "revocations": "nsync.federation.revocations",
     "status": "nsync.monitoring.status",
@@ -67,6 +68,7 @@ __all__ = [
     "peers",
     "readers_setup",
     "record_import",
+    "record_target",
     "remotes",
     "revocations",
     "status",
@@ -90,6 +92,7 @@ if TYPE_CHECKING:
         stored,
     )
     from nsync.importing.records import mapping, record_import
+    from nsync.importing.records import target as record_target
     from nsync.importing.remote import remotes
     from nsync.monitoring import doctor, holdings, instances, overview, peers, status
     from nsync.preservation import unconfirmed

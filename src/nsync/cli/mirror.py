@@ -10,10 +10,10 @@ import click
 
 from nsync import exit_codes
 from nsync.cli import library, param_types
-from nsync.cli.options import examples, json_option, yes_option
-from nsync.cli.output import Terminal, as_json, warn
+from nsync.cli.options import examples, json_option, parts_option, yes_option
+from nsync.cli.output import AskingOnStderr, as_json, warn
 from nsync.cli.selection import SelectingCommand
-from nsync.errors import ConfigError, some_of
+from nsync.errors import some_of
 from nsync.wording import counted, size
 
 if TYPE_CHECKING:
@@ -24,8 +24,8 @@ _EXIT_CODES = {"stuck": exit_codes.ATTENTION, "copying": exit_codes.UNFINISHED, 
 """The states of a mirror, the worst first."""
 
 
-class _Asking(Terminal):
-    """Asks only at a terminal, and on stderr. It remembers its warnings."""
+class _Asking(AskingOnStderr):
+    """Remembers its warnings."""
 
     def __init__(self, yes: bool) -> None:
         super().__init__(yes)
@@ -34,13 +34,6 @@ class _Asking(Terminal):
     def warn(self, text: str) -> None:
         self.warned.add(text)
         super().warn(text)
-
-    def confirm(self, question: str) -> None:
-        answer = self._yes or self.offer(question)
-        if answer is None:
-            raise ConfigError("nothing is changed, since there is no terminal to ask at; add --yes")
-        if not answer:
-            raise click.Abort
 
 
 @click.group(epilog=examples("nsync mirror add --organisation atlas --rse DISK --budget 10TB", "nsync mirror list"))
@@ -60,6 +53,7 @@ def mirror() -> None:
     ),
 )
 @click.argument("data", type=param_types.NAME, nargs=-1, metavar="[DID|DOI]...")
+@parts_option()
 @click.option("--organisation", type=param_types.NAME, help="Take the public data of this member.")
 @click.option("--scope", type=param_types.NAME, help="Take the public data in this scope.")
 @click.option("--filter", type=param_types.FILTER, metavar="FILTER", help="Take what 'nsync query --filter' finds.")

@@ -35,6 +35,11 @@ def suspended_option() -> Callable[[_Command], _Command]:
     return click.option("--allow-suspended", is_flag=True, help="Also take data that their publisher has withdrawn.")
 
 
+def parts_option() -> Callable[[_Command], _Command]:
+    """Returns the option --with-parts."""
+    return click.option("--with-parts", is_flag=True, help="Also take the records that a record names as its parts.")
+
+
 class _MemberUrls(click.ParamType):  # type: ignore[type-arg]
     """Reads one address or several with commas."""
 

@@ -92,6 +92,17 @@ class Terminal(Dialogue):
         return click.confirm(question, err=True) if is_there and not self._yes else None
 
 
+class AskingOnStderr(Terminal):
+    """Asks only at a terminal, and leaves stdout to the answer of the command."""
+
+    def confirm(self, question: str) -> None:
+        answer = self._yes or self.offer(question)
+        if answer is None:
+            raise ConfigError("nothing is changed, since there is no terminal to ask at; add --yes")
+        if not answer:
+            raise click.Abort
+
+
 def setup_logging(verbose: bool) -> None:
     """Logs like Rucio's daemons, in the format and at the level of [common] in rucio.cfg. Logs go
     to stderr, because stdout is for answers.

@@ -13,6 +13,7 @@ from typing import Any, Optional
 from nsync.records import doi, forms, markup
 from nsync.records.authors import Creator, creators_of
 from nsync.records.description import RecordKeys, describe
+from nsync.records.relations import related_of
 
 TEXT_AUTHORS_MAX = 10
 """Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
@@ -56,6 +57,8 @@ class Citation:
     abstract: str
     size: Optional[int]
     """Counts the bytes of its files; None if they are not all known."""
+    related: tuple[tuple[str, str, str], ...] = ()
+    """For each related record DataCite's name of the relation, DOI or URL, and that identifier."""
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Citation:
@@ -85,6 +88,7 @@ class Citation:
             keywords=keys.lines("keywords"),
             abstract=said.abstract,
             size=None if record.get("incomplete") or not record.get("length") else record.get("bytes"),
+            related=_related(record),
         )
 
     @property
@@ -107,6 +111,16 @@ def as_text(citation: Citation) -> str:
     if citation.is_suspended:
         words.append(f"[{SUSPENDED}]")
     return " ".join(words)
+
+
+def _related(record: Mapping[str, Any]) -> tuple[tuple[str, str, str], ...]:
+    found = []
+    for related in related_of(record):
+        if its_doi := doi.parse(markup.line(related.get("doi"))):
+            found.append((related["relation"], "DOI", its_doi))
+        elif url := markup.link(str(related.get("url"))):
+            found.append((related["relation"], "URL", url))
+    return tuple(dict.fromkeys(found))
 
 
 def _licence(keys: RecordKeys) -> tuple[str, str]:

@@ -33,6 +33,10 @@ def as_datacite(citation: Citation) -> dict[str, Any]:
             for kind, value in others.items()
             if value is not None
         ],
+        relatedIdentifiers=[
+            {"relationType": relation, "relatedIdentifierType": kind, "relatedIdentifier": identifier}
+            for relation, kind, identifier in citation.related
+        ],
         sizes=[f"{citation.size} bytes"] if citation.size is not None else [],
         rightsList=[rights] if rights else [],
         descriptions=[{"description": text, "descriptionType": kind} for kind, text in texts.items() if text],

@@ -23,6 +23,9 @@ HEADINGS = {
 }
 """The kinds of relations by DataCite's names, each with what a page calls it."""
 
+IMPORTED = "record-"
+"""Stands before the recid in the name of an imported dataset."""
+
 _KINDS = {
     **{kind.lower(): kind for kind in HEADINGS},
     **dict.fromkeys(("isobsoletedby", "issupersededby", "isreplacedby"), NEWER),
@@ -50,6 +53,18 @@ def relations_in(document: Any) -> list[Relation]:
         if isinstance(listed, list):
             found += [_relation(entry, keys) for entry in listed if isinstance(entry, Mapping)]
     return [relation for relation in dict.fromkeys(found) if relation.recid or relation.doi or relation.title]
+
+
+def related_of(record: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Returns `related` of a record that a server has described. An older server has none, and then
+    a recid stands for the dataset that an import makes of it."""
+    if isinstance(listed := record.get("related"), list):
+        return [entry for entry in listed if isinstance(entry, dict) and str(entry.get("relation")) in HEADINGS]
+    found = []
+    for relation in relations_in(record.get("document")):
+        name = relation.recid and IMPORTED + relation.recid
+        found.append({**relation._asdict(), "relation": relation.kind, "scope": record["scope"], "name": name})
+    return found
 
 
 def _relation(entry: Mapping[str, Any], record: RecordKeys) -> Relation:

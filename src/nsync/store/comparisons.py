@@ -20,7 +20,7 @@ from nsync.store.sql.long_keys import name_column
 
 COMPLETE, INCOMPLETE, NOT_COMPARED = "complete", "incomplete", "not compared"
 
-CAUSES = (WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, NO_JSON, DIFFERS, UNREADABLE, HIDDEN) = (
+CAUSES = (WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, NO_JSON, DIFFERS, SHORT, UNREADABLE, HIDDEN) = (
     "withheld",
     "conflict",
     "lost",
@@ -30,6 +30,7 @@ CAUSES = (WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, NO_JSON, DIF
     "record-id-taken",
     "no-json",
     "differs",
+    "short",
     "unreadable",
     "hidden",
 )
@@ -116,6 +117,12 @@ def incomplete(connection: Connection, most: int) -> list[tuple[Did, Verdict]]:
     causes = [cause for cause in CAUSES if cause != HIDDEN]
     query = select(schema.comparison).where(_ROW.due == 0, _ROW.cause.in_(causes)).order_by(_ROW.scope, _ROW.name)
     return [(Did(row.scope, row.name), _verdict(row)) for row in connection.execute(query.limit(most))]
+
+
+def short_records(connection: Connection) -> dict[Did, str]:
+    """Returns the collections that lack what a document states, each with the sentence."""
+    rows = connection.execute(select(_ROW.scope, _ROW.name, _ROW.text).where(_ROW.cause == SHORT))
+    return {Did(scope, name): sentence for scope, name, sentence in rows}
 
 
 # ---- writing

@@ -86,6 +86,7 @@ MISTAKES = [
     ("import records HOME/export.json --scope atlas.common --rse {}", "DISK", 1, "DISK is deterministic"),
     ("import records HOME/export.json --scope atlas.common --storage {}", "eos/open", 1, "should be SCHEME://HOST"),
     ("import records HOME/export.json --scope atlas.common --account {}", "rot", 1, "no account 'rot'"),
+    ("import records HOME/export.json --scope atlas.common --indexes {}", "HOME/none", 2, "does not exist"),
     ("diff {}", "atlas.comon", 1, "Did you mean 'atlas.common'?"),
     ("verify {}", "atlas.common:frist", 1, NO_DID),
     ("verify --rse {}", "DISC", 1, "Did you mean 'DISK'?"),

@@ -8,8 +8,9 @@ shapes      checks what servers answer
 """
 
 from nsync.client.reader.errors import DataNotFound, DataSuspended, WrongRequest
-from nsync.client.reader.reader import Reader, check_suspension, suspension, why_unreadable
+from nsync.client.reader.reader import Reader, why_unreadable
 from nsync.client.reader.shapes import did_of, printable
+from nsync.client.reader.suspensions import check_suspension, suspension
 
 __all__ = [
     "DataNotFound",

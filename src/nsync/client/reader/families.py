@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 
 from nsync.client.reader.errors import DataNotFound
 from nsync.client.reader.shapes import Json, did_of, printable
+from nsync.client.reader.suspensions import check_suspension
 from nsync.errors import some_of
-from nsync.records.file_lists import objects_in
-from nsync.records.relations import NEWER, PART, relations_in
+from nsync.records.file_lists import index_files
+from nsync.records.relations import IMPORTED, NEWER, PART, related_of
 from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.wording import counted
 
@@ -19,20 +20,43 @@ if TYPE_CHECKING:
     from nsync.client.reader.reader import Reader
 
 
-def datasets_in(reader: Reader, record: Json) -> Iterator[Json]:
-    """Yields the record of each dataset in a container, by name. Any other DID yields itself."""
+_Told = Callable[[str], object]
+
+
+def datasets_in(reader: Reader, record: Json, prefix: str = "") -> Iterator[Json]:
+    """Yields the record of each dataset in a container whose name begins with `prefix`, by name. A
+    DID that is no container stands for itself."""
     found, waiting = {did_of(record): record}, [record]
     while waiting:
         if (collection := waiting.pop())["did_type"] == "CONTAINER":
             new = {did_of(child): child for child in reader.content(collection) if did_of(child) not in found}
             found.update(new)
             waiting.extend(new.values())
-    return (reader.record(found[did]) for did in sorted(found) if found[did]["did_type"] != "CONTAINER")
+    for _, child in sorted(found.items()):
+        if child["did_type"] != "CONTAINER" and child["name"].startswith(prefix):
+            yield reader.record(child)
 
 
-def with_all_parts(reader: Reader, records: Iterable[Json], on_missing: Callable[[str], object]) -> Iterator[Json]:
-    """Yields records and their parts at any depth, each once, without the parents that have no
-    files. `on_missing` gets a sentence for each part that cannot be found."""
+def index_files_in(reader: Reader, record: Json) -> set[str]:
+    """Returns the files of a collection that are lists of its data files."""
+    found: set[str] = set()
+    for dataset in datasets_in(reader, record, IMPORTED):
+        if index_files(dataset["document"]):
+            names = TrueNames(dataset["document"])
+            found.update(did_of(file) for file in reader.content(dataset) if names.is_index(file["name"]))
+    return found
+
+
+def chosen(
+    reader: Reader,
+    records: Iterable[Json],
+    with_parts: bool,
+    allow_suspended: bool,
+    on_remark: _Told,
+    on_missing: _Told,
+) -> Iterator[Json]:
+    """Yields each record once, and `with_parts` its parts at any depth, in place of a parent that
+    has no files. `on_missing` is told of each part that cannot be found. Raises DataSuspended."""
     seen = set()
     for first in records:
         waiting = deque([first])
@@ -40,7 +64,10 @@ def with_all_parts(reader: Reader, records: Iterable[Json], on_missing: Callable
             if did_of(record := waiting.popleft()) in seen:
                 continue
             seen.add(did_of(record))
-            parts = _related(record, PART)
+            check_suspension(record, allow_suspended)
+            for remark in _remarks_on(record, with_parts):
+                on_remark(remark)
+            parts = _related(record, PART) if with_parts else []
             if record["length"] or record["incomplete"] or not parts:
                 yield record
             for part in parts:
@@ -50,7 +77,7 @@ def with_all_parts(reader: Reader, records: Iterable[Json], on_missing: Callable
                     on_missing(printable(f"{did_of(record)} is incomplete: its part {_label(part)} is not public here"))
 
 
-def remarks_on(record: Json, takes_parts: bool) -> Iterator[str]:
+def _remarks_on(record: Json, takes_parts: bool) -> Iterator[str]:
     """Yields what a reader of a record's files may have expected, and does not get."""
     if not takes_parts and (parts := _related(record, PART)):
         named = f"{counted(len(parts), 'part')} ({some_of(list(map(_label, parts)))})"
@@ -60,14 +87,7 @@ def remarks_on(record: Json, takes_parts: bool) -> Iterator[str]:
 
 
 def _related(record: Json, kind: str) -> list[Json]:
-    if "related" in record:
-        return [dict(related) for related in objects_in(record, "related") if related.get("relation") == kind]
-    # An older server does not look them up. An import names its datasets after their recids.
-    return [
-        {**relation._asdict(), "scope": record["scope"], "name": relation.recid and f"record-{relation.recid}"}
-        for relation in relations_in(record["document"])
-        if relation.kind == kind
-    ]
+    return [related for related in related_of(record) if related["relation"] == kind]
 
 
 def _record_of(reader: Reader, related: Json) -> Json:
@@ -111,7 +131,7 @@ class PathFinder:
     @cached_property
     def _in_datasets(self) -> dict[str, str]:
         found: dict[str, str] = {}
-        for dataset in datasets_in(self._reader, self._record):
+        for dataset in datasets_in(self._reader, self._record, IMPORTED):
             names = TrueNames(dataset["document"])
             for file in () if names.folder is None else self._reader.content(dataset):
                 if (path := names.of(file["name"])) != file["name"]:

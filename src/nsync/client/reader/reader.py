@@ -8,13 +8,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Optional, Union
 
 from nsync.client.reader import addresses, wanted
-from nsync.client.reader.errors import DataNotFound, DataSuspended, WrongRequest
+from nsync.client.reader.errors import DataNotFound, WrongRequest
 from nsync.client.reader.families import PathFinder
 from nsync.client.reader.members import Members
 from nsync.client.reader.public import PublicSource
 from nsync.client.reader.shapes import Json, did_of, printable
 from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ConfigError, TransportError, some_of
+from nsync.records.file_lists import shortfall
 
 if TYPE_CHECKING:
     from nsync.client.reader.account import AccountSource
@@ -78,13 +79,13 @@ class Reader:
         With `as_doi`, any text is a DOI: Rucio does not check their form.
         """
         asked = wanted.parse(str(what), as_doi)
-        return [did_of(self._source.record(asked.text))] if asked.kind is WantedKind.DID else self._find(asked)
+        return [did_of(self._record(asked.text))] if asked.kind is WantedKind.DID else self._find(asked)
 
     def records(self, what: Union[str, int, Json]) -> Iterator[Json]:
         """Yields the record of each DID that `what` names."""
         if isinstance(what, dict):
-            return iter([what if "incomplete" in what else self._source.record(did_of(what))])
-        return map(self._source.record, self._dids(what))
+            return iter([what if "incomplete" in what else self._record(did_of(what))])
+        return map(self._record, self._dids(what))
 
     def record(self, what: Union[str, int, Json]) -> Json:
         """Returns the record of the one DID that `what` names."""
@@ -92,7 +93,7 @@ class Reader:
             return next(self.records(what))
         if len(dids := self._dids(what)) > 1:
             raise WrongRequest(printable(f"{what} matches {some_of(dids)}; name one of them"))
-        return self._source.record(dids[0])
+        return self._record(dids[0])
 
     def files(
         self,
@@ -138,6 +139,14 @@ class Reader:
             self._pid = os.getpid()
         return self._opened
 
+    def _record(self, did: str) -> Json:
+        """Returns the record of a DID. An older server does not compare it with its document."""
+        record = self._source.record(did)
+        if "related" in record or record["incomplete"] or record["did_type"] == "FILE":
+            return record
+        lacking = shortfall(record["document"], record["length"] or 0, record["bytes"] or 0)
+        return {**record, "incomplete": lacking and f"it has {lacking}"}
+
     def _dids(self, what: Union[str, int]) -> list[str]:
         asked = wanted.parse(str(what))
         return [asked.text] if asked.kind is WantedKind.DID else self._find(asked)
@@ -170,26 +179,6 @@ class Reader:
                 if did_of(file) not in seen:
                     seen.add(did_of(file))
                     yield file
-
-
-def suspension(record: Json) -> Optional[str]:
-    """Returns a sentence if a record is SUSPENDED, or holds data that are."""
-    if record["state"] == "SUSPENDED":
-        return printable(f"{did_of(record)} is SUSPENDED: its publisher has withdrawn it")
-    if inside := list(map(did_of, record["suspended"])):
-        return printable(
-            f"{did_of(record)} holds SUSPENDED data, which their publisher has withdrawn: {some_of(inside)}"
-        )
-    return None
-
-
-def check_suspension(record: Json, is_allowed: bool, how: str = "--allow-suspended") -> None:
-    """Raises DataSuspended for withdrawn data. If they are allowed, it logs a warning."""
-    if (sentence := suspension(record)) is None:
-        return
-    if not is_allowed:
-        raise DataSuspended(f"{sentence}; to read the files all the same, add {how}")
-    log.warning(sentence)
 
 
 def why_unreadable(file: Json) -> str:

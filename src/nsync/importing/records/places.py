@@ -6,10 +6,13 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Optional
 
-from nsync.core.namespace.storage import StorageProtocol
+from nsync.core.namespace.storage import TAPE, StorageProtocol
 from nsync.importing.writer.items import ImportedReplica, ImportedRse
-from nsync.records.addresses import SCHEMES, FileAddress, as_folder, protocols_at
+from nsync.records.addresses import SCHEMES, FileAddress, as_folder, pfn_of, protocols_at
 from nsync.records.pfn import WEB_SCHEMES
+
+ON_DEMAND = "_ON-DEMAND"
+"""Ends the name of the tape RSE that stands beside another, for its files on demand."""
 
 _ATTRIBUTES = (("verify_checksum", "False"),)
 """A record does not say whether its server gives checksums, and FTS fails a transfer if it asks one
@@ -30,9 +33,12 @@ class Places:
     def __init__(self, rses: Mapping[str, Sequence[StorageProtocol]], may_add: bool) -> None:
         self._folders: dict[tuple[str, str, int], list[tuple[str, str]]] = {}
         self._names, self._may_add = sorted(rses), may_add
+        self._protocols: dict[str, Sequence[StorageProtocol]] = {}
+        self._tapes: set[str] = set()
         self.added: list[ImportedRse] = []
         for name, protocols in rses.items():
-            self._learn(name, protocols)
+            if not name.endswith(ON_DEMAND):
+                self._learn(name, protocols)
 
     def replica(self, address: FileAddress) -> ImportedReplica:
         """Returns the replica at the RSE with the longest prefix. Raises ValueError."""
@@ -45,7 +51,20 @@ class Places:
         self._learn(rse.name, rse.protocols)
         return ImportedReplica(rse.name, address.path)
 
+    def on_tape(self, replica: ImportedReplica) -> ImportedReplica:
+        """Returns the replica of a file that is at this address only after a recall."""
+        name = replica.rse + ON_DEMAND
+        if name not in self._tapes:
+            self._tapes.add(name)
+            self.added.append(ImportedRse(name, tuple(self._protocols[replica.rse]), (TAPE, *_ATTRIBUTES)))
+        return replica._replace(rse=name)
+
+    def pfns(self, replica: ImportedReplica) -> list[str]:
+        """Returns the addresses of a replica."""
+        return [pfn_of(protocol, replica.path) for protocol in self._protocols[replica.rse.removesuffix(ON_DEMAND)]]
+
     def _learn(self, name: str, protocols: Sequence[StorageProtocol]) -> None:
+        self._protocols[name] = protocols
         for protocol in protocols:
             scheme = WEB_SCHEMES.get(protocol.scheme, protocol.scheme)
             server = (scheme, "", 0) if scheme == "file" else (scheme, protocol.hostname.lower(), protocol.port)

@@ -12,7 +12,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, Optional
 
 from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
@@ -29,12 +29,15 @@ class UnreadableFile(ValueError):
     """Says why no record of a file can be read."""
 
 
-def files_in(paths: Sequence[Path]) -> list[Path]:
+def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path]:
     """Returns these files, and those in these folders at any depth, each once. Names that begin
-    with a dot are left out. Raises ConfigError."""
+    with a dot are left out, and so is the folder `without` if it lies within another. Raises
+    ConfigError."""
     found: dict[Path, Path] = {}
     for path in paths:
-        inside = list(_walk(path)) if path.is_dir() else [path]
+        inside = [file for file in walk(path) if file.name.lower().endswith(SUFFIXES)] if path.is_dir() else [path]
+        if without is not None and path.resolve() in without.resolve().parents:
+            inside = [file for file in inside if without.resolve() not in file.resolve().parents]
         if not inside:
             raise ConfigError(f"{path} has no file that ends with {' or '.join(SUFFIXES)}; name other files one by one")
         for child in inside:
@@ -65,13 +68,14 @@ def records_in(path: Path) -> list[Any]:
     return found
 
 
-def _walk(folder: Path) -> Iterator[Path]:
+def walk(folder: Path) -> Iterator[Path]:
+    """Yields the files in a folder at any depth, without hidden ones. Raises ConfigError."""
     seen = set()
     for at, folders, names in os.walk(folder, onerror=_unlisted, followlinks=True):
         is_new = (real := os.path.realpath(at)) not in seen
         seen.add(real)
         folders[:] = sorted(folder for folder in folders if is_new and not folder.startswith("."))
-        wanted = (name for name in names if is_new and name.lower().endswith(SUFFIXES) and not name.startswith("."))
+        wanted = (name for name in names if is_new and not name.startswith("."))
         yield from (Path(at, name) for name in sorted(wanted))
 
 

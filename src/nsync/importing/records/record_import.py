@@ -6,51 +6,38 @@ A second run changes only what differs. So a run that was stopped is simply begu
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple, Optional, Union
 
-from rucio.db.sqla import models
-from sqlalchemy import select
-from sqlalchemy.orm import Session
-
+from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.core.namespace.storage import StorageProtocol
-from nsync.errors import ConfigError
-from nsync.importing.records import mapping, places, reading
-from nsync.importing.records.mapping import BadRecord, MappedRecord
-from nsync.importing.records.places import Places
+from nsync.errors import some_of
+from nsync.importing.records import earlier, mapping, reading
+from nsync.importing.records.earlier import EarlierImport
+from nsync.importing.records.entries import BadRecord, read_entry
+from nsync.importing.records.indexes import IndexReader, UnreadableIndex
+from nsync.importing.records.mapping import MappedRecord
+from nsync.importing.records.target import ImportTarget, RecordOptions
 from nsync.importing.writer.importer import Importer
-from nsync.importing.writer.items import REFUSED, ImportedDid, ImportedRse, ImportOutcome
-from nsync.instance import config, names
+from nsync.importing.writer.items import REFUSED, ImportedDid, ImportedFile, ImportOutcome
+from nsync.importing.writer.refusals import RENAME
+from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
-from nsync.records import addresses
+from nsync.records.file_lists import has_indexes, is_expanded, shortfall
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.rse_rows import LocalRse, protocol_of, protocol_rows
-from nsync.wording import choices, hint, slip_of
+from nsync.store.sql.queries import chunks
+from nsync.wording import counted, size
 
 SOURCE = "records"
 """Names the source of all records, whatever files they were in."""
 BATCH_RECORDS, BATCH_FILES = 200, 10_000
 """Say with how many records or files a transaction is full."""
 
-
-class RecordOptions(NamedTuple):
-    """Holds the options of `nsync import records`."""
-
-    scope: str
-    state: Optional[str] = None
-    """PUBLIC or SUSPENDED. None makes drafts, and leaves the states of the others."""
-    dry_run: bool = False
-    rse: Optional[str] = None
-    storage: Sequence[str] = ()
-    new_scope: bool = False
-    account: str = "root"
-    allows_removals: bool = False
+_CORRECT = "give it a new name at the same address with --allow-corrections"
 
 
 class RecordOutcome(NamedTuple):
@@ -63,211 +50,256 @@ class RecordOutcome(NamedTuple):
     """The rules that were applied (`mapping.RULES`)."""
 
 
+class _Input(NamedTuple):
+    """Holds a record as it was read."""
+
+    path: Path
+    recid: str
+    record: Mapping[str, Any]
+    before: EarlierImport
+    is_alone: bool
+    """Tells whether the call names this record and no other."""
+
+
+class _Prepared(NamedTuple):
+    """Holds a record that waits for its transaction."""
+
+    path: Path
+    recid: str
+    item: ImportedDid
+    applied: dict[str, list[str]]
+    notes: tuple[tuple[str, str], ...]
+
+
+class _Refusal(NamedTuple):
+    """Says why a record, or a whole file, is not imported."""
+
+    path: Path
+    recid: Optional[str]
+    why: str
+
+
 class RecordImport:
     """Makes one run. Raises ConfigError before it writes anything if an option is wrong."""
 
     def __init__(self, paths: Sequence[Path], options: RecordOptions, dialogue: Dialogue) -> None:
-        self.files = reading.files_in(paths)
+        self.files = reading.files_in(paths, without=options.index_folder)
         self.files_read = 0
+        self._is_one_file = len(self.files) == 1 and not any(path.is_dir() for path in paths)
         settings = config.read_public()
         self._database = RucioDatabase(get_engine(), settings.charter, settings.me)
         self._options, self._dialogue = options, dialogue
-        self._check_scope()
-        self._known, self._unshared = self._local_rses()
-        self._places = self._chosen_places()
-        self._check_account()
+        self._target = ImportTarget(self._database, options, dialogue)
         self._importer = Importer(self._database, SOURCE, options.account, options.dry_run)
-        self._seen: dict[str, tuple[Path, bytes]] = {}
+        self._indexes = IndexReader(self._target.places, options.index_folder)
+        self._replaced: set[Did] = set()
+        self._has_files = self._has_republished = False
+        self._agreed = self._agree_to_expansions() if options.expands_published else set()
+        """The recids of the published records that may gain the files of their indexes."""
 
     def run(self) -> Iterator[RecordOutcome]:
         """Yields the outcome of each record when its transaction has ended."""
-        batch: list[tuple[Path, str, MappedRecord]] = []
+        batch: list[_Prepared] = []
         files = 0
-        for path, recid, found in self._mapped():
-            if isinstance(found, str):
-                did = Did(self._options.scope, f"record-{recid}" if recid else "")
-                yield RecordOutcome(path, recid or None, ImportOutcome(did, REFUSED, notes=(("input", found),)), {})
-                continue
-            batch.append((path, recid, found))
-            files += sum(1 for _ in found.item.files)
-            if len(batch) >= BATCH_RECORDS or files >= BATCH_FILES:
-                yield from self._write(batch)
-                batch, files = [], 0
+        with closing(self._indexes):
+            for read in self._inputs():
+                found = read if isinstance(read, _Refusal) else self._prepared(read)
+                if isinstance(found, _Refusal):
+                    yield self._refused(found)
+                    continue
+                batch.append(found)
+                files += sum(1 for _ in found.item.files)
+                if len(batch) >= BATCH_RECORDS or files >= BATCH_FILES:
+                    yield from self._write(batch)
+                    batch, files = [], 0
         yield from self._write(batch)
+        for text in self._last_warnings():
+            self._dialogue.warn(text)
 
-    def _mapped(self) -> Iterator[tuple[Path, str, Union[MappedRecord, str]]]:
-        """Yields each record with its dataset, or with the reason why it has none."""
+    # ---- reading
+
+    def _inputs(self) -> Iterator[Union[_Input, _Refusal]]:
+        seen: dict[str, tuple[Path, bytes]] = {}
+        self.files_read = 0
         for path in self.files:
             try:
                 records = reading.records_in(path)
             except reading.UnreadableFile as error:
                 records = []
-                yield path, "", str(error)
+                yield _Refusal(path, None, str(error))
+            by_recid = {}
             for number, record in enumerate(records, 1):
-                recid = ""
+                recid = None
                 try:
                     recid = mapping.recid_of(record)
-                    if self._is_new(recid, record, path):
-                        options = self._options
-                        yield path, recid, mapping.mapped(record, options.scope, self._places, options.state)
+                    if _is_new(seen, recid, record, path):
+                        by_recid[recid] = record
                 except BadRecord as error:
-                    yield path, recid, str(error) if recid else f"record number {number} in it: {error}"
+                    yield _Refusal(path, recid, str(error) if recid else f"record number {number} in it: {error}")
+            is_alone = self._is_one_file and len(records) == 1
+            for recids in chunks(by_recid, BATCH_RECORDS):
+                with self._database.quick_read() as tx:
+                    known = earlier.earlier_imports(tx, list(map(self._did, recids)))
+                for recid in recids:
+                    yield _Input(path, recid, by_recid[recid], known.get(self._did(recid), EarlierImport()), is_alone)
             self.files_read += 1
 
-    def _is_new(self, recid: str, record: Any, path: Path) -> bool:
-        """Tells whether this is the first record with its recid. Raises BadRecord for another
-        one that differs."""
-        digest = sha256(json.dumps(record, sort_keys=True).encode()).digest()
-        if (first := self._seen.get(recid)) is None:
-            self._seen[recid] = (path, digest)
-        elif first[1] != digest:
-            raise BadRecord(f"a different record in {first[0]} has this recid too, and came first; give it another")
-        return first is None
+    def _did(self, recid: str) -> Did:
+        return mapping.did_of(self._options.scope, recid)
 
-    def _write(self, batch: Sequence[tuple[Path, str, MappedRecord]]) -> Iterator[RecordOutcome]:
-        items = [found.item for _, _, found in batch]
-        used = {replica.rse for item in items for file in item.files for replica in file.replicas}
-        for rse in [rse for rse in self._places.added if rse.name in used]:
-            self._places.added.remove(rse)
-            self._provide(rse)
-        for name in sorted(used & self._unshared):
-            self._unshared.remove(name)
-            self._dialogue.warn(f"the RSE {name} is not shared, so others cannot read its files; see rse_expression")
+    def _agree_to_expansions(self) -> set[str]:
+        """Shows what published records would gain, and asks if rules would copy that."""
+        agreed, is_mirrored, all_bytes, candidates = set(), False, 0, 0
+        for read in self._inputs():
+            if isinstance(read, _Refusal) or not _needs_consent(read):
+                continue
+            candidates += 1
+            try:
+                sizes = [read_entry(entry, self._target.places).bytes for entry in self._indexes.entries(read.record)]
+            except (UnreadableIndex, BadRecord) as error:
+                self._dialogue.warn(f"{self._did(read.recid)} is not expanded: {error}")
+                continue
+            with self._database.reading() as tx:
+                mirrors = earlier.mirrors_of(tx, self._did(read.recid))
+            who = f"mirrored by {', '.join(mirrors)}" if mirrors else "no mirror has shared a copy of it"
+            gain = f"{counted(len(sizes), 'file')}, {size(sum(sizes))}"
+            self._dialogue.note(f"{self._did(read.recid)} gains {gain}; {who}")
+            agreed.add(read.recid)
+            all_bytes += sum(sizes)
+            is_mirrored = is_mirrored or bool(mirrors)
+        if not candidates:
+            self._dialogue.warn("--expand-indexes matches nothing: no published record waits for its indexes")
+        if agreed:
+            self._dialogue.note(f"In all {size(all_bytes)}. The rules of mirrors copy new files past any budget.")
+        if is_mirrored and not self._options.dry_run:
+            self._dialogue.confirm("Have the operators of these mirrors agreed?")
+        return agreed
+
+    # ---- mapping
+
+    def _prepared(self, read: _Input) -> Union[_Prepared, _Refusal]:
+        state, stays_suspended = self._options.state, False
+        if state == fields.PUBLIC and read.before.state == fields.SUSPENDED:
+            stays_suspended = not (self._options.republishes or read.is_alone)
+            self._has_republished = self._has_republished or not stays_suspended
+        try:
+            (item, applied), why_unexpanded = self._mapped(read, None if stays_suspended else state)
+        except BadRecord as error:
+            return _Refusal(read.path, read.recid, str(error))
+        if item.replaced and not self._options.allows_corrections:
+            why = f"the size or checksum of {some_of(sorted(map(str, item.replaced)))} has changed; {_CORRECT}"
+            return _Refusal(read.path, read.recid, why)
+        if stays_suspended:
+            applied["suspended"] = []
+        sizes = [file.bytes for file in item.files]
+        self._has_files = self._has_files or bool(sizes)
+        lacking = shortfall(item.opendata and item.opendata.document, len(sizes), sum(sizes))
+        if lacking is None or state == fields.SUSPENDED:
+            return _Prepared(read.path, read.recid, item, applied, ())
+        text = "; ".join(filter(None, [f"it is incomplete, with {lacking}", why_unexpanded]))
+        return _Prepared(read.path, read.recid, item, applied, (("short", text),))
+
+    def _mapped(self, read: _Input, state: Optional[str]) -> tuple[MappedRecord, str]:
+        """Returns the dataset, and why it is without the files of its indexes. Raises BadRecord."""
+        what = (read.record, self._options.scope, self._target.places, state)
+        why_not = ""
+        if _needs_consent(read) and read.recid not in self._agreed:
+            why_not = "it is published, so it gains them only with --expand-indexes"
+        elif has_indexes(read.record):
+            try:
+                indexed = self._indexes.entries(read.record)
+                return mapping.mapped(*what, indexed, read.before.document, self._corrected), ""
+            except UnreadableIndex as error:
+                if is_expanded(read.before.document):  # it must not lose files for that
+                    raise BadRecord(str(error)) from error
+                why_not = str(error)
+        return mapping.mapped(*what, None, read.before.document, self._corrected), why_not
+
+    def _corrected(self, files: Mapping[str, ImportedFile]) -> list[str]:
+        if not (self._options.allows_corrections and files):
+            return []
+        with self._database.reading() as tx:
+            return earlier.corrected_paths(tx, files)
+
+    # ---- writing
+
+    def _write(self, batch: Sequence[_Prepared]) -> Iterator[RecordOutcome]:
+        items = [prepared.item for prepared in batch]
         outcomes = {} if self._options.allows_removals else self._tried(items)
-        outcomes.update(
-            (outcome.did, outcome)
-            for outcome in self._importer.write([item for item in items if item.did not in outcomes])
-        )
-        for path, recid, found in batch:
-            yield RecordOutcome(path, recid, outcomes[found.item.did], found.applied)
+        rest = [item for item in items if item.did not in outcomes]
+        outcomes.update((outcome.did, outcome) for outcome in self._importer.write(rest, self._target.rses_for(rest)))
+        self._target.note_written([item for item in items if outcomes[item.did].result != REFUSED])
+        for path, recid, item, applied, notes in batch:
+            outcome = outcomes[item.did]
+            advised = tuple((code, _with_advice(code, text)) for code, text in outcome.notes)
+            if outcome.result != REFUSED:
+                self._replaced.update(item.replaced)
+                advised += notes
+            yield RecordOutcome(path, recid, outcome._replace(notes=advised), applied)
 
     def _tried(self, items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
         """Refuses the records that would take files, addresses or a DOI from published data. It
         tries those that may do so; in a dry run it returns the outcomes of all these."""
         with self._database.quick_read() as tx:
-            suspects = shrinking(tx.session, items)
+            suspects = earlier.shrinking(tx.session, items)
         is_dry = self._options.dry_run
         trial = self._importer if is_dry else Importer(self._database, SOURCE, self._options.account, dry_run=True)
         found = {}
-        for outcome in trial.write(suspects):
+        for outcome in trial.write(suspects, self._target.rses_for(suspects)):
             if outcome.losses:
                 lost = " and ".join(outcome.losses)
                 why = f"it is published, and this would mean {lost}; if that is right, add --allow-removals"
-                found[outcome.did] = ImportOutcome(outcome.did, REFUSED, notes=(("removal", why),))
+                found[outcome.did] = self._refusal_of(outcome.did, "removal", why)
             elif is_dry:
                 found[outcome.did] = outcome
         return found
 
-    # ---- the options
+    def _refused(self, refusal: _Refusal) -> RecordOutcome:
+        did = self._did(refusal.recid) if refusal.recid else Did(self._options.scope, "")
+        return RecordOutcome(refusal.path, refusal.recid, self._refusal_of(did, "input", refusal.why), {})
 
-    def _check_scope(self) -> None:
-        scope, charter, me = self._options.scope, self._database.charter, self._database.me
-        with self._database.quick_read() as tx:
-            own = [name for name in names.scopes(tx.connection, charter) if charter.is_home(me, name)]
-        if not charter.is_home(me, scope):
-            prefixes = getattr(charter.organisation(me.organisation), "scopes", ())
-            raise ConfigError(
-                f"scope {scope!r} could never be shared: those of {me.organisation} begin with"
-                f" {' or '.join(prefixes) or 'a prefix that it has not chosen yet'}{hint(scope, own)}"
-            )
-        if (problem := name_problem("scope", scope)) is not None:
-            raise ConfigError(problem)
-        if scope not in own and not self._options.new_scope and (right := slip_of(scope, own)) is not None:
-            raise ConfigError(f"there is no scope {scope!r} here. Did you mean {right!r}? To make it, add --new-scope")
-        if scope not in own:
-            self._dialogue.note(f"The scope {scope} is new.")
+    def _refusal_of(self, did: Did, code: str, why: str) -> ImportOutcome:
+        """Refuses a record. Its suspension does not wait until it is right."""
+        changes: tuple[str, ...] = ()
+        if did.name and self._options.state == fields.SUSPENDED:
+            changes = self._importer.suspend([did])[0].changes
+        return ImportOutcome(did, REFUSED, changes=changes, notes=((code, why),))
 
-    def _check_account(self) -> None:
-        with self._database.quick_read() as tx:
-            known = [account.external for account in tx.session.execute(select(models.Account.account)).scalars()]
-        if (account := self._options.account) not in known:
-            raise ConfigError(f"there is no account {account!r} here that could own the data{hint(account, known)}")
-
-    def _local_rses(self) -> tuple[dict[str, list[StorageProtocol]], set[str]]:
-        """Returns the own RSEs that store the paths of their files, and which of them are not
-        shared."""
-        with self._database.quick_read() as tx:
-            rses = [rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted]
-            self._computing = [rse.name for rse in rses if rse.deterministic]
-            rses = [rse for rse in rses if not rse.deterministic]
-            rows = protocol_rows(tx.session, [rse.id for rse in rses])
-            unshared = {rse.name for rse in rses if rse.id not in tx.rows.shared_rse_ids() and _is_private(rse)}
-        return {rse.name: list(map(protocol_of, rows[rse.id])) for rse in rses}, unshared
-
-    def _chosen_places(self) -> Places:
-        name, known = self._options.rse, self._known
-        if self._options.storage:
-            if name is not None and not is_valid("rse", name):
-                raise ConfigError(f"--rse {name!r} should have capital letters and digits, with '_' or '-' between")
-            try:
-                rse = places.rse_at(list(map(addresses.parse, self._options.storage)), name)
-            except ValueError as error:
-                raise ConfigError(f"--storage {' '.join(self._options.storage)}: {error}") from error
-            chosen = Places({rse.name: rse.protocols}, may_add=False)
-            chosen.added.append(rse)
-            return chosen
-        if name in self._computing:
-            raise ConfigError(f"the RSE {name} is deterministic, so it cannot have files at any path; leave --rse out")
-        if name is not None and name not in known:
-            raise ConfigError(f"there is no RSE {name!r}; to make it, add --storage. There are: {choices(name, known)}")
-        return Places(known if name is None else {name: known[name]}, may_add=name is None)
-
-    def _provide(self, rse: ImportedRse) -> None:
-        before = self._known.get(rse.name)
-        if before is not None and not set(map(_address, before)) <= set(map(_address, rse.protocols)):
-            raise ConfigError(
-                f"the RSE {rse.name} has {_addresses(before)}, and its files would lose that address; give it with"
-                " --storage too, or choose another name with --rse"
-            )
-        self._importer.storage([rse])
-        if before is None:
-            verb = "would be" if self._options.dry_run else "is"
-            self._dialogue.note(
-                f"The RSE {rse.name} {verb} made for {_addresses(rse.protocols)}, read-only and shared."
-            )
+    def _last_warnings(self) -> Iterator[str]:
+        options = self._options
+        if (options.storage or options.rse) and not self._has_files:
+            yield f"{'--storage' if options.storage else '--rse'} matches nothing: no record has a file there"
+        if options.index_folder and not self._indexes.files_read:
+            yield f"--indexes matches nothing: no index was read from {options.index_folder}"
+        if options.republishes and not self._has_republished:
+            yield "--republish matches nothing: none of these records is SUSPENDED"
+        if options.allows_corrections and not self._replaced:
+            yield "--allow-corrections matches nothing: no shared file was replaced"
+        if self._replaced and not options.dry_run:
+            with self._database.quick_read() as tx:
+                others = list(map(str, earlier.records_with(tx.session, self._replaced)))
+            if others:
+                yield f"a corrected file still has its old size or checksum in {some_of(others)}; correct it there too"
 
 
-def _is_private(rse: LocalRse) -> bool:
-    """Tells whether an RSE lacks the mark of open data. The node may not have seen it yet."""
-    return rse.attributes.get("OpenData") is not True
+def _needs_consent(read: _Input) -> bool:
+    """Tells whether a record was published without the files of its indexes."""
+    return has_indexes(read.record) and read.before.is_published and not is_expanded(read.before.document)
 
 
-def _addresses(protocols: Sequence[StorageProtocol]) -> str:
-    return " and ".join(map(_address, protocols))
+def _with_advice(code: str, text: str) -> str:
+    """Words a note of the writer for records, whose names cannot be chosen."""
+    return f"{text}; {_CORRECT}" if code == "checksum" else text.replace(RENAME, _CORRECT)
 
 
-def _address(protocol: StorageProtocol) -> str:
-    return f"{protocol.scheme}://{protocol.hostname}:{protocol.port}{protocol.prefix}"
-
-
-# ---- Finds the published datasets that have something else than their records now give them.
-
-
-_COLUMNS = "o.scope, o.name, i.doi, c.child_scope, c.child_name AS file, s.rse, p.path"
-_PUBLISHED = """
-    (SELECT scope, name FROM dids_opendata WHERE state <> 'D') o
-    LEFT JOIN dids_opendata_doi i ON i.scope = o.scope AND i.name = o.name
-    LEFT JOIN contents c ON c.scope = o.scope AND c.name = o.name
-    LEFT JOIN replicas p ON p.scope = c.child_scope AND p.name = c.child_name AND p.lock_cnt > 0
-    LEFT JOIN rses s ON s.id = p.rse_id
-    """
-
-
-def shrinking(session: Session, items: Sequence[ImportedDid]) -> list[ImportedDid]:
-    """Returns the items whose datasets have a file, a locked replica or a DOI that the item lacks.
-    A curator may have added it, and then it stays."""
-    files = {item.did: {names_of(Did(file.scope, file.name)): file for file in item.files} for item in items}
-    dois, found = {item.did: item.opendata and item.opendata.doi for item in items}, set()
-    rows = look_up(session, _COLUMNS, _PUBLISHED, ("o.scope", "o.name"), list(map(names_of, files)))
-    for scope, name, doi, file_scope, file_name, rse, path in rows:
-        did = Did(external(scope), name)
-        file = files[did].get((file_scope, file_name))
-        if file is None:
-            is_lacking = file_name is not None
-        else:
-            is_lacking = path is not None and (rse, path) not in (
-                (replica.rse, replica.path) for replica in file.replicas
-            )
-        if is_lacking or doi not in (None, dois[did]):
-            found.add(did)
-    return [item for item in items if item.did in found]
+def _is_new(seen: dict[str, tuple[Path, bytes]], recid: str, record: Any, path: Path) -> bool:
+    """Tells whether this is the first record with its recid. Raises BadRecord for another one that
+    differs."""
+    digest = sha256(json.dumps(record, sort_keys=True).encode()).digest()
+    if recid not in seen:
+        seen[recid] = (path, digest)
+        return True
+    first_path, first_digest = seen[recid]
+    if first_digest != digest:
+        raise BadRecord(f"a different record in {first_path} has this recid too, and came first; give it another")
+    return False

@@ -29,6 +29,7 @@ from nsync.importing.writer.desired_state import Wish, WishMaker, can_be_stored
 from nsync.importing.writer.items import (
     CHANGED,
     CREATED,
+    REFUSED,
     REMOVED,
     ImportedDid,
     ImportedFile,
@@ -77,15 +78,24 @@ class Importer:
         if self._tried is not None:
             self._tried.rses.update((rse.name, rse) for rse in rses)
 
-    def write(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
-        """Writes each item whole, or refuses it. Returns their outcomes, in their order."""
-        if self._tried is None or not items:
-            return self._run(lambda steps: steps.write(items)) if items else []
-        before = self._tried.before(items)
-        found = self._run(lambda steps: steps.write(before) + steps.write(items))[len(before) :]
-        for item, outcome in zip(items, found):
-            if outcome.result in (CREATED, CHANGED):
-                self._tried.add(item)
+    def write(self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse] = ()) -> list[ImportOutcome]:
+        """Writes each item whole, or refuses it. Returns their outcomes, in their order. Of `rses`,
+        it makes or changes those at which a written item has a file."""
+        if not items:
+            return []
+        before = self._tried.before(items) if self._tried else []
+        try:
+            found = self._run(lambda steps: steps.write(before) + steps.write_at(rses, items))[len(before) :]
+        except _StorageUnused as unused:
+            accepted = _accepted(items, unused.outcomes)
+            self.suspend([item.did for item in items if _is_suspended(item) and item not in accepted])
+            again = iter(self.write(accepted, used_by(accepted, rses)))
+            return [outcome if outcome.result == REFUSED else next(again) for outcome in unused.outcomes]
+        if self._tried is not None:
+            self._tried.rses.update((rse.name, rse) for rse in rses)
+            for item, outcome in zip(items, found):
+                if outcome.result in (CREATED, CHANGED):
+                    self._tried.add(item)
         return found
 
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
@@ -135,6 +145,29 @@ class _NodeMustWait(Exception):
     """Says that a file is corrected, so the node must not publish its old content meanwhile."""
 
 
+class _StorageUnused(Exception):
+    """Rolls back a transaction that has made an RSE for refused items."""
+
+    def __init__(self, outcomes: list[ImportOutcome]) -> None:
+        self.outcomes = outcomes
+
+
+def used_by(items: Iterable[ImportedDid], rses: Sequence[ImportedRse]) -> list[ImportedRse]:
+    """Returns those RSEs at which these items have files."""
+    if not rses:
+        return []
+    used = {replica.rse for item in items for file in item.files for replica in file.replicas}
+    return [rse for rse in rses if rse.name in used]
+
+
+def _accepted(items: Sequence[ImportedDid], outcomes: Sequence[ImportOutcome]) -> list[ImportedDid]:
+    return [item for item, outcome in zip(items, outcomes) if outcome.result != REFUSED]
+
+
+def _is_suspended(item: ImportedDid) -> bool:
+    return item.opendata is not None and item.opendata.state == fields.SUSPENDED
+
+
 def _account(tx: RucioTransaction, name: str) -> InternalAccount:
     account, table = InternalAccount(name), models.Account
     if tx.session.execute(select(table.status).where(table.account == account)).scalar() != AccountStatus.ACTIVE:
@@ -154,12 +187,21 @@ class _Import:
         write_rses(self._tx, self._source, rses)
         return []
 
+    def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
+        self.storage(rses)
+        outcomes = self.write(items)
+        if len(used_by(_accepted(items, outcomes), rses)) < len(rses):
+            raise _StorageUnused(outcomes)
+        return outcomes
+
     @collector_paused()
     def write(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
         return [report.outcome() for some in _independent(items) for report in self._write(some)]
 
     def _write(self, items: Sequence[ImportedDid]) -> list[ItemReport]:
         writer, reports = self._writer(), list(self._reports([item.did for item in items]).values())
+        for item, report in zip(items, reports):
+            report.replaced = item.replaced
         writer.parts.stage(self._wishes(items, reports))
         refusals = self._check(writer, items, reports)
         failpoint("import-checked")
@@ -175,9 +217,7 @@ class _Import:
         writer.parts.unlist(known)
         prune.Pruner(writer).remove_unlisted(known.values())
         writer.close()
-        hidden = (
-            report for item, report in zip(items, reports) if item.opendata and item.opendata.state == fields.SUSPENDED
-        )
+        hidden = (report for item, report in zip(items, reports) if _is_suspended(item))
         prune.suspend(writer, [report for report in hidden if report.is_refused])  # that must not wait
         return reports
 

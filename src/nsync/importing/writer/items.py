@@ -72,6 +72,8 @@ class ImportedDid(NamedTuple):
     is_open: bool = False
     metadata: Mapping[str, Any] = _NOTHING
     opendata: Optional[OpenDataValues] = None
+    replaced: frozenset[Did] = frozenset()
+    """The files that it may have had at the addresses of new ones. Readers lose nothing by them."""
 
 
 class ImportOutcome(NamedTuple):

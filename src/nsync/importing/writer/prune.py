@@ -68,7 +68,10 @@ class Pruner:
         attached = [link for link in reports if link in rows]
         self._writer.detach(attached)
         for link in attached:
-            reports[link].count(reports[link].holds, "removed", ChangeKind.LOSS)
+            if link.child in reports[link].replaced:
+                reports[link].count("file", "replaced")
+            else:
+                reports[link].count(reports[link].holds, "removed", ChangeKind.LOSS)
 
     def _remove(self, unlisted: _Unlisted) -> None:
         cases = []

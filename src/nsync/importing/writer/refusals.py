@@ -23,6 +23,9 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
+RENAME = "give it a new name"
+"""Ends the refusal of a shared file with other content."""
+
 _CHILD = ("c.child_scope", "c.child_name")
 _SHOWN = (fields.PUBLIC, fields.SUSPENDED)
 
@@ -39,7 +42,7 @@ class Refusals:
     def check(self, cases: Sequence[ImportCase]) -> None:
         """Refuses the items whose wishes for these DIDs cannot be followed."""
         unsure = [case for case in cases if any(_differs(case, wish) for _, wish in case.wishes)]
-        shared = self._shared([case.did for case in unsure])
+        shared = shared_identities(self._tx, [case.did for case in unsure])
         self._correct([case for case in unsure if case.did not in shared and self._is_corrected(case)])
         for case in cases:
             first: Optional[tuple[int, Wish]] = None
@@ -65,7 +68,7 @@ class Refusals:
             raise ItemRefused("lost", f"{did} is LOST in this Rucio; restore it there, or take it out at the source")
         if shared is not None and not shared.agrees(wanted):
             why = f"{did} is a {wanted} at the source, and was shared as a {shared}"
-            raise ItemRefused("content", f"{why}; a shared name keeps its content for ever, so give it a new name")
+            raise ItemRefused("content", f"{why}; a shared name keeps its content for ever, so {RENAME}")
         if case.row is None or did in self.corrected or is_same(case.row.identity, wanted):
             return
         if not (case.row.identity.agrees(wanted) and report.id in case.parts):
@@ -80,20 +83,6 @@ class Refusals:
         if case.row is None and wish.identity and first[1].identity and not is_same(first[1].identity, wish.identity):
             why = f"{case.did} is a {wish.identity} in it, and a {first[1].identity} in {self._reports[first[0]].did}"
             raise ItemRefused("content", f"{why}; give it another name")
-
-    def _shared(self, dids: Sequence[Did]) -> dict[Did, Identity]:
-        """Returns what those of `dids` stand for that any instance has ever stated."""
-        with using_indexes(self._tx.connection):
-            rows = list(look_up(self._tx.session, "c.scope, c.name", "nsync_did c", AT_ROW, list(map(names_of, dids))))
-        if not rows:
-            return {}
-        about = self._tx.catalogue.about([Did(*row) for row in rows])
-        reader = SlotReader(self._tx.catalogue.rulings)
-        return {
-            did: first_claim(reader, did, statements.claims).value
-            for did, statements in about.items()
-            if statements.claims
-        }
 
     def _is_corrected(self, case: ImportCase) -> bool:
         """Tells whether an import has made this file, and all items that list it now give it the
@@ -140,6 +129,19 @@ _ADDED_BY_OTHERS = """
         WHERE p.scope = c.child_scope AND p.name = c.child_name AND p.item + 0 = :item AND p.is_attached
     ) = 0
     """
+
+
+def shared_identities(tx: RucioTransaction, dids: Sequence[Did]) -> dict[Did, Identity]:
+    """Returns what those of `dids` stand for that any instance has ever stated."""
+    with using_indexes(tx.connection):
+        rows = list(look_up(tx.session, "c.scope, c.name", "nsync_did c", AT_ROW, list(map(names_of, dids))))
+    if not rows:
+        return {}
+    about = tx.catalogue.about([Did(*row) for row in rows])
+    reader = SlotReader(tx.catalogue.rulings)
+    return {
+        did: first_claim(reader, did, statements.claims).value for did, statements in about.items() if statements.claims
+    }
 
 
 def _check_own(case: ImportCase, report: ItemReport, wish: Wish) -> None:

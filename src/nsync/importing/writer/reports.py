@@ -30,6 +30,7 @@ class ItemReport:
         """Its number in `nsync_imported`, or 0 if it has none yet."""
         self.holds = "file"
         """What is in it, for people."""
+        self.replaced: frozenset[Did] = frozenset()
         self.result = UNCHANGED
         self.files = self.bytes = 0
         self._changes: Counter[tuple[str, str, ChangeKind]] = Counter()

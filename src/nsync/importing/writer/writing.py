@@ -292,6 +292,8 @@ def _count(report: ItemReport, case: ImportCase, identity: Optional[Identity], i
 
 
 def _count_values(report: ItemReport, case: ImportCase, changed: Values) -> None:
+    if case.did in report.replaced:
+        return
     for key, value in changed.items():
         if key.startswith(AT):
             _count_replica(report, case.values.get(key), value)

@@ -27,10 +27,12 @@ from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import PublicDataset
+from nsync.records.relations import PART
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store import schema
+from nsync.store.records.documents import published_documents, related_records
 from nsync.store.sql.name_patterns import matches
 from nsync.store.sql.queries import chunks
 
@@ -68,6 +70,24 @@ def datasets(tx: RucioTransaction, named: Iterable[NamedData]) -> Iterator[Publi
         for did in dids:
             home = tx.charter.home(did.scope)
             yield stored.get(did) or PublicDataset(did, types[did], home.name if home else "", is_due=True)
+
+
+def parts_of(tx: RucioTransaction, records: Collection[Did]) -> tuple[set[Did], list[str]]:
+    """Returns the other records that are parts of these at any depth, and names the parts that are
+    not PUBLIC here."""
+    found, missing, waiting = set(records), [], sorted(records)
+    while waiting:
+        parents, waiting = waiting, []
+        for parent, document in published_documents(tx.catalogue, parents):
+            for relation, part in related_records(tx.connection, tx.charter, parent, document):
+                if relation.kind != PART:
+                    continue
+                if part is None:
+                    missing.append(relation.recid or relation.doi or relation.title)
+                elif part.did not in found:
+                    found.add(part.did)
+                    waiting.append(part.did)
+    return found.difference(records), missing
 
 
 def common_scope(tx: RucioTransaction, scope: str) -> str:

@@ -16,6 +16,7 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness.verdicts import concerned_by_outbox
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.store import comparisons
 from nsync.wording import age
 
 NEW, INCOMPLETE, OLD, CHANGED = "new", "incomplete", "old", "changed"
@@ -98,10 +99,16 @@ class Doubts:
         return remarks
 
     def _about(self, did: Did, is_due: bool) -> Optional[Doubt]:
+        if did in self._short:
+            return Doubt(INCOMPLETE, self._short[did])
         if found := self._incomplete.get(did):
             what = "it" if found[0] == did else f"{found[0]}, which holds it,"
             return Doubt(INCOMPLETE, f"{what} is incomplete here ({found[1]}); 'nsync did status' says why")
         return self.of_all or (_CHANGED if is_due or did in self.changed else None)
+
+    @cached_property
+    def _short(self) -> dict[Did, str]:
+        return comparisons.short_records(self._tx.connection)
 
     @cached_property
     def _incomplete(self) -> dict[Did, tuple[Did, str]]:

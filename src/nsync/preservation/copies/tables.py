@@ -278,7 +278,7 @@ def _in_incomplete() -> Select[Any]:
         .join_from(schema.comparison, schema.dataset, _IS_SAME)
         .join(schema.dataset_in, _IN.container == _ROW.digest)
         .join(member, member.c.digest == _IN.dataset)
-        .where(_COMPARED.cause.in_(_CAUSES))
+        .where(_COMPARED.cause.in_(_CAUSES), _COMPARED.cause != comparisons.SHORT)  # that names its dataset
     )
 
 

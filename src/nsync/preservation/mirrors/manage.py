@@ -19,7 +19,7 @@ from rucio.common.schema import get_schema_value
 from sqlalchemy import Connection
 
 from nsync.clocks import wall_ms
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, some_of
 from nsync.failpoints import failpoint
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
@@ -95,7 +95,7 @@ def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str, checks_
     """Reports a mirror within a snapshot. To check the grants, it reads the name of each file."""
     taken = tables.datasets(tx.connection, mirror.name, progress.IS_TAKEN, progress.IS_PUBLIC)
     problems = progress.problems(tx, mirror, utc_now()) + progress.bad_files(tx, mirror)
-    problems += progress.unconfirmed(tx, mirror)
+    problems += progress.unconfirmed(tx, mirror) + progress.short_datasets(tx, taken)
     problems += visibility.problems(
         tx, mirror, (row.did for row in taken) if checks_grants else (), shared_expression, wall_ms()
     )
@@ -134,6 +134,7 @@ class MirrorRequest(NamedTuple):
     name: Optional[str] = None
     account: Optional[str] = None
     activity: Optional[str] = None
+    with_parts: bool = False
 
 
 class AddedMirror(NamedTuple):
@@ -158,6 +159,7 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
     _catch_up(database)
     with database.reading() as tx:
         planned = _plan(tx, request)
+        _tell_of_parts(tx, request, dialogue)
         is_new = not planned.mirror.revision
         added = len(planned.added)
         is_change = added > 0 or planned.mirror != tables.mirrors(tx.connection).get(planned.mirror.name)
@@ -289,8 +291,13 @@ def _choice(tx: RucioTransaction, request: MirrorRequest) -> Optional[MirrorChoi
             raise ConfigError(f"scope {scope} is outside the prefixes of all members, so it has no public data")
         if organisation not in (None, home.name):
             raise ConfigError(f"scope {scope} belongs to {home.name}, not to {organisation}; leave out --organisation")
-    dids = tuple(sorted({named.did for named in selection.resolve(tx, request.data)}))
-    choice = MirrorChoice(dids, organisation, scope, request.filter)
+    dids = {named.did for named in selection.resolve(tx, request.data)}
+    if request.with_parts:
+        parts, missing = selection.parts_of(tx, dids)
+        if missing:
+            raise ConfigError(f"these parts are not public here: {some_of(missing)}; name the others one by one")
+        dids |= parts
+    choice = MirrorChoice(tuple(sorted(dids)), organisation, scope, request.filter)
     return choice if choice != MirrorChoice() or request.is_rare_first else None
 
 
@@ -316,6 +323,17 @@ def _refused(tx: RucioTransaction, planned: MirrorPlan) -> Counter[MirrorProblem
         if planned.has_new_rses and (gets_nothing or problem.code == refusals.OVERLAP):
             raise ConfigError(refusals.in_words(problem))
     return refused
+
+
+def _tell_of_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialogue) -> None:
+    parts, missing = selection.parts_of(tx, {named.did for named in selection.resolve(tx, request.data)})
+    named = [*map(str, sorted(parts)), *missing]
+    if named and not request.with_parts:
+        dialogue.warn(
+            f"this leaves out {counted(len(named), 'part')} ({some_of(named)}); add --with-parts to take them"
+        )
+    if request.with_parts and not named:
+        dialogue.warn("--with-parts matches nothing: no record that is named has further parts")
 
 
 def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dialogue: Dialogue) -> None:
@@ -351,6 +369,8 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
         dialogue.warn("no public data match now, so only later ones are copied; check it with 'nsync query'")
     for problem, count in refused.items():
         dialogue.warn(f"no rule for {counted(count, 'dataset')}: {refusals.in_words(problem)}")
+    for problem in progress.short_datasets(tx, added):
+        dialogue.warn(f"{problem.text}; {problem.fix}")
     if with_tokens := [rse.name for rse in rses if transfers.uses_tokens(rse)]:
         dialogue.warn(f"copies from other members need X.509 at {', '.join(with_tokens)} too, despite oidc_support")
     if amount.bytes > quota:

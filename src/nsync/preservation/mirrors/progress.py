@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -28,7 +28,7 @@ from nsync.preservation.mirrors.tables import (
 )
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import replica_marks
-from nsync.store import schema
+from nsync.store import comparisons, schema
 from nsync.wording import counted, size
 
 EXAMINED_MAX = 20
@@ -109,6 +109,14 @@ def problems(tx: RucioTransaction, mirror: Mirror, now: datetime) -> list[Mirror
     if mirror.is_left_behind:
         return [*_held_up(tx, mirror, now), _of_move(tx, mirror)]
     return [*_held_up(tx, mirror, now), *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror)]
+
+
+def short_datasets(tx: RucioTransaction, rows: Iterable[MirroredDataset]) -> list[MirrorProblem]:
+    """Reports the datasets that lack their data at their home, and so in each copy (R7.19)."""
+    short = comparisons.short_records(tx.connection)
+    sentences = [short[row.did] for row in rows if row.did in short]
+    fix = "the copy lacks the same. When the home adds the files, the rule copies them, whatever the budget is"
+    return [MirrorProblem("incomplete", some_of(sentences, 1), fix)] if sentences else []
 
 
 def bad_files(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:

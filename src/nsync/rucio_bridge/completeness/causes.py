@@ -38,6 +38,10 @@ FIXES = {
     codes.TAKEN: "give the local DID another record id; the node then writes this one within 30 s",
     codes.NO_JSON: "Rucio keeps JSON metadata and open-data documents only on PostgreSQL",
     codes.DIFFERS: "run 'nsync diff {scope}' at {home}; 'nsync bridge audit' there publishes what was missed",
+    codes.SHORT: (
+        "{home} imports the record again with --expand-indexes, adds the files, or corrects 'distribution' in its"
+        " document"
+    ),
     codes.UNREADABLE: (
         "{home} makes a replica available at an RSE that it shares; if the file is in an archive, {home} attaches"
         " the archive to open data"

@@ -6,7 +6,7 @@ the sums of ranges, and so reads only the files near a change.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -15,17 +15,20 @@ from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Inventory
 from nsync.core.namespace.keys import Attachment, Did, Fact
+from nsync.records.file_lists import shortfall
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable
 from nsync.rucio_bridge.completeness.digests import AS_KEEPER, AS_PEER, THOROUGH, Member, RowDigester
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, files_in
+from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, amount_in, files_in
 from nsync.store import comparisons as codes
 from nsync.store import withheld
 from nsync.store.comparisons import COMPLETE, NOT_COMPARED, UNSTATED, Verdict
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
+from nsync.store.records.documents import shortfalls
+from nsync.store.records.rows import document_of
 from nsync.store.sql.queries import chunks
 from nsync.wording import counted
 
@@ -94,7 +97,7 @@ class _Inspection:
         # What only the home itself can read is not open.
         self.rse_ids = {rse_id for rse_id, is_shared in inspector.rses.items() if is_shared or not self.is_keeper}
         self.archives = (SHOWN, SUSPENDED) if self.is_keeper else (SHOWN, SUSPENDED, PRIVATE)
-        self.spoilt = inspector.spoilt
+        self.spoilt, self.entry = inspector.spoilt, entry
         self.causes = Causes()
         self.collections: dict[Did, int] = {}
         """The collection and those in it, each with how many DIDs it holds."""
@@ -133,7 +136,7 @@ class _Inspection:
 
     @property
     def _is_explained(self) -> bool:
-        return any(cause != codes.UNREADABLE for cause in self.causes.found)
+        return any(cause not in (codes.UNREADABLE, codes.SHORT) for cause in self.causes.found)
 
     def _explained(self, held: Inventory, stated: Inventory) -> Inventory:
         """Finds out why the sums differ. They may be equal without the keys of local users."""
@@ -176,7 +179,17 @@ class _Inspection:
         for did in sorted(self.spoilt.keys() & below.keys()):
             text = f"checks have found every shared replica of {counted(self.spoilt[did], 'file')} of {did} bad"
             self.causes.add(codes.UNREADABLE, text, f"'nsync copies {did}' names them", self.spoilt[did])
+        self._find_shortfalls({did: amount_in(below[did]) for did in below if types[did] == fields.DATASET})
         return added(digest.inventory for digest in digests)
+
+    def _find_shortfalls(self, datasets: Mapping[Did, tuple[int, int]]) -> None:
+        """Compares the files and bytes of datasets with what their documents state (R7.19)."""
+        if self.root.did not in datasets:
+            for did, its_lack in shortfalls(self.tx.connection, self.tx.catalogue, datasets):
+                self.causes.add(codes.SHORT, f"{did} has {its_lack}")
+        all_files, all_bytes = sum(files for files, _ in datasets.values()), sum(size for _, size in datasets.values())
+        if lacking := shortfall(document_of(self.entry), all_files, all_bytes):
+            self.causes.add(codes.SHORT, f"{self.root.did} has {lacking}")
 
     def _add_unreadable(self, did: Did, files: int) -> None:
         is_example = not self.is_keeper and codes.UNREADABLE not in self.causes.found

@@ -130,6 +130,12 @@ def files_in(ranges: Iterable[RangeSums]) -> Iterator[tuple[Spread, FileSum]]:
         yield from sums.spreads.items()
 
 
+def amount_in(ranges: Iterable[RangeSums]) -> tuple[int, int]:
+    """Returns how many files and bytes these ranges have."""
+    amounts = [amount for _, amount in files_in(ranges)]
+    return sum(amount.files for amount in amounts), sum(amount.bytes for amount in amounts)
+
+
 def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tuple[Spread, FileSum]]:
     """Yields the files of several datasets. A file that is in more than one counts in the first."""
     for dataset, ranges in datasets.items():

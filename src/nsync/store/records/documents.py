@@ -13,7 +13,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
 from nsync.records.file_lists import shortfall, whole_number
-from nsync.records.relations import Relation, relations_in
+from nsync.records.relations import IMPORTED, Relation, relations_in
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.rows import document_of
@@ -68,14 +68,14 @@ def related_records(
         by_name = {row.name: row for row in rows if row.scope == did.scope}
         by_id = {str(row.record_id): row for row in rows if charter.home(row.scope) == charter.home(did.scope)}
         for relation in relations:
-            row = by_name.get(f"record-{relation.recid}") or by_doi.get(_doi_key(relation)) or by_id.get(relation.recid)
+            row = by_name.get(IMPORTED + relation.recid) or by_doi.get(_doi_key(relation)) or by_id.get(relation.recid)
             yield relation, None if row is None else RelatedRecord(Did(row.scope, row.name), row.title, row.doi)
 
 
 def _candidates(connection: Connection, scope: str, relations: Sequence[Relation]) -> Sequence[Row[Any]]:
     numbers = (whole_number(relation.recid) for relation in relations)
     ways = (
-        (_ROW.scope == scope) & _ROW.name.in_([f"record-{relation.recid}" for relation in relations]),
+        (_ROW.scope == scope) & _ROW.name.in_([IMPORTED + relation.recid for relation in relations]),
         _ROW.doi_key.in_([_doi_key(relation) for relation in relations if relation.doi]),
         _ROW.record_id.in_([number for number in numbers if number is not None and number <= fields.NUMBER_MAX]),
     )

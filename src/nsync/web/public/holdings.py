@@ -16,19 +16,21 @@ from nsync.preservation.copies import holders
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
+from nsync.records.file_lists import shortfall
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, FileSum, Spread, distinct_files
+from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, FileSum, Spread, amount_in, distinct_files
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.visibility import Audience, Located
 from nsync.store import comparisons, schema
 from nsync.store.peers import running_nodes
+from nsync.store.records.documents import shortfalls
 from nsync.web.public.storage import open_rses
 from nsync.web.public.view import PublicView
 
 Files = Sequence[tuple[Spread, FileSum]]
 
 
-def holdings(view: PublicView, found: Located) -> dict[str, Any]:
+def holdings(view: PublicView, found: Located, document: Any) -> dict[str, Any]:
     """Returns the keys of a record that are about its files."""
     if found.did_type == fields.FILE:
         files = list(view.sums.of_files([found.did]).values())
@@ -44,7 +46,7 @@ def holdings(view: PublicView, found: Located) -> dict[str, Any]:
         "bytes": sum(amount.bytes for _, amount in shown),
         "copies": _copies(view, shown, _found_bad(datasets)),
         "holders": [holder.as_json() for holder in holders.together(datasets).holders],
-        "incomplete": _incomplete(view, found, hidden),
+        "incomplete": _incomplete(view, found, hidden) or _short(view, found, document),
         "suspended": [] if view.audience is Audience.READER else _suspended(view, found.did, files),
     }
 
@@ -101,6 +103,20 @@ def _incomplete(view: PublicView, found: Located, hidden_files: int) -> Optional
     if not collections and (missing := _missing(view, found)):
         reasons.append(missing)
     return "; ".join(reasons) or None
+
+
+def _short(view: PublicView, found: Located, document: Any) -> Optional[str]:
+    """Compares a collection, and the records in it, with what their documents state (R7.19)."""
+    if found.did_type == fields.FILE:
+        return None
+    amounts = {did: amount_in(ranges) for did, ranges in view.sums.of(view.datasets_in(found.did)).items()}
+    all_files, all_bytes = sum(files for files, _ in amounts.values()), sum(size for _, size in amounts.values())
+    if lacking := shortfall(document, all_files, all_bytes):
+        return f"it has {lacking}"
+    if found.did_type == fields.CONTAINER:
+        for did, its_lack in shortfalls(view.session.connection(), view.catalogue, amounts):
+            return f"{view.rename(did.scope)}:{did.name} in it has {its_lack}"
+    return None
 
 
 def _missing(view: PublicView, found: Located) -> Optional[str]:

@@ -24,6 +24,7 @@ from nsync.store.records import ranking, rows
 from nsync.store.sql.name_patterns import matches
 from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.holdings import holdings
+from nsync.web.public.related import related
 from nsync.web.public.view import PublicView
 
 PARAMETERS = ("text", "filters", "doi", "record_id", "scope", "name", "type", "limit", "after")
@@ -69,7 +70,8 @@ def record(view: PublicView, scope: str, name: str) -> dict[str, Any]:
     title = describe(document, metadata).title or None
     return {
         **_summary(view, found.did, DIDType(found.did_type), found.state, title, entry.doi, entry.record),
-        **holdings(view, found),
+        **holdings(view, found, document),
+        "related": related(view, found.did, document),
         "within": [view.named(did) for did in found.within],
         "metadata": metadata,
         "document": document,

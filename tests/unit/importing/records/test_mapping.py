@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rucio.common.schema import validate_schema
 
-from nsync.importing.records import mapping, places
-from nsync.importing.records.mapping import BadRecord
+from nsync.importing.records import mapping, naming, places
+from nsync.importing.records.entries import BadRecord
 from nsync.importing.records.places import Places
 from nsync.records import addresses
 from tests.support.documentation import ROOT
@@ -128,7 +128,7 @@ PATHS = st.text("ab/-._~ é", min_size=1, max_size=6).flatmap(lambda end: st.sam
 
 @given(st.sets(PATHS.filter(lambda one: not {"", ".", ".."} & set(one.split("/"))), max_size=20))
 def test_rucio_takes_the_name_of_any_path_and_no_two_paths_share_one(paths):
-    names = {mapping.file_name(one) for one in paths}
+    names = {naming.file_name(one) for one in paths}
     assert len(names) == len(paths)
     for name in names:
         validate_schema("name", name)

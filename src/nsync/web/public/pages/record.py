@@ -17,6 +17,7 @@ from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
 from nsync.records.description import LINES_MAX, RecordKeys
 from nsync.records.markup import Paragraph, Phrase
+from nsync.records.relations import HEADINGS, PART
 from nsync.records.schema_org import as_schema_org
 from nsync.web.public import access, files, records
 from nsync.web.public.pages import addresses
@@ -26,7 +27,12 @@ from nsync.web.public.view import PublicView
 FILES_PER_PAGE = 50
 """Limits the files of a page. Who wants all of them takes `nsync files`."""
 
-_SECTIONS = {"About": ("abstract", "description"), "How the data were made": ("methodology",), "How to use": ("usage",)}
+_SECTIONS = {
+    "About": ("abstract", "description"),
+    "How the data were made": ("methodology",),
+    "How to use": ("usage",),
+    "Note": ("note",),
+}
 _FACTS = {
     "Experiment": ("experiment",),
     "Type": ("type", "datatype"),
@@ -60,6 +66,7 @@ def show() -> flask.Response:
         if "cite" in args:
             return _download(citation, args["cite"])
         listed = files.page(view, record["scope"], record["name"], args.get("after", ""), FILES_PER_PAGE)
+        content = _content(view, record, args.get("after_dataset", ""))
     rows, server = [{**one, "url": _url(one)} for one in listed["files"]], addresses.own_server(view)
     keys = RecordKeys(record["document"], record["metadata"])
     address = addresses.canonical(view, record)
@@ -72,6 +79,9 @@ def show() -> flask.Response:
         facts=_facts(keys),
         canonical=address,
         files=rows,
+        content=content,
+        after_dataset=args.get("after_dataset", ""),
+        relations=HEADINGS,
         after=args.get("after", ""),
         next=listed["next"],
         problems=_PROBLEMS,
@@ -91,6 +101,13 @@ def _asked(view: PublicView, args: Mapping[str, str]) -> tuple[str, str]:
     for found in records.search(view, {"doi": args["doi"], "limit": "1"})["records"]:
         return found["scope"], found["name"]
     raise DataIdentifierNotFound(f"no public record at {view.me} has the DOI {args['doi']}")
+
+
+def _content(view: PublicView, record: Mapping[str, Any], after: str) -> dict[str, Any]:
+    """Returns a page of what is directly in a container."""
+    if record["did_type"] != "CONTAINER":
+        return {"content": [], "next": None}
+    return files.content(view, record["scope"], record["name"], after, FILES_PER_PAGE)
 
 
 def _download(citation: Citation, form: str) -> flask.Response:
@@ -135,12 +152,15 @@ def _linked(link: Any) -> Optional[Phrase]:
 def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]) -> dict[str, str]:
     """Returns what a reader can paste into a shell or into Python, by what it does."""
     where = ["--from", server, f"{record['scope']}:{record['name']}"]
+    has_parts = any(related["relation"] == PART for related in record["related"])
+    if has_parts:
+        where.insert(0, "--with-parts")
     commands = {
-        "Download and check the files": shlex.join(["nsync", "download", *where]),
+        "Download and check the files": shlex.join(["nsync", "download", "--true-names", *where]),
         "List their addresses, for ROOT or coffea": shlex.join(["nsync", "files", *where]),
     }
     for file in [row for row in rows if row["name"].endswith(".root") and row["replicas"]][:1]:
         path = f"nsync://{file['scope']}:{file['name']}"
         lines = ["import os, uproot", f"os.environ['NSYNC_FROM'] = {server!r}", f"uproot.open({path!r})"]
         commands["Read a file in Python, without a download"] = "\n".join(lines)
-    return commands if rows else {}
+    return commands if rows or has_parts else {}

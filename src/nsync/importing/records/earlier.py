@@ -1,0 +1,111 @@
+"""Compares records with what earlier imports have made of them. It writes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.fields import Identity
+from nsync.core.namespace.keys import Did
+from nsync.importing.records.places import ON_DEMAND
+from nsync.importing.writer.items import ImportedDid, ImportedFile
+from nsync.importing.writer.parts import AT_ROW
+from nsync.importing.writer.refusals import is_same, shared_identities
+from nsync.rucio_bridge.completeness.verdicts import current_sums
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.sums.values import files_in
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.tables.visibility import Audience, Visibility
+from nsync.store.records.rows import document_of
+from nsync.store.sql.queries import chunks
+
+
+class EarlierImport(NamedTuple):
+    """Describes the dataset of a record as it is now."""
+
+    state: Optional[str] = None
+    document: Any = None
+    is_published: bool = False
+    """Tells whether others may mirror it. They may if it is a draft in a PUBLIC container."""
+
+
+def earlier_imports(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, EarlierImport]:
+    """Describes those of these datasets that exist."""
+    rows = tx.rows.read_dids(dids)
+    drafts = [did for did, row in rows.items() if row.opendata is None]
+    shown = Visibility(tx.session, Audience.PRESERVATION).state(tx.catalogue, drafts) if drafts else {}
+    within = {did for did, located in shown.items() if located.state is not None}
+    return {
+        did: EarlierImport(row.opendata, document_of(row), row.opendata is not None or did in within)
+        for did, row in rows.items()
+    }
+
+
+def corrected_paths(tx: RucioTransaction, files: Mapping[str, ImportedFile]) -> list[str]:
+    """Returns the paths whose names were shared with other content. The first claim counts, since
+    it stays when the row goes (R3.6)."""
+    found = []
+    for some in chunks(files):
+        paths = {Did(files[path].scope, files[path].name): path for path in some}
+        wanted = {did: _identity(files[path]) for did, path in paths.items()}
+        rows = tx.rows.read_dids(paths)
+        unsure = [did for did in paths if did not in rows or rows[did].identity != wanted[did]]
+        for did, shared in shared_identities(tx, unsure).items():
+            has_checksum = wanted[did].adler32 or wanted[did].md5
+            if not shared.agrees(wanted[did]) or (has_checksum and not is_same(shared, wanted[did])):
+                found.append(paths[did])
+    return found
+
+
+def _identity(file: ImportedFile) -> Identity:
+    adler32, md5 = (bytes.fromhex(text) if text else None for text in (file.adler32, file.md5))
+    return Identity(fields.FILE, file.bytes, adler32, md5)
+
+
+def records_with(session: Session, files: Collection[Did]) -> list[Did]:
+    """Returns the open data that hold any of these files."""
+    source = "contents c JOIN dids_opendata o ON o.scope = c.scope AND o.name = c.name"
+    rows = look_up(session, "c.scope, c.name", source, ("c.child_scope", "c.child_name"), list(map(names_of, files)))
+    return sorted({Did(external(scope), name) for scope, name in rows})
+
+
+def mirrors_of(tx: RucioTransaction, did: Did) -> list[str]:
+    """Names the other instances with replicas of a dataset's files, and the local rules on it."""
+    ranges = current_sums(tx).of({did: fields.DATASET}).get(did, ())
+    rses = tx.rows.rses({at.rse_id for spread, _ in files_in(ranges) for at in spread.replicas})
+    rules = look_up(tx.session, "c.rse_expression", "rules c", AT_ROW, [names_of(did)])
+    others = {rse.fact.instance for rse in rses.values()} - {tx.me.name}
+    return [*sorted(others), *sorted({f"a local rule at {expression}" for (expression,) in rules})]
+
+
+_COLUMNS = "o.scope, o.name, i.doi, c.child_scope, c.child_name AS file, s.rse, p.path"
+_PUBLISHED = """
+    (SELECT scope, name FROM dids_opendata WHERE state <> 'D') o
+    LEFT JOIN dids_opendata_doi i ON i.scope = o.scope AND i.name = o.name
+    LEFT JOIN contents c ON c.scope = o.scope AND c.name = o.name
+    LEFT JOIN replicas p ON p.scope = c.child_scope AND p.name = c.child_name AND p.lock_cnt > 0
+    LEFT JOIN rses s ON s.id = p.rse_id
+    """
+
+
+def shrinking(session: Session, items: Sequence[ImportedDid]) -> list[ImportedDid]:
+    """Returns the items whose datasets have a file, a locked replica or a DOI that the item lacks.
+    A curator may have added it, and then it stays."""
+    files = {item.did: {names_of(Did(file.scope, file.name)): file for file in item.files} for item in items}
+    dois, found = {item.did: item.opendata and item.opendata.doi for item in items}, set()
+    rows = look_up(session, _COLUMNS, _PUBLISHED, ("o.scope", "o.name"), list(map(names_of, files)))
+    for scope, name, doi, file_scope, file_name, rse, path in rows:
+        did = Did(external(scope), name)
+        file = files[did].get((file_scope, file_name))
+        if file is None:
+            is_lacking = file_name is not None
+        else:
+            is_lacking = path is not None and (rse.removesuffix(ON_DEMAND), path) not in (
+                (replica.rse.removesuffix(ON_DEMAND), replica.path) for replica in file.replicas
+            )
+        if is_lacking or doi not in (None, dois[did]):
+            found.add(did)
+    return [item for item in items if item.did in found]

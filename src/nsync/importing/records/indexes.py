@@ -1,0 +1,106 @@
+"""Reads the files that the indexes of a record list: from the record, a folder or storage."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any, Optional
+
+from nsync.client.storage import ReplicaFailed, StorageClient
+from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
+from nsync.core.charter.saved_text import decoded
+from nsync.importing.records import reading
+from nsync.importing.records.entries import FileEntry, read_entry
+from nsync.importing.records.places import Places
+from nsync.records.file_lists import INDICES, index_files, objects_in, whole_number
+
+INDEX_BYTES_MAX = 64 << 20
+"""How large the index files of one record may be together: some 250 000 files."""
+CHUNK_BYTES = 1 << 20
+
+
+class UnreadableIndex(Exception):
+    """Says why the files of an index are not known."""
+
+
+class IndexReader:
+    """Reads index files from `folder`, or without one from their storage."""
+
+    def __init__(self, places: Places, folder: Optional[Path]) -> None:
+        self._places, self._folder, self._storage = places, folder, StorageClient()
+        self._by_name: dict[str, list[Path]] = defaultdict(list)
+        for path in reading.walk(folder) if folder else ():
+            self._by_name[path.name].append(path)
+        self.files_read = 0
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._storage.close()
+
+    def entries(self, record: Mapping[str, Any]) -> Iterator[Any]:
+        """Yields the entries of all indexes of a record. Raises UnreadableIndex and BadRecord."""
+        inline = objects_in(record, INDICES)
+        for listing in inline:
+            files = listing.get("files")
+            if not isinstance(files, list) or whole_number(listing.get("number_files")) not in (None, len(files)):
+                raise UnreadableIndex(f"its {INDICES} lack files; save the API's answer for this one record")
+            yield from files
+        if inline:
+            return
+        # An index.txt has the same addresses without sizes, and the portal ignores it too.
+        indexes = [read_entry(entry, self._places) for entry in index_files(record) if entry["type"] == "index.json"]
+        if not indexes:
+            raise UnreadableIndex("it has no index of the type index.json, which gives sizes and checksums")
+        if sum(index.bytes for index in indexes) > INDEX_BYTES_MAX:
+            raise UnreadableIndex(f"its indexes have more than {INDEX_BYTES_MAX >> 20} MiB; split the record")
+        for index in indexes:
+            yield from _parsed(index, self._read(index))
+            self.files_read += 1
+
+    def _read(self, index: FileEntry) -> bytes:
+        """Returns the bytes of the first source that has the right ones."""
+        if self._folder is None:
+            rse, advice = index.replica.rse, "; name a folder that has it with --indexes"
+            sources = [self._storage.read({"rse": rse, "pfn": pfn}) for pfn in self._places.pfns(index.replica)]
+        else:
+            sources, advice = list(map(_chunks, self._by_name[index.path.rpartition("/")[2]])), ""
+        faults = []
+        for chunks in sources:
+            try:
+                return _checked(index, chunks)
+            except (ReplicaFailed, OSError) as error:
+                faults.append(str(error))
+        why = faults[0] if faults else f"it is not in {self._folder}"
+        raise UnreadableIndex(f"its index {index.path} cannot be read: {why}{advice}")
+
+
+def _chunks(path: Path) -> Generator[bytes, None, None]:
+    with path.open("rb") as file:
+        yield from iter(partial(file.read, CHUNK_BYTES), b"")
+
+
+def _checked(index: FileEntry, chunks: Generator[bytes, None, None]) -> bytes:
+    checksum, read = RunningChecksum(ExpectedFile.of(index.bytes, index.adler32, index.md5)), []
+    with closing(chunks):
+        for chunk in chunks:
+            checksum.add(chunk)
+            read.append(chunk)
+            if checksum.size > index.bytes:
+                break
+    if difference := checksum.difference():
+        raise ReplicaFailed(difference)
+    return b"".join(read)
+
+
+def _parsed(index: FileEntry, data: bytes) -> list[Any]:
+    try:
+        entries = json.loads(decoded(data))
+    except (ValueError, RecursionError) as error:
+        raise UnreadableIndex(f"its index {index.path} is no JSON: {error}") from error
+    if not isinstance(entries, list):
+        raise UnreadableIndex(f"its index {index.path} should be a list of objects with 'uri', 'size' and 'checksum'")
+    return entries

@@ -1,0 +1,33 @@
+"""Describes the other records that a record names."""
+
+from __future__ import annotations
+
+from typing import Any, Optional
+from urllib.parse import urlencode
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did
+from nsync.store.records.documents import related_records
+from nsync.web.public.view import PublicView
+
+
+def related(view: PublicView, did: Did, document: Any) -> list[dict[str, Any]]:
+    """Returns each relation. Of a record that is not public it has only what the document says."""
+    relations = list(related_records(view.session.connection(), view.charter, did, document))
+    dids = {record.did for _, record in relations if record is not None}
+    shown = view.visibility.state(view.catalogue, dids) if dids else {}
+    found = []
+    for relation, record in relations:
+        said: dict[str, Any] = {"relation": relation.kind, "scope": None, "name": None, "url": None}
+        said.update({key: getattr(relation, key) or None for key in ("title", "description", "recid", "doi")})
+        if record is not None and record.did in shown and shown[record.did].state == fields.PUBLIC:
+            said.update(view.named(record.did), url=_page_at_home(view, record.did))
+            said.update(title=record.title or said["title"], doi=record.doi or said["doi"])
+        found.append(said)
+    return found
+
+
+def _page_at_home(view: PublicView, did: Did) -> Optional[str]:
+    servers = (at.rucio for at in view.charter.instances if at.rucio and view.charter.is_home(at, did.scope))
+    server = next(servers, None)
+    return server and f"{server.rstrip('/')}/nsync/public/page?{urlencode({'scope': did.scope, 'name': did.name})}"
