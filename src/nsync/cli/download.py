@@ -18,7 +18,7 @@ from rich.progress import BarColumn, DownloadColumn, Task, TimeRemainingColumn, 
 
 from nsync import exit_codes
 from nsync.cli import param_types, progress
-from nsync.cli.options import examples, from_option, json_option, suspended_option
+from nsync.cli.options import examples, from_option, json_option, parts_option, suspended_option
 from nsync.cli.output import fail, warn
 from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.download import Download, FileResult, results
@@ -73,6 +73,8 @@ _COUNTED = {
     show_default=True,
     help="How many files to fetch at a time.",
 )
+@click.option("--true-names", is_flag=True, help="Store imported files under the paths that their record gives them.")
+@parts_option()
 @suspended_option()
 @click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")
 @click.option("--verify", is_flag=True, help="Only compare the files that are here with their checksums.")
@@ -88,6 +90,8 @@ def download(
     rse: Optional[str],
     patience_s: Optional[float],
     parallel: int,
+    true_names: bool,
+    with_parts: bool,
     allow_suspended: bool,
     dry_run: bool,
     verify: bool,
@@ -110,7 +114,19 @@ def download(
         with _warnings_shown(), Reader(url) as reader:
             what = [*dids, *(reader.resolve(doi, as_doi=True) if doi else ())]
             may_list = allow_suspended or verify  # it fetches nothing
-            job = Download(reader, what, directory, is_wanted, may_list, limit=limit, rses=rses, patience_s=patience_s)
+            job = Download(
+                reader,
+                what,
+                directory,
+                is_wanted,
+                may_list,
+                limit=limit,
+                rses=rses,
+                patience_s=patience_s,
+                true_names=true_names,
+                with_parts=with_parts,
+                or_path=is_wanted,
+            )
             with job, report.of(job) as on_bytes:
                 each = job.preview() if dry_run else (job.verify if verify else job.fetch)(parallel, on_bytes)
                 with closing(each):

@@ -54,6 +54,8 @@ class WantedFile(NamedTuple):
 
     did: str
     collection: Optional[str]
+    true_name: Optional[str] = None
+    """Stands in the path in place of its name."""
 
 
 def local_paths(files: Sequence[WantedFile]) -> list[str]:
@@ -101,6 +103,7 @@ def _clashes(files: Sequence[WantedFile], paths: Sequence[str]) -> Iterator[tupl
 
 def _path(file: WantedFile, level: int) -> str:
     scope, _, name = file.did.partition(":")
+    name = file.true_name or name
     folder = _parts(scope if file.collection is None else file.collection.partition(":")[2])
     if folder[0].startswith("."):  # it could be .ssh, if the download goes to the home directory
         folder[0] = f"%2E{folder[0][1:]}"

@@ -5,6 +5,7 @@ It knows the portal's `relations`, and the related identifiers of DataCite, Inve
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -33,6 +34,14 @@ _KINDS = {
     "isparentof": PART,
     "ischildof": PARENT,
 }
+_BY_DESCRIPTION = {
+    "^the corresponding": OTHER,
+    "(is|was) (derived|processed) from": SOURCE,
+    "(is|was) (replaced|superseded) by|^an? (upgraded|updated|newer) .{0,30}version": NEWER,
+    "^an (earlier|older).{0,30} version": OLDER,
+}
+"""The portal uses the same types for releases, derived data, versions, and the same events in
+another format. Only its sentences tell them apart."""
 
 
 class Relation(NamedTuple):
@@ -77,10 +86,10 @@ def _relation(entry: Mapping[str, Any], record: RecordKeys) -> Relation:
 
 
 def _kind(written: str, description: str, record: RecordKeys) -> str:
-    """The portal has parents and children for three things: releases, derived data, and the same
-    events in another format. Only its texts tell them apart."""
-    if written in ("isparentof", "ischildof") and description.startswith("the corresponding"):
-        return OTHER
-    if written == "ischildof" and "derived" in (description or " ".join(record.lines("type")).lower()):
+    if written in ("isparentof", "ischildof", "isrelatedto"):
+        for words, kind in _BY_DESCRIPTION.items():
+            if re.search(words, description):
+                return kind
+    if written == "ischildof" and not description and "Derived" in record.lines("type"):
         return SOURCE
     return _KINDS.get(written, OTHER)

@@ -154,3 +154,48 @@ def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
         atlas, [record(31, file("more/e"))], "--rse", "MORE", *folders[2:], code=1
     )
     assert "does not lie at the RSE MORE" in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
+
+
+def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_its_first_name(sites):
+    atlas, cms = sites
+    did, address = Did("atlas.open", "record-50"), [EOS.replace(".org/", ".org:1094/") + "fix/a.txt"]
+    first, second = (record(50, file("fix/a.txt", f"adler32:{checksum}")) for checksum in ("0000000a", "0000000b"))
+    imported(atlas, [first, {**first, "recid": "51"}], "--publish")
+    settle(sites)
+    assert "--allow-corrections" in imported(atlas, second, "--allow-removals", code=4)
+    assert "old size or checksum in atlas.open:record-51" in imported(atlas, second, "--allow-corrections")
+    assert "1 changed, 1 unchanged" in imported(atlas, [second, {**second, "recid": "51"}], "--allow-corrections")
+    assert causes(sites, did) == ["", ""] and replicas(cms, did) == [(7, "0000000b", address)]
+    assert {name for name in cms.names("atlas.open") if "fix" in name} == {"7-0000000b.eos--open--fix--a.txt"}
+    assert "1 unchanged" in imported(atlas, second)
+
+    assert "--allow-corrections" in imported(atlas, first, "--allow-removals", code=4)
+    assert "1 file replaced" in imported(atlas, first, "--allow-corrections")
+    assert causes(sites, did) == ["", ""] and replicas(cms, did) == [(7, "0000000a", address)]
+    assert "eos--open--fix--a.txt" in cms.names("atlas.open") and record_of(cms, did)["meta"] == first
+
+
+def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
+    atlas, _ = sites
+    records = [record(number, file(f"s/{number}")) for number in (60, 61)]
+
+    def states():
+        return {state_of(atlas, Did("atlas.open", f"record-{number}")) for number in (60, 61)}
+
+    assert "--republish matches nothing" in imported(atlas, records, "--republish")
+    said = imported(atlas, [record(60), record(61, file("s/61", size=-1))], "--suspend", code=4)
+    assert said.count("is refused, and only set to SUSPENDED") == 2 and states() == {"SUSPENDED"}
+    assert "record-60  stays SUSPENDED" in imported(atlas, records, "--publish") and states() == {"SUSPENDED"}
+    assert "2 changed" in imported(atlas, records, "--republish") and states() == {"PUBLIC"}
+
+
+def test_a_refused_record_leaves_no_rse_behind(sites):
+    atlas, _ = sites
+    kept = record(72, file("r/72"))
+    imported(atlas, [record(70, file("r/70")), record(71, file("r/71")), kept], "--publish")
+    settle(sites)
+    before = everything(atlas)
+    elsewhere = {**file("x"), "uri": "https://new.example.org/x"}
+    said = imported(atlas, [record(70, elsewhere), record(71, file("r/71", size=8), elsewhere), kept], code=4)
+    assert "1 unchanged, 2 refused" in said and "is made" not in said
+    assert everything(atlas) == before

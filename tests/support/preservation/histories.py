@@ -210,6 +210,28 @@ class History:
         self.datasets.append(self.world.import_record(self.world.atlas, self.scopes[self.world.atlas]))
         return self.datasets[-1].did
 
+    def correct(self) -> str:
+        """Replaces the bytes of an imported file at its address. Mirrors keep the old ones."""
+        if not (records := [data for data in self.public if data.imported]):
+            return ""
+        self.rest()
+        data = self.rng.choice(records)
+        mirrored = [copy for copy in self.safe if copy.data == data and copy.at != data.home]
+        old = {data.path(copy.at, copy.file): data.files[copy.file] for copy in mirrored}
+        self.safe = {copy for copy in self.safe if copy.data != data}
+        self.world.store_record(data, "--allow-corrections")
+        self.rest()
+        assert data.is_whole(data.home), "the old DID has taken the new bytes with it"
+        assert {path: path.read_bytes() for path in old} == old
+        return data.did
+
+    def import_again(self) -> str:
+        """Runs the routine import, which may undo no correction, suspension or withdrawal."""
+        records = [data for data in self.datasets if data.imported]
+        for data in records:
+            assert (said := self.world.import_folder(data))["unchanged"] == 1, said
+        return ", ".join(data.did for data in records)
+
     def suspend(self) -> str:
         if not self.public or self.world.bed.db != "postgresql":
             return ""
@@ -403,11 +425,12 @@ CHOICES = (
     *[("publish",), ("grow",), ("unmirror",), ("check", "unmirror")],
     *[("import_",), ("suspend",), ("withdraw",), ("withdraw", "obey"), ("bring_back", "count")],
     *[("back_up",), ("restore", "count"), ("silence",)],
+    *[("import_", "correct"), ("correct",), ("import_again",)],
 )
 
 EACH_ACT = (
-    *("publish", "import_", "mirror_everywhere", "rest", "back_up"),
-    *("withdraw", "suspend", "obey", "bring_back", "count", "restore", "count"),
+    *("publish", "import_", "mirror_everywhere", "correct", "back_up"),
+    *("withdraw", "suspend", "import_again", "obey", "bring_back", "count", "restore", "count"),
     *("damage", "check", "silence", "leave"),
 )
 """A history with each feature once."""

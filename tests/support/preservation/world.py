@@ -152,33 +152,33 @@ class World:
 
     def import_record(self, home: RucioInstance, scope: str) -> Dataset:
         """Imports a record with one file that lies in a folder of the storage."""
-        number = next(self._numbers)
-        folder, content = f"PORTAL{number}", random.Random(number).randbytes(2000)
-        path, address = home.storage / folder / "a.root", f"{home.urls['storage']}/{folder}/"
-        path.parent.mkdir()
-        path.write_bytes(content)
-        file = {"uri": address + path.name, "size": len(content), "checksum": f"adler32:{zlib.adler32(content):08x}"}
-        records = self.bed.directory / f"{folder}.json"
-        records.write_text(json.dumps([{"recid": str(number), "title": folder, "files": [file]}]))
-        operate(
-            home,
-            "import",
-            "records",
-            str(records),
-            "--scope",
-            scope,
-            "--storage",
-            address,
-            "--rse",
-            folder,
-            "--publish",
-        )
-        data = Dataset(home, scope, f"record-{number}")
-        (name,) = self.content(home, data)
-        data.files[name], data.imported[name] = content, path
+        data = Dataset(home, scope, f"record-{next(self._numbers)}")
         self.datasets.append(data)
-        self.wait_for_content(data)
+        self.store_record(data)
         return data
+
+    def store_record(self, data: Dataset, *options: str) -> None:
+        """Gives the file of a record new bytes, and imports the record."""
+        folder, content = data.name.upper(), random.Random(next(self._numbers)).randbytes(2000)
+        path = data.home.storage / folder / "a.root"
+        path.parent.mkdir(exist_ok=True)
+        path.write_bytes(content)
+        uri = f"{data.home.urls['storage']}/{folder}/{path.name}"
+        file = {"uri": uri, "size": len(content), "checksum": f"adler32:{zlib.adler32(content):08x}"}
+        record = {"recid": data.name.removeprefix("record-"), "title": folder, "files": [file]}
+        (self.bed.directory / folder).mkdir(exist_ok=True)
+        (self.bed.directory / folder / "record.json").write_text(json.dumps(record))
+        self.import_folder(data, *options)
+        (name,) = self.content(data.home, data)
+        data.files, data.imported = {name: content}, {name: path}
+        self.wait_for_content(data)
+
+    def import_folder(self, data: Dataset, *options: str) -> Any:
+        """Imports the folder with the record as a routine job does, and returns the JSON."""
+        folder = data.name.upper()
+        storage = ("--storage", f"{data.home.urls['storage']}/{folder}/", "--rse", folder)
+        records = (str(self.bed.directory / folder), "--scope", data.scope, "--publish", "--json")
+        return json.loads(operate(data.home, "import", "records", *records, *storage, *options))
 
     def wait_for_content(self, data: Dataset, is_public: bool = True) -> None:
         files = set(data.files) if is_public else set()

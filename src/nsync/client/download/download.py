@@ -16,6 +16,7 @@ from nsync.client.download.sources import ReplicaSources
 from nsync.client.download.speeds import RseSpeeds
 from nsync.client.download.transfer import FilePostponed, FileTransfer, TransferContext
 from nsync.client.reader import Reader, WrongRequest, did_of
+from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient
 from nsync.client.storage.https import CONNECTIONS_MAX
 from nsync.client.storage.patience import Patience
@@ -47,6 +48,9 @@ class Download:
     `limit` takes only the first files, and `beyond_limit` counts the others. `rses` names the only
     RSEs to read from. `patience_s` is how long failing storage is tried, in place of
     NSYNC_PATIENCE.
+
+    `true_names` stores files under their paths within their records, and `or_path` chooses more
+    files by these. `with_parts` takes the parts of records too.
     """
 
     def __init__(
@@ -60,13 +64,20 @@ class Download:
         limit: Optional[int] = None,
         rses: Sequence[str] = (),
         patience_s: Optional[float] = None,
+        true_names: bool = False,
+        with_parts: bool = False,
+        or_path: Callable[[str], bool] = lambda path: False,
     ) -> None:
         if limit is not None and limit < 1:
             raise WrongRequest(f"the limit should be at least 1 file, and not {limit}")
         self._rses = [rses] if isinstance(rses, str) else list(rses)
         self._patience_s = patience_s
         self._reader, self._folder = reader, Path(directory)
-        self._plan = DownloadPlan(reader, what, is_wanted, allow_suspended, limit)
+
+        def is_chosen(file: Json) -> bool:
+            return is_wanted(file["name"]) or or_path(file["path"])
+
+        self._plan = DownloadPlan(reader, what, is_chosen, allow_suspended, limit, true_names, with_parts)
         self.beyond_limit = len(self._plan.beyond_limit)
         self.length, self.bytes = len(self._plan), self._plan.bytes
         self.incomplete, self.empty = self._plan.incomplete, self._plan.empty
@@ -213,6 +224,8 @@ def download_files(
     limit: Optional[int] = None,
     rses: Sequence[str] = (),
     patience_s: Optional[float] = None,
+    true_names: bool = False,
+    with_parts: bool = False,
 ) -> list[Path]:
     """Downloads all files of DIDs, patterns, DOIs or record ids, and returns their paths in order.
     `url` is that of `Reader`. Raises FilesMissing after it has fetched all that it can."""
@@ -227,6 +240,8 @@ def download_files(
             limit=limit,
             rses=rses,
             patience_s=patience_s,
+            true_names=true_names,
+            with_parts=with_parts,
         ) as download,
     ):
         found = list(download.fetch(parallel))

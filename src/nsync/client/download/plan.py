@@ -7,14 +7,17 @@ wait in a temporary file.
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Callable, Iterator, Sequence
 from tempfile import TemporaryFile
 from typing import NamedTuple, Optional
 
 from nsync.client.local_names import WantedFile, local_paths
-from nsync.client.reader import DataNotFound, Reader, check_suspension, did_of, printable
+from nsync.client.reader import DataNotFound, Reader, did_of, families, printable
 from nsync.client.reader.shapes import Json
 from nsync.errors import some_of
+
+log = logging.getLogger("nsync.client")
 
 EXAMPLES_MAX = 3
 """Limits the names that are shown when a filter leaves nothing."""
@@ -37,11 +40,13 @@ class DownloadPlan:
         self,
         reader: Reader,
         what: Sequence[str],
-        is_wanted: Callable[[str], bool],
+        is_wanted: Callable[[Json], bool],
         allow_suspended: bool,
         limit: Optional[int],
+        true_names: bool,
+        with_parts: bool,
     ) -> None:
-        self._limit = limit
+        self._limit, self._true_names = limit, true_names
         self.beyond_limit: set[str] = set()
         """The wanted files that come after the first `limit` ones."""
         self.bytes = 0
@@ -54,12 +59,17 @@ class DownloadPlan:
         self._paths: dict[str, tuple[str, ...]] = {}
         self._spool = TemporaryFile("w+", encoding="ascii")  # noqa: SIM115 - `close` closes it
         try:
-            for record in _records(reader, what, allow_suspended):
+            named = (record for text in what for record in reader.records(text))
+            chosen = families.chosen(reader, named, with_parts, allow_suspended, log.warning, self.incomplete.append)
+            # All are found before the first is listed. Their texts can be large.
+            for record in [{**record, "document": None, "metadata": {}, "copies": []} for record in chosen]:
                 self._add(record, reader.files(record, self.incomplete.append), is_wanted)
                 for inner in record["suspended"]:
                     self._suspended.update(map(did_of, reader.files(inner, on_incomplete=str)))
             if not self._paths:
-                raise DataNotFound("; ".join([some_of(self.empty) or "name what to download", *self.incomplete]))
+                raise DataNotFound(
+                    "; ".join(filter(None, [some_of(self.empty), *self.incomplete])) or "name what to download"
+                )
             self._place()
         except BaseException:
             self.close()
@@ -78,14 +88,14 @@ class DownloadPlan:
         """Removes the temporary file."""
         self._spool.close()
 
-    def _add(self, record: Json, files: Iterator[Json], is_wanted: Callable[[str], bool]) -> None:
+    def _add(self, record: Json, files: Iterator[Json], is_wanted: Callable[[Json], bool]) -> None:
         collection = None if record["did_type"] == "FILE" else did_of(record)
         has_wanted, is_suspended = False, record["state"] == "SUSPENDED"
         unwanted: list[str] = []
         for file in files:
-            self._files.append(WantedFile(did := did_of(file), collection))
-            if not is_wanted(file["name"]):
-                unwanted += [file["name"]][: EXAMPLES_MAX - len(unwanted)]
+            self._files.append(WantedFile(did := did_of(file), collection, file["path"] if self._true_names else None))
+            if not is_wanted(file):
+                unwanted += [file["path"]][: EXAMPLES_MAX - len(unwanted)]
                 continue
             has_wanted = True
             if is_suspended:
@@ -106,17 +116,6 @@ class DownloadPlan:
         for file, path in zip(self._files, local_paths(self._files)):
             if file.did in self._paths and path not in self._paths[file.did]:
                 self._paths[file.did] += (path,)
-
-
-def _records(reader: Reader, what: Sequence[str], allow_suspended: bool) -> list[Json]:
-    """Returns each record once, without its texts, which can be large."""
-    found: dict[str, Json] = {}
-    for named in what:
-        for record in reader.records(named):
-            if did_of(record) not in found:
-                check_suspension(record, allow_suspended)
-                found[did_of(record)] = {**record, "document": None, "metadata": {}, "copies": []}
-    return list(found.values())
 
 
 def _why_empty(record: Json, unwanted: Sequence[str]) -> str:

@@ -15,7 +15,9 @@ def related(view: PublicView, did: Did, document: Any) -> list[dict[str, Any]]:
     """Returns each relation. Of a record that is not public it has only what the document says."""
     relations = list(related_records(view.session.connection(), view.charter, did, document))
     dids = {record.did for _, record in relations if record is not None}
-    shown = view.visibility.state(view.catalogue, dids) if dids else {}
+    shown = {}
+    for scope in {other.scope for other in dids}:
+        shown.update(view.visibility.above(scope, [other.name for other in dids if other.scope == scope]))
     found = []
     for relation, record in relations:
         said: dict[str, Any] = {"relation": relation.kind, "scope": None, "name": None, "url": None}

@@ -11,6 +11,7 @@ from nsync.importing.records import mapping, naming, places
 from nsync.importing.records.entries import BadRecord
 from nsync.importing.records.places import Places
 from nsync.records import addresses
+from nsync.records.true_names import TrueNames
 from tests.support.documentation import ROOT
 
 FILE = {"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "adler32:0a1b2c3d"}
@@ -133,3 +134,28 @@ def test_rucio_takes_the_name_of_any_path_and_no_two_paths_share_one(paths):
     for name in names:
         validate_schema("name", name)
         assert "/" not in name  # Rucio's client would look for a folder
+
+
+@given(st.sets(PATHS.filter(lambda path: not {"", ".", ".."} & set(path.split("/"))), max_size=8), st.data())
+def test_each_file_has_its_true_name_from_the_document_alone(ends, data):
+    paths = ["README", *sorted({end + "z" for end in ends})]
+    folder = data.draw(st.sampled_from(["", "open/", "a~b/", "long" * 70 + "/"]))
+    entries = [{**FILE, "uri": f"root://eos.example.org//{folder}{path}"} for path in paths]
+    listed = data.draw(st.integers(0, len(paths)))
+    corrected = [folder + path for path in data.draw(st.sets(st.sampled_from(paths)))]
+    what = ({"recid": 1, "files": entries[:listed]}, "ska", Places({}, may_add=True), None, entries[listed:])
+    item = mapping.mapped(*what, find_corrected=lambda _: corrected).item
+    assert [TrueNames(item.opendata.document).of(file.name) for file in item.files] == paths
+    for file in item.files:
+        validate_schema("name", file.name)
+    assert mapping.mapped(*what, earlier=item.opendata.document).item == item._replace(replaced=frozenset())
+
+
+def test_true_names_stay_when_files_go_and_a_higher_folder_is_told():
+    deep = {**FILE, "uri": FILE["uri"].replace("a.root", "1/b.root")}
+    both, alone = (mapped(files=files).item.opendata.document for files in ([FILE, deep], [deep]))
+    item = mapping.mapped(alone, "ska", Places({}, True), None, earlier=both).item
+    assert TrueNames(item.opendata.document).of(item.files[0].name) == "1/b.root"
+    assert mapping.mapped(both, "ska", Places({}, True), None, earlier=alone).applied == {
+        "new-folder": ["/open/1/ as /open/"]
+    }

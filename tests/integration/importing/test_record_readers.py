@@ -1,0 +1,184 @@
+"""Tests what readers and mirrors at a peer get of imported records. One web server stands for the
+portal's storage and for its API, which the portal's own client reads."""
+
+import json
+import subprocess
+import sys
+import threading
+import zlib
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+import requests
+
+from nsync.testbed import layout
+from nsync.testbed.instance import client_environment, reader_environment, server_environment
+from nsync.testbed.site import lent_rse
+from tests.support.idle_nodes import wait_until_idle
+from tests.support.testbeds import NSYNC, open_directory, rucio, running, succeed
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(900)]
+
+CONTAIN = """
+import sys
+from rucio.client import Client
+client, (name, *children) = Client(), sys.argv[1:]
+client.add_container("atlas.portal", name)
+client.attach_dids("atlas.portal", name, [{"scope": "atlas.portal", "name": child} for child in children])
+client.close("atlas.portal", name)
+client.add_opendata_did(scope="atlas.portal", name=name)
+client.update_opendata_did(scope="atlas.portal", name=name, state="public")
+"""
+
+
+class Portal:
+    def __init__(self, bed, folder, url):
+        (self.atlas, self.cms), self.folder, self.url = bed.instances, folder, url
+        self.reader, self.operator = reader_environment(self.cms, folder), server_environment(self.cms)
+
+    def store(self, path, content=None, **more):
+        content = path.encode() * 100 if content is None else json.dumps(content).encode()
+        (self.folder / path).parent.mkdir(parents=True, exist_ok=True)
+        (self.folder / path).write_bytes(content)
+        return {
+            "uri": f"{self.url}/{path}",
+            "size": len(content),
+            "checksum": f"adler32:{zlib.adler32(content):08x}",
+            **more,
+        }
+
+    def run(self, environment, *words, code=0):
+        command = [*NSYNC, *map(str, words)]
+        done = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        assert code in (None, done.returncode) and "Traceback" not in done.stderr, done.stdout + done.stderr
+        return json.loads(done.stdout) if {"--json", "--fileset"} & set(words) else done.stdout + done.stderr
+
+    def publish(self, records, *options, code=0):
+        self.store("records.json", records)
+        words = ("import", "records", self.folder / "records.json", "--scope=atlas.portal", "--publish", *options)
+        said = self.run(server_environment(self.atlas), *words, code=code)
+        wait_until_idle(self.atlas, self.cms)
+        return said
+
+    def contain(self, *names):
+        succeed(client_environment(self.atlas), sys.executable, "-c", CONTAIN, *names)
+        wait_until_idle(self.atlas, self.cms)
+
+    def page(self, name, **more):
+        url = f"{self.reader['NSYNC_FROM']}/nsync/public/page"
+        answer = requests.get(url, {"scope": "atlas.portal", "name": name, **more}, timeout=60)
+        assert answer.ok, answer.text
+        return answer.text
+
+
+@pytest.fixture(scope="module")
+def portal(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("portal")
+    with (
+        ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder)) as server,
+        open_directory() as directory,
+        running(layout.plan(directory / "testbed", 2, "postgresql", "https")) as bed,
+    ):
+        for at in bed.instances:  # no daemon runs, so nobody asks it
+            rucio(at, "rse", "attribute", "set", lent_rse(at), "--key", "fts", "--value", "https://127.0.0.1:1")
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield Portal(bed, folder, f"http://127.0.0.1:{server.server_port}")
+        server.shutdown()
+
+
+def on_disk(folder):
+    return {path.relative_to(folder).as_posix(): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(portal, tmp_path):
+    data = [portal.store(f"open/run/{number}/AO2D.root") for number in range(3)]
+    index = portal.store("open/run/file-indexes/a.json", data, type="index.json")
+    stated = {"number_files": 3, "size": sum(file["size"] for file in data)}
+    record = {"recid": "1", "files": [index], "distribution": stated}
+    (tmp_path / "a.json").write_text(json.dumps(data[::-1]))
+    assert "its adler32 is" in portal.publish(record, "--indexes", tmp_path, code=4)
+    portal.contain("with-1", "record-1")
+
+    for name in ("record-1", "with-1"):
+        assert "1 of 3 files" in (page := portal.page(name)) and "all files" not in page
+    assert "1 of 3 files" in portal.run(portal.reader, "download", "1", "--dry-run", code=1)
+    wait_until(lambda: portal.run(portal.operator, "status", code=None).count("1 of 3 files") >= 2, str)
+    assert "1 of 3 files" in portal.run(portal.operator, "copies", "1", code=3)
+    mirror = ("mirror", "add", "1", "--budget=2kB", "--yes", "--rse")
+    assert "1 of 3 files" in portal.run(portal.operator, *mirror, lent_rse(portal.cms), code=4)
+    portal.run(server_environment(portal.atlas), *mirror, lent_rse(portal.atlas), code=None)
+
+    assert "only with --expand-indexes" in portal.publish(record, code=4)
+    said = portal.publish(record, "--expand-indexes", code=1)
+    assert "gains 3 files, 5.9 KiB; mirrored by a local rule" in said and "add --yes" in said
+    assert "3 files added" in portal.publish(record, "--expand-indexes", "--yes")
+    wait_until(lambda: "more than its budget" in portal.run(portal.operator, "status", code=None), str)
+    assert "not in" in portal.publish(record, "--allow-removals", "--indexes", portal.folder / "open/run/0", code=4)
+    assert "1 unchanged" in portal.publish(record, "--indexes", portal.folder)
+
+    portal.run(portal.reader, "download", "1", "--true-names", "--dir", tmp_path)
+    assert on_disk(tmp_path / "record-1") == on_disk(portal.folder / "open/run")
+    fileset = portal.run(portal.reader, "files", "1", "atlas.portal:with-1", "--fileset", "Events")
+    assert [list(sample["files"]) for sample in fileset.values()] == [[file["uri"] for file in data]] * 2
+
+
+def test_an_answer_of_the_api_gives_the_files_that_the_portals_client_lists(portal):
+    data = [portal.store(f"open/api/{number}.root", availability="online") for number in range(3)]
+    indices = [{"key": "a.json", "files": data[:2]}, {"key": "b.json", "files": data[2:]}]
+    answer = {"id": 2, "metadata": {"recid": "2", "files": [portal.store("open/api/README")], "_file_indices": indices}}
+    portal.store("api/records/2", answer)
+    portal.store("record/2")
+    portal.publish(answer)
+    client = (sys.executable, "-c", "from cernopendata_client.cli import cernopendata_client as main; main()")
+    theirs = succeed(portal.reader, *client, "get-file-locations", "--recid=2", "--verbose", f"--server={portal.url}")
+    ours = portal.run(portal.reader, "files", "2", "--json")["files"]
+    assert [f"{file['address']}\t{file['bytes']}\tadler32:{file['adler32']}" for file in ours] == sorted(
+        theirs.splitlines()
+    )
+    assert len(ours) == 4
+
+    data[0]["availability"] = "on demand"
+    portal.publish(answer)
+    listed = portal.run(portal.reader, "files", "2", "--json", code=1)["files"]
+    assert [(file["path"], file["problem"]) for file in listed if not file["address"]] == [("0.root", "tape")]
+
+
+def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, tmp_path):
+    paths, of_release = ("BuildFile.xml", "year=2012/a.root"), [{"type": "isChildOf", "recid": "10"}]
+    parts = [
+        {"recid": recid, "title": f"Part {recid}", "relations": of_release}
+        | {"files": [portal.store(f"parts/record-{recid}/{path}") for path in paths]}
+        for recid in ("11", "12")
+    ]
+    relations = [{"type": "isParentOf", "recid": recid} for recid in ("11", "12")]
+    relations.append({"type": "isPreviousVersionOf", "doi": "10.5072/ATLAS.NEW"})
+    release = {"recid": "10", "doi": "10.5072/ATLAS.10", "relations": relations}
+    portal.publish([release, parts[0]])
+    assert "its part 12 is not public" in portal.run(portal.reader, "files", "10", "--with-parts", code=1)
+    portal.publish(parts)
+
+    page = portal.page("record-10")
+    assert 'name=record-12">Part 12</a>' in page and "--true-names --with-parts" in page and "Newer version" in page
+    assert ">BuildFile.xml</a>" in portal.page("record-11")
+    assert json.loads(portal.page("record-11", cite="datacite"))["relatedIdentifiers"] == [
+        {"relationType": "IsPartOf", "relatedIdentifierType": "DOI", "relatedIdentifier": "10.5072/ATLAS.10"}
+    ]
+    assert "add --with-parts" in portal.run(portal.reader, "download", "10", "--dir", tmp_path, code=1)
+    portal.run(portal.reader, "download", "10", "--with-parts", "--true-names", "--dir", tmp_path / "all")
+    assert on_disk(tmp_path / "all") == on_disk(portal.folder / "parts")
+    portal.run(portal.reader, "download", "11", "--filter-name", "BuildFile.xml", "--dir", tmp_path / "old")
+    assert list(on_disk(tmp_path / "old")) == ["record-11/parts--record-11--BuildFile.xml"]
+
+    mirror = ("mirror", "add", "10", "--rse", lent_rse(portal.cms))
+    assert "leaves out 2 parts" in portal.run(portal.operator, *mirror, code=1)
+    assert "3 datasets, 4 files" in portal.run(portal.operator, *mirror, "--with-parts", code=1)
+
+    portal.contain("both", "record-11", "record-12")
+    assert ">atlas.portal:record-12</a>" in portal.page("both")
+    samples = portal.run(portal.reader, "files", "atlas.portal:both", "--by-dataset", "--fileset", "Events")
+    assert list(samples) == ["atlas.portal:record-11", "atlas.portal:record-12"]
+    for user in (portal.reader, client_environment(portal.cms)):
+        listed = portal.run(user, "files", "atlas.portal:both", "--json")["files"]
+        assert {file["path"] for file in listed} == set(on_disk(portal.folder / "parts"))
