@@ -12,11 +12,11 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 import requests
 
-from nsync.testbed import layout
+from nsync.testbed import control, layout
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.site import lent_rse
 from tests.support.idle_nodes import wait_until_idle
-from tests.support.testbeds import NSYNC, open_directory, rucio, running, succeed
+from tests.support.testbeds import NSYNC, open_directory, running, succeed
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(900)]
@@ -79,10 +79,10 @@ def portal(tmp_path_factory):
     with (
         ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder)) as server,
         open_directory() as directory,
-        running(layout.plan(directory / "testbed", 2, "postgresql", "https")) as bed,
+        running(layout.plan(directory / "testbed", 2, "postgresql", "https").with_daemons()) as bed,
     ):
-        for at in bed.instances:  # no daemon runs, so nobody asks it
-            rucio(at, "rse", "attribute", "set", lent_rse(at), "--key", "fts", "--value", "https://127.0.0.1:1")
+        for at in bed.instances:  # mirrors need only their configuration here
+            control.kill(bed, at.name, "daemons")
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield Portal(bed, folder, f"http://127.0.0.1:{server.server_port}")
         server.shutdown()
