@@ -31,6 +31,11 @@ client.close("atlas.portal", name)
 client.add_opendata_did(scope="atlas.portal", name=name)
 client.update_opendata_did(scope="atlas.portal", name=name, state="public")
 """
+ADD_RULE = """
+import sys
+from rucio.client import Client
+Client().add_replication_rule([{"scope": "atlas.portal", "name": "record-1"}], 1, sys.argv[1])
+"""
 
 
 class Portal:
@@ -57,6 +62,8 @@ class Portal:
 
     def publish(self, records, *options, code=0):
         self.store("records.json", records)
+        # The second address is for transfers, which need https.
+        options += (f"--storage={self.url}/", f"--storage={self.atlas.urls['storage']}/PORTAL/")
         words = ("import", "records", self.folder / "records.json", "--scope=atlas.portal", "--publish", *options)
         said = self.run(server_environment(self.atlas), *words, code=code)
         wait_until_idle(self.atlas, self.cms)
@@ -108,7 +115,7 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
     assert "1 of 3 files" in portal.run(portal.operator, "copies", "1", code=3)
     mirror = ("mirror", "add", "1", "--budget=2kB", "--yes", "--rse")
     assert "1 of 3 files" in portal.run(portal.operator, *mirror, lent_rse(portal.cms), code=4)
-    portal.run(server_environment(portal.atlas), *mirror, lent_rse(portal.atlas), code=None)
+    succeed(client_environment(portal.atlas), sys.executable, "-c", ADD_RULE, lent_rse(portal.atlas))
 
     assert "only with --expand-indexes" in portal.publish(record, code=4)
     said = portal.publish(record, "--expand-indexes", code=1)

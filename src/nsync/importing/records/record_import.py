@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Optional, Union
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.errors import some_of
+from nsync.errors import ConfigError, some_of
 from nsync.importing.records import earlier, mapping, reading
 from nsync.importing.records.earlier import EarlierImport
 from nsync.importing.records.entries import BadRecord, read_entry
@@ -171,8 +171,12 @@ class RecordImport:
             self._dialogue.warn("--expand-indexes matches nothing: no published record waits for its indexes")
         if agreed:
             self._dialogue.note(f"In all {size(all_bytes)}. The rules of mirrors copy new files past any budget.")
-        if is_mirrored and not self._options.dry_run:
+        if self._options.dry_run:
+            return agreed
+        if is_mirrored:
             self._dialogue.confirm("Have the operators of these mirrors agreed?")
+        elif agreed and self._dialogue.offer("There may be mirrors that have shared no copy. Go on?") is False:
+            raise ConfigError("nothing is imported")
         return agreed
 
     # ---- mapping
