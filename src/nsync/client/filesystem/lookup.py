@@ -172,12 +172,13 @@ class PathLookup:
             if record["did_type"] != "FILE":
                 _keep(self._directories, {path: (directory := KnownDirectory(path, record))}, DIRECTORIES_MAX)
                 return directory
-            files = self._list(record, [])
+            # Released members, and Rucio for an account, tell the replicas only in a listing.
+            files = [_known(record["file"])] if "file" in record else self._list(record, [])
             if not files:
                 raise TransportError(
                     printable(f"{path} cannot be listed: {record['incomplete'] or 'it has just changed'}; try again")
                 )
-            _keep(self._files, {path: files[0]}, FILES_MAX)
+            _keep(self._files, {path: files[0], files[0].did: files[0]}, FILES_MAX)
             return files[0]
 
     def _list(self, record: Json, incomplete: list[str]) -> list[KnownFile]:

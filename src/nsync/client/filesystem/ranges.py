@@ -8,22 +8,24 @@ from __future__ import annotations
 
 import errno
 import logging
-from collections.abc import Callable, Iterator
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
-from typing import IO, Optional
+from typing import IO
 
 from nsync.client.filesystem.lookup import KnownFile
 from nsync.client.reader import DataNotFound, printable
 from nsync.client.storage import ReplicaFailed, StorageClient
+from nsync.client.storage.patience import Patience, RsePfn
+from nsync.client.storage.ranges import ByteRange, WantedRanges
 from nsync.errors import TransportError
 
 NOTES_MAX = 10_000
-"""Limits the replicas of which it is remembered that they have the right size, or have failed."""
+"""Limits the replicas and the files of which something is remembered."""
+WARNING_BYTES_MIN = 1 << 20
+"""Sets how many bytes of a file are moved without a warning, however small the file is."""
 
 log = logging.getLogger("nsync.client")
-
-RsePfn = tuple[str, str]
-"""Stands for the RSE and the PFN of a replica."""
 
 
 class RangeReader:
@@ -31,37 +33,26 @@ class RangeReader:
 
     def __init__(self, storage: StorageClient, again: Callable[[KnownFile], KnownFile]) -> None:
         self._storage, self._again = storage, again
+        self._patience, self._lock = Patience(), threading.Lock()
         self._works: dict[RsePfn, bool] = {}
+        self._moved_bytes: dict[str, int] = {}
 
-    def part(self, file: KnownFile, start: int, end: int) -> bytes:
-        """Returns a range that lies within a file. Raises OSError if no replica gives it."""
-        failures: dict[RsePfn, str] = {}
-        chunks = []
-        for place in self._places(file, failures):
-            try:
-                self._check_size(file, place)
-                for chunk in self._chunks(place, start, end, file.size):
-                    chunks.append(chunk)
-                    start += len(chunk)
-                if start < end:
-                    raise ReplicaFailed(f"{place[0]}: it ends at byte {start} of {file.size}")
-                return b"".join(chunks)
-            except ReplicaFailed as error:
-                failures[place] = str(error)
-        raise _unreadable(file, failures)
+    def parts(self, file: KnownFile, ranges: Sequence[ByteRange]) -> list[bytes]:
+        """Returns ranges that lie within a file, and are not empty. Raises OSError if the replicas
+        do not give them."""
+        wanted = WantedRanges(ranges)
+
+        def fetch(place: RsePfn) -> None:
+            self._storage.read_ranges(_replica(place), wanted, file.size)
+
+        self._from_any_replica(file, fetch, wanted.filled_bytes)
+        self._count_moved(file, wanted.moved_bytes)
+        return list(map(wanted.bytes_of, ranges))
 
     def whole(self, file: KnownFile, target: IO[bytes], report: Callable[[int], object] = lambda count: None) -> None:
-        """Writes a file into an empty `target`, which can seek. `report` gets its size so far.
-        Raises OSError if no replica has the right bytes."""
-        failures: dict[RsePfn, str] = {}
-        for place in self._places(file, failures):
-            try:
-                return self._copy(file, place, target, report)
-            except ReplicaFailed as error:
-                failures[place] = str(error)
-                target.seek(0)
-                target.truncate()
-        raise _unreadable(file, failures)
+        """Writes a file into `target`, which can seek. `report` gets its size so far. Raises
+        OSError if no replica has the right bytes."""
+        self._from_any_replica(file, lambda place: self._copy(file, place, target, report))
 
     def damaged(self, file: KnownFile, difference: str) -> OSError:
         """Returns the error for parts that do not add up to their file. The replica that is in use
@@ -72,42 +63,67 @@ class RangeReader:
         advice = "discard it, also from a cache, and use get() or simplecache, which try each replica"
         return OSError(errno.EIO, printable(f"what was read of {file.did} is damaged: {difference}; {advice}"))
 
-    def _places(self, file: KnownFile, failures: dict[RsePfn, str]) -> Iterator[RsePfn]:
-        """Yields the replicas until none is left, then those that the file has got meanwhile. One
-        that has failed before comes last."""
+    def _from_any_replica(
+        self, file: KnownFile, read: Callable[[RsePfn], None], position: Callable[[], int] = int
+    ) -> None:
+        """Calls `read` for one replica after the other. Only when all have failed does it wait."""
+        failures: dict[RsePfn, ReplicaFailed] = {}
+
+        def read_and_note(place: RsePfn) -> None:
+            rse, pfn = place
+            if place in failures:
+                self._storage.end_pause(pfn)
+            read(place)
+            self._note(place, True)
+            self._patience.note_delivery(rse)
+
         for place in self._candidates(file):
             if place in failures:
                 continue
             if failures:
                 log.warning(printable(f"{file.did}: {[*failures.values()][-1]}; going on at {place[0]}"))
-            yield place
-            self._note(place, False)
+            try:
+                return read_and_note(place)
+            except ReplicaFailed as error:
+                failures[place] = error
+                self._note(place, False)
+        try:
+            self._patience.retry(failures, read_and_note, position)
+        except ReplicaFailed:
+            causes = "; ".join(map(str, failures.values())) or file.problem
+            raise OSError(errno.EIO, printable(f"{file.did} cannot be read: {causes}")) from None
 
     def _candidates(self, file: KnownFile) -> Iterator[RsePfn]:
+        """Yields the replicas, those that have failed before last. Then it asks for new ones."""
         yield from sorted(file.replicas, key=lambda place: not self._works.get(place, True))
         with suppress(TransportError, DataNotFound):  # the file was listed, so the replicas are the cause
             yield from self._again(file).replicas
 
-    def _check_size(self, file: KnownFile, place: RsePfn) -> None:
-        if not self._works.get(place):
-            if (last := sum(map(len, self._chunks(place, file.size - 1, file.size + 1)))) != 1:
-                raise ReplicaFailed(
-                    f"{place[0]}: it is damaged: it has {'more' if last else 'fewer'} than {file.size} bytes"
-                )
-            self._note(place, True)
-
     def _copy(self, file: KnownFile, place: RsePfn, target: IO[bytes], report: Callable[[int], object]) -> None:
+        target.seek(0)
+        target.truncate()
         checksum = file.checksum()
-        for chunk in self._chunks(place, 0, file.size + 1):
-            target.write(chunk)
-            checksum.add(chunk)
-            report(checksum.size)
+        with closing(self._storage.read(_replica(place), 0, file.size + 1)) as chunks:
+            for chunk in chunks:
+                target.write(chunk)
+                checksum.add(chunk)
+                report(checksum.size)
         if difference := checksum.difference():
             raise ReplicaFailed(f"{place[0]}: it is damaged: {difference}")
 
-    def _chunks(self, place: RsePfn, start: int, end: int, size: Optional[int] = None) -> Iterator[bytes]:
-        with closing(self._storage.read({"rse": place[0], "pfn": place[1]}, start, end, size)) as chunks:
-            yield from chunks
+    def _count_moved(self, file: KnownFile, moved_bytes: int) -> None:
+        """Warns once when the parts of a file have cost more than two copies of it."""
+        with self._lock:
+            if len(self._moved_bytes) >= NOTES_MAX:
+                self._moved_bytes = {}
+            before = self._moved_bytes.get(file.did, 0)
+            self._moved_bytes[file.did] = before + moved_bytes
+        if before <= max(2 * file.size, WARNING_BYTES_MIN) < before + moved_bytes:
+            log.warning(
+                f"reading parts of {printable(file.did)} has moved more than twice its size: they are read repeatedly,"
+                " its storage sends no ranges, or root:// is read without 'pip install xrootd'. To fetch it once, write"
+                " simplecache:: before nsync://"
+            )
 
     def _note(self, place: RsePfn, works: bool) -> None:
         if len(self._works) >= NOTES_MAX:
@@ -115,5 +131,6 @@ class RangeReader:
         self._works[place] = works
 
 
-def _unreadable(file: KnownFile, failures: dict[RsePfn, str]) -> OSError:
-    return OSError(errno.EIO, printable(f"{file.did} cannot be read: {'; '.join(failures.values()) or file.problem}"))
+def _replica(place: RsePfn) -> dict[str, str]:
+    rse, pfn = place
+    return {"rse": rse, "pfn": pfn}

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import lru_cache
+from itertools import repeat
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, Callable, NamedTuple, NoReturn, Optional, Union
@@ -28,10 +29,11 @@ from nsync.client.filesystem.ranges import RangeReader
 from nsync.client.reader import DataSuspended, Reader, WrongRequest, printable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient
+from nsync.client.storage.ranges import ByteRange
 from nsync.errors import ProtocolError, TransportError
 
-RANGES_AT_ONCE = 8
-"""Limits the ranges that one call fetches at a time. A browser asks a server for six."""
+FILES_AT_ONCE = 8
+"""Limits the files that one call reads at a time. A browser asks a server for six."""
 TOKEN_S_MAX = 300
 """Limits how long a token is used before Rucio's client is asked again. A job outlives a token."""
 
@@ -166,20 +168,13 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     def cat_file(self, path: str, start: Optional[int] = None, end: Optional[int] = None, **options: Any) -> bytes:
         """Returns a range of a file, counted as in a slice."""
-        file = self._file(path)
-        start, end, _ = slice(start, end).indices(file.size)
-        if start >= end:
-            return b""
-        with _as_os_errors():
-            if end - start < file.size:
-                return self._shared.ranges.part(file, start, end)
-            self._shared.ranges.whole(file, target := io.BytesIO())
-            return target.getvalue()
+        (data,) = self._read_slices(path, [slice(start, end)])
+        return data
 
     def cat_ranges(
         self, paths: list[str], starts: Any, ends: Any, max_gap: Any = None, on_error: str = "raise", **options: Any
     ) -> list[Union[bytes, Exception]]:
-        """Returns ranges, fetched in parallel.
+        """Returns ranges. Those of one file are fetched together, and the files in parallel.
 
         Unlike fsspec, it raises an error unless told to return it: uproot and the block cache would
         take the error for bytes.
@@ -191,18 +186,36 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         if not isinstance(paths, list) or any(len(offsets) != len(paths) for offsets in each):
             raise ValueError("paths should be a list, with as many starts and ends")
 
-        def fetch(path: str, start: Optional[int], end: Optional[int]) -> Union[bytes, Exception]:
+        slices: dict[str, list[slice]] = {}
+        for path, start, end in zip(paths, *each):
+            slices.setdefault(path, []).append(slice(start, end))
+
+        def fetch(path: str) -> Iterator[Union[bytes, Exception]]:
             try:
-                return self.cat_file(path, start, end)
+                return iter(self._read_slices(path, slices[path]))
             except OSError as error:
                 if on_error != "return":
                     raise
-                return error
+                return repeat(error)
 
-        if len(paths) <= 1:
-            return list(map(fetch, paths, *each))
-        with ThreadPoolExecutor(RANGES_AT_ONCE) as pool:
-            return list(pool.map(fetch, paths, *each))
+        if len(slices) == 1:
+            results = {path: fetch(path) for path in slices}
+        else:
+            with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
+                results = dict(zip(slices, pool.map(fetch, slices)))
+        return [next(results[path]) for path in paths]
+
+    def _read_slices(self, path: str, slices: Sequence[slice]) -> list[bytes]:
+        file = self._file(path)
+        ranges = [_range_in(file, part) for part in slices]
+        with _as_os_errors():
+            if file.size and ByteRange(0, file.size) in ranges:  # then its checksums can be compared
+                self._shared.ranges.whole(file, target := io.BytesIO())
+                data = target.getvalue()
+                return [data[part] for part in slices]
+            needed = [part for part in ranges if part.start < part.end]
+            found = dict(zip(needed, self._shared.ranges.parts(file, needed))) if needed else {}
+        return [found.get(part, b"") for part in ranges]
 
     def get(self, *args: Any, **options: Any) -> None:
         """Copies files. fsspec puts those of a list into one folder, where two names can meet."""
@@ -307,6 +320,11 @@ def _tokens() -> Callable[[str], Optional[str]]:
             return client._storage_token(rse)
 
     return lambda rse: token_for(rse, int(time.monotonic() // TOKEN_S_MAX))
+
+
+def _range_in(file: KnownFile, part: slice) -> ByteRange:
+    start, end, _ = part.indices(file.size)
+    return ByteRange(start, end)
 
 
 def _shown(found: Sequence[Known], detail: bool) -> Union[dict[str, Json], list[str]]:

@@ -1,7 +1,8 @@
 """Checks that a server's answer has the keys and types of docs/developer/openapi.yaml.
 
 A shape is a type, a dict of shapes, a list with the shape of its items, or a tuple of choices.
-Keys that a shape does not name may be added by later releases.
+A key that ends with ? may be absent. Keys that a shape does not name may be added by later
+releases.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ FILE = {
 ANSWERS: dict[str, Json] = {
     "instances": {"instances": [{"name": str, "rucio": _TEXT, "me": bool}]},
     "records": {"records": [SUMMARY], "next": _TEXT},
-    "record": RECORD,
+    "record": {**RECORD, "file?": FILE},
     "files": {"files": [FILE], "next": _TEXT},
     "content": {"content": [{**_DID, "did_type": str, "bytes": _COUNT}], "next": _TEXT},
 }
@@ -50,10 +51,12 @@ ANSWERS: dict[str, Json] = {
 def check(value: Any, shape: Any, key: str = "the answer") -> None:
     """Raises ValueError with the first key that does not have its shape."""
     if isinstance(shape, dict) and isinstance(value, dict):
-        for name, field_shape in shape.items():
-            if name not in value:
+        for field, field_shape in shape.items():
+            name = field.removesuffix("?")
+            if name in value:
+                check(value[name], field_shape, name)
+            elif name == field:
                 raise ValueError(f"{name} is missing")
-            check(value[name], field_shape, name)
     elif isinstance(shape, list) and isinstance(value, list):
         for item in value:
             check(item, shape[0], key)

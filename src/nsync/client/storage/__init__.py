@@ -13,14 +13,16 @@ import ipaddress
 import socket
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from functools import cache
+from functools import cache, partial
 from typing import Any, Callable, Optional
 from urllib.parse import urlsplit
 
 from nsync.client.storage import https, xrootd
 from nsync.client.storage.facts import FileFacts, X509Files, user_proxy
 from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
+from nsync.client.storage.http_ranges import HttpFile
 from nsync.client.storage.outages import Outages
+from nsync.client.storage.ranges import OpenFiles, RemoteFile, WantedRanges
 from nsync.records.pfn import address, scheme_of
 
 __all__ = [
@@ -77,6 +79,7 @@ class StorageClient:
             x509 or (user_proxy() if token_for else None), self._check_host, is_strict, waits_if_busy=not backs_off
         )
         self._outages = Outages() if backs_off else None
+        self._open_files = OpenFiles()
 
     def __enter__(self) -> StorageClient:
         return self
@@ -85,7 +88,8 @@ class StorageClient:
         self.close()
 
     def close(self) -> None:
-        """Closes the kept connections. A later read opens new ones."""
+        """Closes the kept connections and files. A later read opens new ones."""
+        self._open_files.close()
         self._https.close()
 
     def read(
@@ -100,6 +104,18 @@ class StorageClient:
         with _at_rse(rse, pfn):
             if end is None or start < end:
                 yield from self._watched(origin(address(pfn)), self._read(rse, pfn, start, end, size))
+
+    def read_ranges(self, replica: Mapping[str, Any], wanted: WantedRanges, size: int) -> None:
+        """Fetches what is missing of ranges within a file of `size` bytes, and keeps the replica
+        open. Raises as `read`; what has come until then stays in `wanted`."""
+        if not wanted.missing():
+            return
+        rse, pfn = replica["rse"], replica["pfn"]
+        with _at_rse(rse, pfn), self._waiting_for(origin(address(pfn))):
+            with self._open_files.using((rse, pfn, size), self._remote_file(rse, pfn, size)) as file:
+                file.fill(wanted)
+            if missing := wanted.missing():
+                raise ReplicaFailed(f"it ends at byte {missing[0].start} of {size}")
 
     def stat(self, replica: Mapping[str, Any], algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
         """Returns what a storage says of a replica, and recalls nothing from tape. Raises as
@@ -141,6 +157,11 @@ class StorageClient:
         if scheme_of(pfn) in https.SCHEMES:
             return self._https.read(address(pfn), self._token(rse), start, end, size)
         return xrootd.read(pfn, self._login(rse, pfn), start, end)
+
+    def _remote_file(self, rse: str, pfn: str, size: int) -> RemoteFile:
+        if scheme_of(pfn) in https.SCHEMES:
+            return HttpFile(self._https, address(pfn), partial(self._token, rse), size)
+        return xrootd.remote_file(pfn, self._login(rse, pfn), size)
 
     def _token(self, rse: str) -> Optional[str]:
         return self._token_for(rse) if self._token_for else None

@@ -16,8 +16,8 @@ import ssl
 import threading
 import time
 import warnings
-from collections.abc import Generator
-from contextlib import closing, suppress
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, Callable, Optional, TypeVar
@@ -74,7 +74,7 @@ _T = TypeVar("_T")
 _log = logging.getLogger("nsync.storage")
 
 
-class _Interrupted(StorageDown):
+class Interrupted(StorageDown):
     """Reports a failure after which the same request may well succeed."""
 
 
@@ -97,6 +97,8 @@ class Connections:
         self._unverified: set[str] = set()
         self._x509, self._x509_version = x509, _version_of(x509)
         self._tells_locality: dict[str, bool] = {}
+        self.takes_several_ranges: dict[str, bool] = {}
+        """What `HttpFile` has learnt of each host."""
 
     def close(self) -> None:
         """Closes all idle connections."""
@@ -118,9 +120,24 @@ class Connections:
                         start, tries = start + len(chunk), 0
                         yield chunk
                 return
-            except _Interrupted as error:
+            except Interrupted as error:
                 if (tries := tries + 1) == TRIES_MAX:
                     raise StorageDown(str(error)) from error
+
+    @contextmanager
+    def get(self, url: str, token: Optional[str], ranges: str) -> Iterator[tuple[Any, str]]:
+        """Asks once with the header Range. Provides an answer with the status 200, 206 or 416, and
+        the address that gave it."""
+        chain = net.RedirectChain(self._policy, url)
+        answer = self._follow("GET", url, token, {"Range": ranges}, SILENCE_S, chain=chain)
+        try:
+            if answer.status not in (200, 206, 416):
+                raise _refusal(answer, origin(url))
+            yield answer, chain.url
+        except (exceptions.HTTPError, OSError) as error:
+            raise _failure(origin(url), error) from error
+        finally:
+            _release(answer)
 
     def stat(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
         """Returns what a storage says of a file, with a checksum if it gives one (RFC 3230)."""
@@ -183,7 +200,7 @@ class Connections:
         answer = self._follow("PROPFIND", url, token, headers, SILENCE_S, _ASK_LOCALITY)
         try:
             if answer.status == 500 or answer.status in _BUSY:
-                kind = StorageBusy if answer.status in _BUSY else _Interrupted
+                kind = StorageBusy if answer.status in _BUSY else Interrupted
                 raise kind(f"{origin(url)} does not say whether the file is on disk (HTTP {answer.status})")
             found = _LOCALITY.search(answer.read(SMALL_BODY_BYTES))
             return found[1].decode() if found else None
@@ -224,7 +241,7 @@ class Connections:
                 if wanted:
                     yield wanted
             if size is not None and at < min(size, size if end is None else end):
-                raise _Interrupted(f"{origin(url)} sends only a part of the file")
+                raise Interrupted(f"{origin(url)} sends only a part of the file")
         except (exceptions.HTTPError, OSError) as error:
             raise _failure(origin(url), error) from error
         finally:
@@ -238,12 +255,13 @@ class Connections:
         more: dict[str, str],
         wait_s: float,
         body: Optional[bytes] = None,
+        chain: Optional[net.RedirectChain] = None,
     ) -> Any:
         """Returns the answer after all redirects. Only the first host gets the token."""
         headers = {"User-Agent": net.USER_AGENT, "Accept-Encoding": "identity", **more}
         if token:
             headers["Authorization"] = f"Bearer {token}"
-        first, chain = origin(url), net.RedirectChain(self._policy, url)
+        first, chain = origin(url), chain or net.RedirectChain(self._policy, url)
         while True:
             answer = self._ask_until_free(method, chain.url, dict(headers), wait_s, body)
             if not (location := answer.get_redirect_location()):
@@ -325,11 +343,11 @@ class Connections:
 
 def _retried(request: Callable[[], _T]) -> _T:
     for _ in range(TRIES_MAX - 1):
-        with suppress(_Interrupted):
+        with suppress(Interrupted):
             return request()
     try:
         return request()
-    except _Interrupted as error:
+    except Interrupted as error:
         raise StorageDown(str(error)) from error
 
 
@@ -445,4 +463,4 @@ def _failure(host: str, error: BaseException) -> ReplicaFailed:
         return ReplicaFailed(f"{host} cannot be asked ({why})")
     if isinstance(cause, ssl.SSLError) and "ALERT" in str(cause):
         return AccessRefused(f"{host} refuses the connection; it may want a valid X.509 proxy ({why})")
-    return _Interrupted(f"the connection to {host} broke ({why})")
+    return Interrupted(f"the connection to {host} broke ({why})")

@@ -10,18 +10,34 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Generator
+import threading
+import time
+from collections import deque
+from collections.abc import Generator, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
 from importlib.util import find_spec
 from tempfile import TemporaryFile
 from typing import Any, NamedTuple, Optional
 
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
 from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
+from nsync.client.storage.ranges import ByteRange, RemoteFile, WantedRanges, check_size
 
 SCHEMES = frozenset({"root", "roots", "xroot", "xroots"})
 MISSING = "its protocol is XRootD; install it with 'pip install xrootd', or install the command xrdcp"
 CHUNK_BYTES = 1 << 22
-"""Limits one read. Each waits for its answer, so a far storage needs large ones."""
+"""Limits one read, and one vector read."""
+READS_AT_ONCE = 8
+"""Limits the reads of one file that are under way. They hold 32 MiB, as those of `xrdcp` do."""
+SLOW_READ_S = 4
+"""After a read that took longer, none is sent ahead. The line is the limit then, and a reader who
+leaves the replica has to wait for all that are under way."""
+VECTOR_RANGES_MAX, VECTOR_RANGE_BYTES_MAX = 1024, (1 << 18) - 16
+"""Limit a vector read to what servers with small buffers take. Asking would cost a round trip."""
+CLOSE_S = 5
+"""Limits the wait for closing a file. Nothing depends on the answer."""
 _PATIENCE = {"XRD_CONNECTIONWINDOW": "10", "XRD_CONNECTIONRETRY": "1", "XRD_STREAMTIMEOUT": "60"}
 """Limits the waits in seconds, unless the user has. By itself XRootD tries for ten minutes."""
 _NO_ANSWER = range(100, 200)
@@ -72,6 +88,11 @@ def read(pfn: str, login: XrootdLogin, start: int, end: Optional[int]) -> Genera
     """Yields a range of a file. Raises ReplicaFailed."""
     way = _with_bindings if find_spec("XRootD") else _with_command
     return way(login.url(pfn), login, start, end)
+
+
+def remote_file(pfn: str, login: XrootdLogin, size: int) -> RemoteFile:
+    """Returns a replica of `size` bytes, to read ranges from."""
+    return _BindingsFile(pfn, login, size) if find_spec("XRootD") else _CommandFile(pfn, login, size)
 
 
 def stat(pfn: str, login: XrootdLogin, algorithm: Optional[str], size: int) -> FileFacts:
@@ -136,18 +157,140 @@ def _ask_bindings(server: str, login: XrootdLogin, path: str, algorithm: Optiona
     return str(_checked(server, *answer).rstrip(b"\0").decode(errors="replace"))
 
 
+class _Handle:
+    """Holds a file that is open at its data server. Threads can share it: the bindings let other
+    threads run while they wait."""
+
+    def __init__(self, url: str, login: XrootdLogin) -> None:
+        self._url, self._file = url, _bindings(login).File()
+        self._call("open", url)
+        self.size: int = self._call("stat").size  # it came with the answer to `open`
+
+    def read(self, part: ByteRange) -> bytes:
+        return bytes(self._call("read", part.start, part.end - part.start))
+
+    def read_vector(self, parts: list[ByteRange]) -> list[tuple[int, bytes]]:
+        """Returns the offset and the bytes of each range."""
+        if len(parts) == 1:
+            return [(parts[0].start, self.read(parts[0]))]
+        answer = self._call("vector_read", [(start, end - start) for start, end in parts])
+        return [(chunk.offset, chunk.buffer) for chunk in answer]
+
+    def close(self) -> None:
+        self._file.close(timeout=CLOSE_S)
+
+    def _call(self, method: str, *arguments: Any) -> Any:
+        try:
+            return _checked(self._url, *getattr(self._file, method)(*arguments))
+        except ValueError as error:  # a failure in another thread has closed the file
+            raise StorageDown(f"{origin(self._url)}: {error}") from None
+
+
 def _with_bindings(url: str, login: XrootdLogin, start: int, end: Optional[int]) -> Generator[bytes, None, None]:
-    with _bindings(login).File() as file:
-        _checked(url, *file.open(url))
-        while end is None or start < end:
-            chunk = _checked(url, *file.read(start, CHUNK_BYTES if end is None else min(CHUNK_BYTES, end - start)))
-            if not chunk:
+    """Sends reads ahead, so that the line to a far storage stays full."""
+    with closing(_Handle(url, login)) as handle, ThreadPoolExecutor(READS_AT_ONCE) as pool:
+        end = handle.size if end is None else min(end, handle.size)
+        sent: deque[tuple[ByteRange, Future[bytes]]] = deque()
+        at_once = 1
+        while start < end or sent:
+            while start < end and len(sent) < at_once:
+                part = ByteRange(start, min(start + CHUNK_BYTES, end))
+                sent.append((part, pool.submit(handle.read, part)))
+                start = part.end
+            part, answer = sent.popleft()
+            began_s = time.monotonic()
+            chunk = answer.result()
+            at_once = READS_AT_ONCE if time.monotonic() - began_s < SLOW_READ_S else 1
+            if chunk:
+                yield chunk
+            if len(chunk) < part.end - part.start:  # the file is shorter than its server says
                 return
-            start += len(chunk)
-            yield chunk
+
+
+class _BindingsFile:
+    """Is a `RemoteFile` that keeps its handle, and uses vector reads."""
+
+    def __init__(self, pfn: str, login: XrootdLogin, size: int) -> None:
+        self._open, self._size = partial(_Handle, login.url(pfn), login), size
+        self._lock = threading.Lock()
+        self._handle: Optional[_Handle] = None
+
+    def fill(self, wanted: WantedRanges) -> None:
+        handle = self._opened()
+        try:
+            self._read(handle, _vectors(wanted.missing()), wanted)
+        except StorageDown:
+            raise
+        except ReplicaFailed:  # the server has dropped the handle, or takes no such vector
+            self._read(self._opened(), [[part] for part in _split(wanted.missing(), CHUNK_BYTES)], wanted)
+
+    def close(self) -> None:
+        if handle := self._handle:
+            self._discard(handle)
+
+    def _opened(self) -> _Handle:
+        with self._lock:
+            if self._handle is None:
+                self._handle = self._open()
+            return self._handle
+
+    def _read(self, handle: _Handle, vectors: list[list[ByteRange]], wanted: WantedRanges) -> None:
+        try:
+            check_size(handle.size, self._size)
+            with ThreadPoolExecutor(READS_AT_ONCE) as pool:
+                for chunks in pool.map(handle.read_vector, vectors):
+                    for offset, data in chunks:
+                        wanted.add(offset, data)
+        except ReplicaFailed:
+            self._discard(handle)
+            raise
+
+    def _discard(self, handle: _Handle) -> None:
+        with self._lock:
+            if self._handle is not handle:  # another thread was first
+                return
+            self._handle = None
+        handle.close()
+
+
+def _split(ranges: Iterable[ByteRange], bytes_max: int) -> list[ByteRange]:
+    return [ByteRange(at, min(at + bytes_max, end)) for start, end in ranges for at in range(start, end, bytes_max)]
+
+
+def _vectors(ranges: Iterable[ByteRange]) -> list[list[ByteRange]]:
+    """Groups ranges into vector reads."""
+    vectors: list[list[ByteRange]] = []
+    free_bytes = 0
+    for part in _split(ranges, VECTOR_RANGE_BYTES_MAX):
+        if part.end - part.start > free_bytes or len(vectors[-1]) == VECTOR_RANGES_MAX:
+            vectors.append([])
+            free_bytes = CHUNK_BYTES
+        vectors[-1].append(part)
+        free_bytes -= part.end - part.start
+    return vectors
 
 
 # ---- with the commands
+
+
+class _CommandFile:
+    """Is a `RemoteFile` that takes all ranges of a read from one pass of `xrdcp`."""
+
+    def __init__(self, pfn: str, login: XrootdLogin, size: int) -> None:
+        self._pfn, self._login, self._size = pfn, login, size
+        self._has_right_size = False
+
+    def fill(self, wanted: WantedRanges) -> None:
+        if not self._has_right_size:
+            check_size(stat(self._pfn, self._login, None, 0).size or 0, self._size)
+            self._has_right_size = True
+        offset = 0
+        for chunk in read(self._pfn, self._login, 0, wanted.missing()[-1].end):
+            wanted.add(offset, chunk)
+            offset += len(chunk)
+
+    def close(self) -> None:
+        """Does nothing, since each command has ended."""
 
 
 def _failure(url: str, code: int, errors: bytes) -> ReplicaFailed:

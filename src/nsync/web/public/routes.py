@@ -76,7 +76,11 @@ def _records(audience: Audience) -> flask.Response:
 def _record(audience: Audience) -> flask.Response:
     did = _did(_arguments("scope", "name"))
     with access.viewing(audience) as view:
-        return _json(records.record(view, *did))
+        record = records.record(view, *did)
+        if audience is Audience.READER and record["did_type"] == "FILE":  # one request opens a file
+            for file in files.page(view, *did)["files"]:
+                record["file"] = file
+        return _json(record)
 
 
 def _listed(page: Callable[[PublicView, str, str, str, int], dict[str, Any]]) -> flask.Response:
