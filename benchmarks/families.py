@@ -19,7 +19,7 @@ from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
 from benchmarks.real_size import family as real_size
 from benchmarks.results import Goal, Row, number
-from benchmarks.web import busy_host, downloads, guests, query, readers, uploads
+from benchmarks.web import busy_host, downloads, guests, query, readers, streaming, uploads
 
 
 class Family(NamedTuple):
@@ -43,6 +43,7 @@ FAMILIES: Mapping[str, Family] = {
     "readers": Family(readers.NAMES, readers.measure, readers.GOALS),
     "downloads.speed": Family(downloads.NAMES_SPEED, downloads.measure_speed, downloads.GOALS),
     "downloads.memory": Family(downloads.NAMES_MEMORY, downloads.measure_memory, downloads.GOALS),
+    "streaming": Family(streaming.NAMES, streaming.measure, streaming.GOALS),
     "uploads": Family(uploads.NAMES, uploads.measure, uploads.GOALS),
     "folders": Family(uploads.NAMES_FOLDER, uploads.measure_folder, uploads.GOALS),
     "copies": Family(copies.NAMES, copies.measure, copies.GOALS),

@@ -410,6 +410,7 @@ components:
                   description: {type: string, nullable: true}
                   recid: {type: string, nullable: true}
                   doi: {type: string, nullable: true}
+            file: {allOf: [{$ref: '#/components/schemas/file'}], description: Only for a file without a login; it saves the request for its listing.}
             within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is none itself.'}
             suspended: {type: array, items: {$ref: '#/components/schemas/did'}, description: What is SUSPENDED in it; empty without a login.}
     file:

@@ -279,6 +279,7 @@ class _Asker:
         record = self._reader.record(did)
         if part in ("did", "metadata"):
             warn(record["incomplete"] and printable(f"it is incomplete: {record['incomplete']}"))
+            record.pop("file", None)  # --show files has it
             return iter([record])
         return self._reader.content(record) if part == "content" else self._reader.files(record, on_incomplete=warn)
 

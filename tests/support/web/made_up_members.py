@@ -127,7 +127,7 @@ class MadeUpServer(ThreadingHTTPServer):
             )
         if (data := self.stored.get(route)) is None:
             return Said(404)
-        if wanted is None:
+        if wanted is None or "," in wanted:  # as S3, it takes one range
             return Said(body=data)
         first, last = wanted.removeprefix("bytes=").split("-")
         part = data[int(first) : int(last) + 1 if last else None]

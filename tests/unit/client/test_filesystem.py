@@ -105,11 +105,11 @@ def test_two_files_of_a_list_are_not_copied_to_one_path(bed: MadeUpFederation, f
         fs.get(["atlas.open:MC/a.root", "atlas.open:/lead/a.root"], f"{tmp_path}/")
 
 
-def test_ranges_are_fetched_together(bed: MadeUpFederation, fs: Any) -> None:
-    fs.cat_file(A, 0, 1)
-    together = threading.Barrier(4, timeout=10)
+def test_single_ranges_are_fetched_in_parallel(bed: MadeUpFederation, fs: Any) -> None:
+    fs.cat_ranges([A] * 2, [0, 2], [1, 3])
+    together = threading.Barrier(4, timeout=60)
     bed.atlas.fault = lambda route, asked: together.wait() and None
-    assert fs.cat_ranges([A] * 4, [0, 1, 2, 3], 9) == [DATA[start:9] for start in range(4)]
+    assert b"".join(fs.cat_ranges([A] * 4, [0, 2, 4, 6], [1, 3, 5, 7])) == DATA[:8:2]
     assert not together.broken
 
 
@@ -119,7 +119,7 @@ def test_the_next_replica_goes_on(bed: MadeUpFederation, fs: Any, fault: str, en
     if fault == "down":
         bed.atlas.stop()
     elif fault == "breaks":
-        first = [Said(body=DATA, cut_at=400_000)] + [None] * (end is not None)  # after the look at the size
+        first = [Said(body=DATA, cut_at=400_000)]
         bed.atlas.fault = lambda route, asked: first.pop() if first else Said(500)
     else:
         bed.atlas.stored["/data/a.root"] = {"lost": None, "longer": b"x" + DATA, "shorter": DATA[1:]}[fault]
@@ -207,6 +207,31 @@ def test_old_answers_serve_only_while_no_member_does(bed: MadeUpFederation, fs: 
     for member in bed:
         member.fault = lambda route, asked: None if route.startswith("/data/") else Said(500)
     assert fs.cat("atlas.open:MC/a.root") == b"mc"
+
+
+def test_one_request_opens_a_file(bed: MadeUpFederation, fs: Any) -> None:
+    (bed.ska.records[A]["file"],) = bed.ska.files[A]
+    assert fs.cat_file(A, 5, 9) == DATA[5:9]
+    assert bed.ska.asked("record", "files") == bed.atlas.asked("/data/a.root") == 1
+
+
+@pytest.mark.parametrize("end", [9, None])
+def test_busy_storage_is_waited_for(bed: MadeUpFederation, fs: Any, monkeypatch: Any, end: Any) -> None:
+    monkeypatch.delenv("NSYNC_PATIENCE")
+    monkeypatch.setattr("nsync.client.storage.patience.PAUSE_S_MIN", 0.001)
+    del bed.cms.stored["/data/a.root"]
+    refusals = [Said(status) for status in (500, 429, 503, 429, 429)]
+    bed.atlas.fault = lambda route, asked: refusals.pop() if refusals else None
+    assert fs.cat_file(A, 0, end) == DATA[:end]
+
+
+def test_storage_without_ranges_costs_one_pass_and_then_a_warning(bed: MadeUpFederation, fs: Any, caplog: Any) -> None:
+    bed.atlas.fault = lambda route, asked: Said(body=DATA)
+    starts = list(range(0, len(DATA), 10_000))
+    for warnings in (0, 0, 1, 1):
+        assert b"".join(fs.cat_ranges([A] * 60, starts, [start + 1 for start in starts])) == DATA[::10_000]
+        assert caplog.text.count("more than twice its size") == warnings
+    assert bed.atlas.asked("/data/a.root") == 1 + 4
 
 
 def test_a_replica_that_is_new_is_found(bed: MadeUpFederation, fs: Any) -> None:

@@ -146,6 +146,8 @@ class HttpFile:
 
     def _take_from_start(self, answer: Any, media_type: str, wanted: WantedRanges) -> None:
         if answer.length_remaining is None and not media_type.startswith("text/html"):
+            if not self._has_right_size:
+                wanted.moved_bytes += self._size  # without ranges, measuring takes a pass of its own
             self._measure()
         elif answer.length_remaining != self._size:
             raise ReplicaFailed(f"{self._host} sends something else than the file, such as an error page")
