@@ -1,13 +1,13 @@
 """Finds the files that a path or a pattern names, and remembers them for a while.
 
+    tree/RECORD[/PATH]                  a folder or a file, by its true name (records.tree_paths)
     SCOPE:NAME, a DOI, a record id      a file, or a directory with all files of a collection
-    DIRECTORY/NAME                      the file of this name in it, unless there is such a DID
-    DIRECTORY/PATTERN                   its files whose names match, from any folder on
+    DIRECTORY/NAME                      its file of this name or true name, unless that is a DID
+    DIRECTORY/PATTERN                   its files with either name matching, from any folder on
     SCOPE:PATTERN[/PATTERN]             the DIDs that match, or their files
 
-Names and DOIs can have slashes, so `a/b` does not tell where a directory ends. That is why a listed
-file is always named by its DID. This path means one file only, and another process can open it
-without listing the collection again.
+Names and DOIs can have slashes, so outside `tree/`, `a/b` does not tell where a directory ends.
+There a listed file is named by its DID, which another process can open without a listing.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from nsync.client.reader.errors import InvalidName, MembersBehind
 from nsync.client.reader.shapes import Json, printable
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.errors import TransportError
+from nsync.records import tree_paths
+from nsync.records.tree_paths import FileTree, TreePath
 
 FRESH_S = 600
 """Limits how long an answer is used. After it, a suspension or a new replica shows."""
@@ -48,6 +50,8 @@ class KnownFile(NamedTuple):
     """Holds a file, in less memory than its JSON."""
 
     did: str
+    path: str
+    """Its true name in the collection that was listed."""
     size: int
     adler32: Optional[str]
     md5: Optional[str]
@@ -73,6 +77,7 @@ class KnownDirectory:
         self.path, self.record, self.asked_s = path, record, time.monotonic()
         self.files: Optional[list[KnownFile]] = None
         self.incomplete: list[str] = []
+        self.tree: Optional[KnownTree] = None
 
     def info(self) -> Json:
         """Returns fsspec's details. A directory has no size of its own."""
@@ -83,6 +88,35 @@ class KnownDirectory:
 Known = Union[KnownFile, KnownDirectory]
 
 
+class KnownTree:
+    """Holds the files of a record in their folders."""
+
+    def __init__(self, files: list[KnownFile]) -> None:
+        self._files = {file.did: file for file in files}
+        self._paths = FileTree({file.did: file.path for file in files})
+
+    def file(self, inner: str) -> Optional[KnownFile]:
+        """Returns the file at a path below the root, if there is one."""
+        did = self._paths.dids.get(inner)
+        return None if did is None else self._files[did]
+
+    def is_folder(self, inner: str) -> bool:
+        """Tells whether a path below the root names a folder."""
+        return inner in self._paths.children
+
+    def entries(self, folder: TreePath) -> list[Json]:
+        """Returns fsspec's details of what is directly in a folder."""
+        children = sorted(self._paths.children[folder.inner])
+        return [tree_info(f"{folder.root}/{child}", self.file(child)) for child in children]
+
+
+def tree_info(path: str, known: Optional[Known]) -> Json:
+    """Returns fsspec's details of a file or a folder in a tree."""
+    if isinstance(known, KnownFile):
+        return {**known.info(), "name": path, "did": known.did}
+    return {"name": path, "type": "directory", "size": 0}
+
+
 class PathLookup:
     """Asks a reader about paths. Threads can share it."""
 
@@ -90,27 +124,39 @@ class PathLookup:
         self._reader, self._allow_suspended, self._lock = reader, allow_suspended, threading.RLock()
         self._files: dict[str, KnownFile] = {}
         self._directories: dict[str, KnownDirectory] = {}
+        self._dids: dict[str, str] = {}
+        """The DID that was found at each path in a directory."""
 
     def forget(self) -> None:
         """Forgets all answers."""
         with self._lock:
-            self._files, self._directories = {}, {}
+            self._files, self._directories, self._dids = {}, {}, {}
 
     def find(self, path: str) -> Known:
-        """Returns what a path names. Raises one of ABSENT with the cause."""
-        try:
-            return self._named(path)
-        except (DataNotFound, InvalidName, MembersBehind) as error:
-            if (split := self._directory_in(path)) is None:
-                raise
-            directory, name = split
-            if not name.strip("/"):
-                return directory
-            if file := self._file_in(directory, name):
-                return file
-            if isinstance(error, MembersBehind):
-                raise
-            raise DataNotFound(printable(f"{directory.path} has no file named {name}, and {error}")) from None
+        """Returns what a path names; for a folder of a tree, its collection. Raises one of ABSENT
+        with the cause.
+
+        A correction gives a true name to another DID. uproot asks by path for each range, so a path
+        keeps its DID: otherwise it would get parts of two files.
+        """
+        if earlier := self._dids.get(path):
+            with suppress(*ABSENT):
+                return self._named(earlier)
+        in_tree = tree_paths.parse(path)
+        found = self._find_in_tree(in_tree) if in_tree else self._find_by_names(path)
+        if isinstance(found, KnownFile) and found.did != path:
+            with self._lock:
+                _keep(self._dids, {path: found.did}, FILES_MAX)
+            if earlier not in (None, found.did):
+                raise TransportError(printable(f"{path} was {earlier}, and is now {found.did}; open it again"))
+        return found
+
+    def entries(self, path: str, in_tree: TreePath) -> list[Json]:
+        """Returns fsspec's details of what is in a folder of a tree, or of the file itself."""
+        found = self.find(path)
+        if isinstance(found, KnownFile):
+            return [tree_info(path, found)]
+        return self._tree_of(found).entries(in_tree)
 
     def files(self, known: Known) -> list[KnownFile]:
         """Returns all files of a directory, or the file itself. Warns if some cannot be listed."""
@@ -146,6 +192,61 @@ class PathLookup:
         """Asks for the replicas of a file again."""
         found = self._ask(file.did)
         return found if isinstance(found, KnownFile) else file
+
+    def _find_in_tree(self, path: TreePath) -> Known:
+        try:
+            root = self._named(path.record)
+        except ABSENT as error:
+            raise DataNotFound(f"{error}. After tree/, write each slash of a name or a DOI's suffix as %2F") from None
+        except TransportError:  # storage may work while no member does
+            old = self._directories.get(path.record)
+            if old and old.tree and (file := old.tree.file(path.inner)):
+                return file
+            raise
+        if not path.inner:
+            return root
+        if isinstance(root, KnownDirectory):
+            tree = self._tree_of(root)
+            if tree.is_folder(path.inner):
+                return root
+            if file := tree.file(path.inner):
+                return file
+            _check_absence(root, path.inner)
+        raise DataNotFound(printable(f"{path.record} has no file or folder {path.inner}"))
+
+    def _tree_of(self, directory: KnownDirectory) -> KnownTree:
+        files = self.files(directory)
+        with self._lock:
+            if directory.tree is None:
+                directory.tree = KnownTree(files)
+            return directory.tree
+
+    def _find_by_names(self, path: str) -> Known:
+        if file := self._in_known_record(path):
+            return file
+        try:
+            return self._named(path)
+        except (DataNotFound, InvalidName, MembersBehind) as error:
+            if (split := self._directory_in(path)) is None:
+                raise
+            directory, name = split
+            if not name.strip("/"):
+                return directory
+            if file := self._file_in(directory, name):
+                return file
+            if isinstance(error, MembersBehind):
+                raise
+            raise DataNotFound(printable(f"{directory.path} has no file named {name}, and {error}")) from None
+
+    def _in_known_record(self, path: str) -> Optional[KnownFile]:
+        """Returns the file at DOI/NAME without asking all members whether that is a DOI, too."""
+        if ":" in path or self._fresh(path):  # a DID comes first
+            return None
+        for head, name in _splits(path):
+            if isinstance(directory := self._fresh(head), KnownDirectory):
+                found = _with_name(directory.files or [], name)
+                return found[0] if len(found) == 1 else None
+        return None
 
     def _named(self, path: str) -> Known:
         if kept := self._fresh(path):
@@ -205,19 +306,17 @@ class PathLookup:
 
     def _file_in(self, directory: KnownDirectory, name: str) -> Optional[KnownFile]:
         """Returns the file of this name; None only if the directory surely has none."""
-        found = [file for file in self.files(directory) if _name(file) == name.lstrip("/")]
+        found = _with_name(self.files(directory), name)
         if len(found) > 1:
             raise WrongRequest(printable(f"{directory.path} has {len(found)} files named {name}; name one by its DID"))
-        if not found and directory.incomplete:
-            raise TransportError(
-                printable(f"{name} is not listed, but {directory.incomplete[0]}; try again later, or ask its home")
-            )
+        if not found:
+            _check_absence(directory, name)
         return found[0] if found else None
 
     def _matching(self, known: Known, pattern: str) -> list[KnownFile]:
         plain = f"/{pattern}".replace("/**/*", "/*").replace("/**/", "/*").lstrip("/")
         matches = re.compile(f"(?s:.*/)?{translate(plain)}").match
-        return [file for file in self.files(known) if matches(_name(file))]
+        return [file for file in self.files(known) if matches(_name(file)) or matches(file.path.lstrip("/"))]
 
     def _dids_like(self, pattern: str) -> list[str]:
         with suppress(*ABSENT):
@@ -235,6 +334,20 @@ def _known_to_exist() -> Iterator[None]:
         raise TransportError(f"the matches have just changed; try again: {error}") from error
 
 
+def _check_absence(directory: KnownDirectory, name: str) -> None:
+    """Raises TransportError if a name may be among the files that cannot be listed."""
+    if directory.incomplete:
+        raise TransportError(
+            printable(f"{name} is not listed, but {directory.incomplete[0]}; try again later, or ask its home")
+        )
+
+
+def _with_name(files: list[KnownFile], name: str) -> list[KnownFile]:
+    """Returns the files of this name, or else those of this true name."""
+    name = name.lstrip("/")
+    return [file for file in files if _name(file) == name] or [file for file in files if file.path == name]
+
+
 def _splits(path: str) -> list[tuple[str, str]]:
     """Returns what stands before and after each slash, for the last slash first."""
     return [(path[:at], path[at + 1 :]) for at in reversed(range(len(path))) if path[at] == "/"][:SPLITS_MAX]
@@ -247,7 +360,10 @@ def _name(file: KnownFile) -> str:
 def _known(file: Json) -> KnownFile:
     replicas = tuple((replica["rse"], replica["pfn"]) for replica in file["replicas"])
     problem = None if replicas else why_unreadable(file)
-    return KnownFile(did_of(file), file["bytes"], file["adler32"], file["md5"], replicas, problem, time.monotonic())
+    path = file.get("path") or file["name"]
+    return KnownFile(
+        did_of(file), path, file["bytes"], file["adler32"], file["md5"], replicas, problem, time.monotonic()
+    )
 
 
 def _keep(kept: dict[str, _Kept], new: dict[str, _Kept], most: int) -> None:

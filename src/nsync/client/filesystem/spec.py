@@ -13,7 +13,9 @@ import uuid
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from datetime import datetime, timezone
 from functools import lru_cache
+from glob import has_magic
 from itertools import repeat
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -24,13 +26,14 @@ from fsspec.mapping import FSMap
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem, make_instance
 from fsspec.utils import isfilelike, stringify_path
 
-from nsync.client.filesystem.lookup import ABSENT, Known, KnownDirectory, KnownFile, PathLookup
+from nsync.client.filesystem.lookup import ABSENT, Known, KnownDirectory, KnownFile, PathLookup, tree_info
 from nsync.client.filesystem.ranges import RangeReader
 from nsync.client.reader import DataSuspended, Reader, WrongRequest, printable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient
 from nsync.client.storage.ranges import ByteRange
 from nsync.errors import ProtocolError, TransportError
+from nsync.records import tree_paths
 
 FILES_AT_ONCE = 8
 """Limits the files that one call reads at a time. A browser asks a server for six."""
@@ -55,7 +58,7 @@ _connected: dict[tuple[int, Optional[str], bool], _PerProcess] = {}
 
 class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no types
     """Reads files by their DIDs. A dataset or container, its DOI and its record id are a directory
-    with all its files.
+    with all its files. After `tree/` they are a tree of folders, with the true names.
 
     `url` is that of a `Reader`. Data that are SUSPENDED are refused without `allow_suspended`.
     """
@@ -87,17 +90,28 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
-        """Returns a path without `nsync://`. It keeps slashes at the end, which a name can have."""
+        """Returns a path without `nsync://`. A DID keeps slashes at its end: a name can have
+        them."""
         if isinstance(path, list):
             return [cls._strip_protocol(item) for item in path]
-        return stringify_path(path).removeprefix("nsync://")
+        path = stringify_path(path).removeprefix("nsync://")
+        return path.rstrip("/") if path.startswith(tree_paths.PREFIX) else path
+
+    def _in_tree(self, path: str) -> Optional[tree_paths.TreePath]:
+        return tree_paths.parse(self._strip_protocol(path))
 
     # ---- listing
 
     def info(self, path: str, **options: Any) -> Json:
         """Returns `name`, `type` and `size`; for a file its checksums, and for a directory the
         summary of its record."""
-        return self._find(path).info()
+        known = self._find(path)
+        return tree_info(self._strip_protocol(path), known) if self._in_tree(path) else known.info()
+
+    def modified(self, path: str) -> datetime:
+        """Returns the same time for all files, since none ever changes. DuckDB asks for it."""
+        self._find(path)
+        return datetime(1970, 1, 1, tzinfo=timezone.utc)
 
     def ukey(self, path: str) -> str:
         """Returns a text that stays the same while a file does, and a new one if nobody can tell.
@@ -121,28 +135,49 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return self._type(path) == "file"
 
     def isdir(self, path: str) -> bool:
-        """Tells whether a path names a collection."""
+        """Tells whether a path names a collection, or a folder of a tree."""
         return self._type(path) == "directory"
 
     def ls(self, path: str, detail: bool = True, **options: Any) -> Union[list[Json], list[str]]:
-        """Lists all files of a collection by their DIDs."""
-        files = self._files(self._find(path))
-        return [file.info() for file in files] if detail else [file.did for file in files]
+        """Lists a folder of a tree, or all files of a collection by their DIDs."""
+        if in_tree := self._in_tree(path):
+            with _as_os_errors():
+                entries = self._shared.lookup.entries(self._strip_protocol(path), in_tree)
+        else:
+            entries = [file.info() for file in self._files(self._find(path))]
+        return entries if detail else [entry["name"] for entry in entries]
 
     def find(
         self, path: str, maxdepth: Optional[int] = None, withdirs: bool = False, detail: bool = False, **options: Any
     ) -> Any:
-        """Lists what `ls` does, since a directory holds no others."""
+        """Lists all files below a path."""
+        if self._in_tree(path):
+            return super().find(path, maxdepth, withdirs, detail, **options)
         known = self._find(path)
         return _shown([*([known] if withdirs else []), *self._files(known)], detail)
 
-    def walk(self, path: str, *args: Any, detail: bool = False, **options: Any) -> Iterator[tuple[str, Any, Any]]:
-        """Yields the one directory, with the DIDs of its files."""
-        yield self._strip_protocol(path), _shown([], detail), self.find(path, detail=detail)
+    def walk(
+        self, path: str, maxdepth: Optional[int] = None, topdown: bool = True, on_error: Any = "omit", **options: Any
+    ) -> Iterator[tuple[str, Any, Any]]:
+        """Yields the folders of a tree, or the one directory with the DIDs of its files. Unlike
+        fsspec, it omits only what is absent."""
+        if self._in_tree(path):
+            on_error = _raise_unless_absent if on_error == "omit" else on_error
+            yield from super().walk(path, maxdepth, topdown, on_error, **options)
+        else:
+            detail = options.get("detail", False)
+            yield self._strip_protocol(path), _shown([], detail), self.find(path, detail=detail)
 
     def glob(self, path: str, maxdepth: Optional[int] = None, detail: bool = False, **options: Any) -> Any:
-        """Returns the DIDs that match. As in Rucio, * stands for any text, also with slashes."""
+        """Returns the paths in a tree that match, by fsspec's rules. Elsewhere it returns DIDs, and
+        * stands for any text, also with slashes, as in Rucio."""
+        in_tree = self._in_tree(path)
+        if in_tree and has_magic(in_tree.root):
+            raise OSError(errno.EINVAL, printable(f"{path} has a pattern for its record; a tree has only one record"))
         try:
+            if in_tree:
+                self._find(in_tree.root)  # for the warning; fsspec would only find nothing
+                return super().glob(path, maxdepth, detail=detail, **options)
             with _as_os_errors():
                 return _shown(self._shared.lookup.glob(self._strip_protocol(path)), detail)
         except FileNotFoundError as error:
@@ -228,7 +263,11 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         part of it."""
         file = self._find(rpath)
         if isinstance(file, KnownDirectory):
+            if self._in_tree(rpath):
+                Path(lpath).mkdir(parents=True, exist_ok=True)
             return
+        if isinstance(lpath, str) and Path(lpath).is_dir():  # fsspec finds no name in a DID without a slash
+            lpath = str(Path(lpath, Path(file.did.partition(":")[2]).name))
         if (other := options.get("written", {}).setdefault(lpath, file.did)) != file.did:
             text = f"{other} and {file.did} would both be {lpath}; get their dataset, or name a path for each"
             raise FileExistsError(errno.EEXIST, printable(text))
@@ -263,7 +302,8 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     def _file(self, path: str) -> KnownFile:
         if isinstance(known := self._find(path), KnownDirectory):
-            raise IsADirectoryError(errno.EISDIR, printable(f"{path} is a collection; its files are {known.path}/*"))
+            folder = self._strip_protocol(path).rstrip("/")
+            raise IsADirectoryError(errno.EISDIR, printable(f"{path} is a directory; its files are {folder}/*"))
         return known
 
     def _files(self, known: Known) -> list[KnownFile]:
@@ -320,6 +360,11 @@ def _tokens() -> Callable[[str], Optional[str]]:
             return client._storage_token(rse)
 
     return lambda rse: token_for(rse, int(time.monotonic() // TOKEN_S_MAX))
+
+
+def _raise_unless_absent(error: OSError) -> None:
+    if not isinstance(error, FileNotFoundError):
+        raise error
 
 
 def _range_in(file: KnownFile, part: slice) -> ByteRange:

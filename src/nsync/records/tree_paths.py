@@ -1,0 +1,79 @@
+"""Spells the paths of `nsync://tree/RECORD/PATH`, and arranges a record's files in folders.
+
+RECORD ends at the first slash, or for a DOI at the second. So no server has to be asked where it
+ends. Further slashes in it are written %2F (docs/user/streaming.md).
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple, Optional
+from urllib.parse import quote, unquote
+
+PREFIX = "tree/"
+"""Begins no DID, since a scope has no slash, and neither a DOI nor a record id."""
+
+_TREE_PATH = re.compile(rf"(?s){PREFIX}(?P<record>(?:(?i:doi:)?10\.[0-9.]+/)?[^/]*)/*(?P<inner>.*)")
+
+
+class TreePath(NamedTuple):
+    """Holds the parts of a path."""
+
+    root: str
+    """The path of the record's own folder, as it was written."""
+    record: str
+    inner: str
+    """The path below the root; empty for the root itself."""
+
+
+def parse(path: str) -> Optional[TreePath]:
+    """Returns the parts of a path without `nsync://`; None if it has another spelling."""
+    if found := _TREE_PATH.fullmatch(path):
+        return TreePath(PREFIX + found["record"], unquote(found["record"]), found["inner"])
+    return None
+
+
+def url_of(did: str, inner: str) -> str:
+    """Returns the URL of a path in a record."""
+    return f"nsync://{PREFIX}{quote(did, safe=':')}/{inner}"
+
+
+def fits(path: str) -> bool:
+    """Tells whether a path has one meaning, and stays in the folder to which it is copied."""
+    return "\\" not in path and {"", ".", ".."}.isdisjoint(path.split("/"))
+
+
+class FileTree:
+    """Arranges files, given the true name of each DID. A file whose name does not fit, or is that
+    of another file or of a folder, stands at the top under its percent-encoded DID."""
+
+    def __init__(self, true_names: Mapping[str, str]) -> None:
+        self.dids: dict[str, str] = {}
+        """The DID at each path."""
+        self.children: dict[str, set[str]] = {"": set()}
+        """The paths directly in each folder."""
+        paths = {did: name.lstrip("/") for did, name in true_names.items()}
+        uses = Counter(filter(fits, paths.values()))
+        folders = {folder for path in uses for folder in _folders_above(path)}
+        for did, path in sorted(paths.items()):
+            if uses[path] != 1 or path in folders:
+                path = quote(did, safe="")
+                while path in uses or path in folders or path in self.dids:
+                    path += "~"
+            self._add(path, did)
+
+    def _add(self, path: str, did: str) -> None:
+        self.dids[path] = did
+        child = path
+        for folder in _folders_above(path):
+            self.children.setdefault(folder, set()).add(child)
+            child = folder
+
+
+def _folders_above(path: str) -> Iterator[str]:
+    """Yields the folders that hold a path: the nearest first, and the root last."""
+    while path:
+        path = path.rpartition("/")[0]
+        yield path
