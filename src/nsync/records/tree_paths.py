@@ -40,7 +40,7 @@ def url_of(did: str, inner: str) -> str:
     return f"nsync://{PREFIX}{quote(did, safe=':')}/{inner}"
 
 
-def fits(path: str) -> bool:
+def _fits(path: str) -> bool:
     """Tells whether a path has one meaning, and stays in the folder to which it is copied."""
     return "\\" not in path and {"", ".", ".."}.isdisjoint(path.split("/"))
 
@@ -55,7 +55,7 @@ class FileTree:
         self.children: dict[str, set[str]] = {"": set()}
         """The paths directly in each folder."""
         paths = {did: name.lstrip("/") for did, name in true_names.items()}
-        uses = Counter(filter(fits, paths.values()))
+        uses = Counter(filter(_fits, paths.values()))
         folders = {folder for path in uses for folder in _folders_above(path)}
         for did, path in sorted(paths.items()):
             if uses[path] != 1 or path in folders:

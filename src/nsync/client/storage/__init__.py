@@ -4,7 +4,8 @@
         head = b"".join(storage.read({"rse": "DISK", "pfn": "davs://example.org/f"}, 0, 100))
 
 `https` reads HTTP and WebDAV, and `xrootd` reads `root://`. No other address is ever opened, so a
-member cannot name a file of the reader's own machine.
+member cannot name a file of the reader's own machine. `ranges` and `http_ranges` read many
+parts of a file at once.
 """
 
 from __future__ import annotations

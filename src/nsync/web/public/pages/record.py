@@ -11,7 +11,7 @@ from typing import Any, Callable, Optional
 import flask
 from rucio.common.exception import DataIdentifierNotFound, InvalidObject
 
-from nsync.records import facets, markup, pfn
+from nsync.records import facets, markup, pfn, tree_paths
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
@@ -149,6 +149,15 @@ def _linked(link: Any) -> Optional[Phrase]:
     return Phrase(text or url, markup.link(url)) if text or url else None
 
 
+def _stream_url(record: Mapping[str, Any], file: Mapping[str, Any], rows: list[dict[str, Any]]) -> str:
+    """Returns the URL of a file in the tree of its record. A file's own page gives its DID."""
+    if record["did_type"] == "FILE":
+        return f"nsync://{file['scope']}:{file['name']}"
+    tree = tree_paths.FileTree({f"{row['scope']}:{row['name']}": row["path"] for row in rows})
+    (path,) = (path for path, did in tree.dids.items() if did == f"{file['scope']}:{file['name']}")
+    return tree_paths.url_of(f"{record['scope']}:{record['name']}", path)
+
+
 def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]) -> dict[str, str]:
     """Returns what a reader can paste into a shell or into Python, by what it does."""
     where = ["--from", server, f"{record['scope']}:{record['name']}"]
@@ -160,7 +169,7 @@ def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]
         "List their addresses, for ROOT or coffea": shlex.join(["nsync", "files", *where]),
     }
     for file in [row for row in rows if row["name"].endswith(".root") and row["replicas"]][:1]:
-        path = f"nsync://{file['scope']}:{file['name']}"
+        path = _stream_url(record, file, rows)
         lines = ["import os, uproot", f"os.environ['NSYNC_FROM'] = {server!r}", f"uproot.open({path!r})"]
         commands["Read a file in Python, without a download"] = "\n".join(lines)
     return commands if rows or has_parts else {}
