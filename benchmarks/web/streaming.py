@@ -27,11 +27,11 @@ LARGE_BYTES_MAX, BLOCK_BYTES = 2_000_000_000, 1_000_000
 
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
+    instances.home()  # the helpers of the tests import Rucio
     from tests.sites import servers
     from tests.support.programs import storage_servers
     from tests.support.web.made_up_members import made_up
 
-    instances.home()  # the helpers of the tests import Rucio
     from nsync.testbed.layout import free_ports
 
     for name in ("etc", "log", "tmp"):

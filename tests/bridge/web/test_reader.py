@@ -140,6 +140,12 @@ def fs(reader):
     NsyncFileSystem.clear_instance_cache()
 
 
+@pytest.mark.parametrize("reader", ["anonymous"], indirect=True)
+def test_the_record_of_a_file_has_its_listing(reader):
+    did = text(WORLD.files(WHOLE)[0])
+    assert [reader.record(did)["file"]] == list(reader.files(did))
+
+
 @pytest.mark.parametrize("reader", ["anonymous", "guest", "user"], indirect=True)
 def test_no_file_is_absent_while_the_database_stalls(fs, monkeypatch):
     file = text(WORLD.files(WHOLE)[0])

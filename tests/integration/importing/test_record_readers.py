@@ -127,6 +127,10 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
 
     portal.run(portal.reader, "download", "1", "--true-names", "--dir", tmp_path)
     assert on_disk(tmp_path / "record-1") == on_disk(portal.folder / "open/run")
+    url = "nsync://tree/atlas.portal:record-1/0/AO2D.root"
+    assert url in portal.page("record-1")
+    stream = f"import fsspec; print(fsspec.open({url!r}).open().read(20))"
+    assert "open/run/0/AO2D.root" in succeed(portal.reader, sys.executable, "-c", stream)
     fileset = portal.run(portal.reader, "files", "1", "atlas.portal:with-1", "--fileset", "Events")
     assert [list(sample["files"]) for sample in fileset.values()] == [[file["uri"] for file in data]] * 2
 
