@@ -43,6 +43,7 @@ FAMILIES: Mapping[str, Family] = {
     "readers": Family(readers.NAMES, readers.measure, readers.GOALS),
     "downloads.speed": Family(downloads.NAMES_SPEED, downloads.measure_speed, downloads.GOALS),
     "downloads.memory": Family(downloads.NAMES_MEMORY, downloads.measure_memory, downloads.GOALS),
+    "downloads.limited": Family(downloads.NAMES_LIMITED, downloads.measure_limited, downloads.GOALS),
     "streaming": Family(streaming.NAMES, streaming.measure, streaming.GOALS),
     "uploads": Family(uploads.NAMES, uploads.measure, uploads.GOALS),
     "folders": Family(uploads.NAMES_FOLDER, uploads.measure_folder, uploads.GOALS),

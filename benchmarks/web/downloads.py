@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import subprocess
 import sys
 import time
 from collections import deque
@@ -20,7 +21,10 @@ USERS = ("reader", "account")
 _HOW = dict(zip(USERS, ("without an account", "with an account")))
 NAMES_SPEED = tuple(f"download_vs_{rival}_{who}" for rival in ("rucio", "curl") for who in USERS)
 NAMES_MEMORY = tuple(f"download_growth_mib_{who}" for who in USERS)
+NAMES_LIMITED = ("download_limited_files",)
+LIMITED_FILES, LIMITED_PER_S, LIMITED_BURST = 100, 2, 15
 GOALS = {
+    "download_limited_files": Goal(least=LIMITED_FILES),
     **{f"download_vs_rucio_{who}": Goal(least=3) for who in USERS},
     **{f"download_vs_curl_{who}": Goal(least=0.8) for who in USERS},
     **{name: Goal(most=200) for name in NAMES_MEMORY},
@@ -69,6 +73,27 @@ def measure_memory(directory: Path, entries: int) -> Iterator[Row]:
             few_mib, many_mib = (_peak_mib(did, stored, users[who], target) for did, stored in datasets)
             what = f"MiB more {_HOW[who]} for {many:,} files than for {FILES_MIN}, which take {few_mib:.0f} MiB; 9 of 10 are here already"
             yield Row(f"download_growth_mib_{who}", many_mib - few_mib, what)
+
+
+def measure_limited(directory: Path, entries: int) -> Iterator[Row]:
+    from tests.support.web import nginx_storage
+
+    contents = {f"{number}.dat": os.urandom(1000) for number in range(LIMITED_FILES)}
+    with nginx_storage.limiting(contents, LIMITED_PER_S, LIMITED_BURST) as storage:
+        began_s = time.perf_counter()
+        subprocess.run(
+            (*NSYNC, "s:d"),
+            env={**os.environ, **storage.variables},
+            cwd=directory,
+            stdout=subprocess.DEVNULL,
+            check=False,
+        )
+        spent_s, refusals = time.perf_counter() - began_s, storage.refusals()
+    arrived = [path for path in directory.glob("d/*.dat") if path.read_bytes() == contents[path.name]]
+    allowed_s = (LIMITED_FILES - LIMITED_BURST) / LIMITED_PER_S
+    limit = f"an nginx that allows {LIMITED_BURST} requests and then {LIMITED_PER_S} a second"
+    what = f"of {LIMITED_FILES} files from {limit}: {spent_s:.0f} s where it allows {allowed_s:.0f}, and {refusals} refusals"
+    yield Row("download_limited_files", len(arrived), what)
 
 
 def _seconds(command: Sequence[str], environment: Mapping[str, str], target: Path) -> float:

@@ -84,7 +84,7 @@ def checkout(tmp_path: Path) -> Checkout:
 
 
 def test_a_run_changes_nothing_unless_it_is_recorded(checkout: Checkout) -> None:
-    assert checkout.run("--quick", "downloads") == (0, ["downloads.speed", "downloads.memory"])
+    assert checkout.run("--quick", "downloads") == (0, ["downloads.speed", "downloads.memory", "downloads.limited"])
     assert checkout.git("status", "--porcelain") == ""
 
 

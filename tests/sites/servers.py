@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.nodes import LOOPBACK
+from nsync.testbed.layout import LOOPBACK
 from tests.support.plugins import left_out
 from tests.support.waiting import wait_until
 
@@ -104,8 +104,10 @@ def nginx(home: Path, port: int, tls: Certificates, path: str, node_port: int) -
     return nginx_with(home, port, tls, f"location {path}/ {{ proxy_pass http://{LOOPBACK}:{node_port}/; }}")
 
 
-def nginx_with(home: Path, port: int, tls: Certificates, directives: str) -> AbstractContextManager[None]:
-    """Serves HTTPS as `directives` say."""
+def nginx_with(
+    home: Path, port: int, tls: Certificates, directives: str, zones: str = ""
+) -> AbstractContextManager[None]:
+    """Serves HTTPS as `directives` say. `zones` declares the counters of their limits."""
     program, log = _program("nginx"), home / "log/nginx.log"
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     (home / "etc/nginx.conf").write_text(
@@ -113,6 +115,7 @@ def nginx_with(home: Path, port: int, tls: Certificates, directives: str) -> Abs
         daemon off; pid {home}/nginx.pid; error_log {log}; events {{}}
         http {{
           access_log off; {" ".join(f"{kind}_temp_path {home}/tmp/{kind};" for kind in kinds)}
+          {zones}
           server {{
             listen {LOOPBACK}:{port} ssl; ssl_certificate {tls.host}; ssl_certificate_key {tls.key};
             {directives}
