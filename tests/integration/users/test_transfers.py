@@ -37,6 +37,7 @@ def test_all_files_come_from_storage_that_limits_its_rate():
     assert here() == {f"d/{name}": data for name, data in HUNDRED.items()}
 
 
+@pytest.mark.long
 def test_all_files_are_streamed_from_storage_that_limits_its_rate():
     with reading_from(nginx_storage.limiting(HUNDRED, per_s=25, burst=15)):
         parts = NsyncFileSystem().cat_ranges([f"s:{name}" for name in HUNDRED], 1, 5)

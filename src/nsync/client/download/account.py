@@ -96,11 +96,11 @@ class AccountSources(ReplicaSources):
     def why_unreadable(self, replica: Json) -> Optional[str]:
         return None if can_read(replica["pfn"]) else self._why_not(replica["rse"], scheme_of(replica["pfn"]))
 
-    def ways(self, replica: Json) -> Sequence[ReplicaWay]:
+    def ways(self, replica: Json, size: Optional[int] = None) -> Sequence[ReplicaWay]:
         if replica.get("member"):
             return [lambda start: self._from_archive(replica)]
         pfn, impl = replica["pfn"], self._preferred_impl(replica)
-        own = list(super().ways(replica)) if can_read(pfn) else []
+        own = list(super().ways(replica, size)) if can_read(pfn) else []
         if scheme_of(pfn) in https.SCHEMES and os.environ.get(net.STORAGE_CA):
             return own  # Rucio's protocols verify no certificate
         rucios: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]

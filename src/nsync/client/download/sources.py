@@ -30,9 +30,10 @@ class ReplicaSources:
         """Returns why this machine has no way to a replica; None if it has one."""
         return why_unreadable(replica["pfn"])
 
-    def ways(self, replica: Json) -> Sequence[ReplicaWay]:
-        """Returns the ways to a replica. The next is tried if storage refuses one."""
-        return [partial(self._storage.read, replica)]
+    def ways(self, replica: Json, size: Optional[int] = None) -> Sequence[ReplicaWay]:
+        """Returns the ways to a replica of `size` bytes. The next is tried if storage refuses
+        one."""
+        return [partial(self._storage.read, replica, size=size)]
 
     def end_pause(self, replica: Json) -> None:
         """Lets the next read ask the storage of a replica, although that has failed."""

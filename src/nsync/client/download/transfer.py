@@ -211,7 +211,7 @@ class FileTransfer:
         """Tries each way to a replica. `others` are the RSEs for which it is left if it is slow."""
         self._used = replica
         refusals: list[ReplicaFailed] = []
-        for way in self._sources.ways(replica):
+        for way in self._sources.ways(replica, self._listed["bytes"]):
             try:
                 return self._checked(way, replica["rse"], part, others)
             except (StorageDown, ReplicaSlow, _Damaged):

@@ -103,7 +103,7 @@ class RangeReader:
         target.seek(0)
         target.truncate()
         checksum = file.checksum()
-        with closing(self._storage.read(_replica(place), 0, file.size + 1)) as chunks:
+        with closing(self._storage.read(_replica(place), 0, file.size + 1, file.size)) as chunks:
             for chunk in chunks:
                 target.write(chunk)
                 checksum.add(chunk)

@@ -99,7 +99,7 @@ class StorageClient:
         """Yields the bytes of a replica from `start` up to, but without, `end`. They are fewer only
         if the file ends before. Raises ReplicaFailed, or StorageDown for all files of a storage.
 
-        With the `size` of the file, any other answer is refused, such as an error page.
+        With the `size` of the file, it is unpacked if its storage sends it only compressed.
         """
         rse, pfn = replica["rse"], replica["pfn"]
         with _at_rse(rse, pfn):

@@ -3,7 +3,7 @@
     the server takes                                    the ranges are fetched
     several ranges (nginx, Apache, XRootD, dCache)      together (RFC 9110, 14.6)
     one range (S3)                                      in parallel
-    none                                                in one pass over the file
+    none, or it always compresses                       in one pass over the file
 
 A server shows its kind only by its answers. So the first request of each kind goes alone.
 """
@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Optional
 
 from nsync.client.storage.failures import ReplicaFailed, StorageBusy, StorageDown, origin
-from nsync.client.storage.https import CHUNK_BYTES, TRIES_MAX, Connections, Interrupted
+from nsync.client.storage.https import CHUNK_BYTES, TRIES_MAX, Connections, Interrupted, is_compressed
 from nsync.client.storage.ranges import ByteRange, WantedRanges, check_size
 
 RANGES_MAX = 64
@@ -129,6 +129,9 @@ class HttpFile:
 
     def _take(self, answer: Any, ranges: Sequence[ByteRange], wanted: WantedRanges) -> None:
         media_type = answer.headers.get("Content-Type", "").lower()
+        if len(ranges) == 1 and (answer.status == 416 or is_compressed(answer, self._url, self._size)):
+            self._take_unpacked(wanted)
+            return
         if answer.status == 416:
             raise ReplicaFailed(f"it is damaged: it has fewer than {self._size} bytes")
         self._takes_ranges = answer.status == 206
@@ -143,6 +146,22 @@ class HttpFile:
             if part.start > ranges[0].start:
                 raise ReplicaFailed(f"{self._host} sends another part of the file than was asked for")
             self._copy(answer, ByteRange(part.start, min(part.end, ranges[-1].end)), wanted)
+
+    def _take_unpacked(self, wanted: WantedRanges) -> None:
+        """Reads the whole of a replica that seems to have another size, if it comes compressed.
+        Nothing is taken before its size is known to be right."""
+        with self._connections.get(self._url, self._token(), "bytes=0-0") as (answer, _):
+            if answer.status == 416 or not is_compressed(answer, self._url, self._size):
+                raise ReplicaFailed(f"it is damaged: it has fewer than {self._size} bytes")
+        missing = wanted.missing()
+        unchecked, offset = WantedRanges(missing), 0
+        for chunk in self._connections.read(self._url, self._token(), 0, self._size + 1, self._size):
+            unchecked.add(offset, chunk)
+            offset += len(chunk)
+        check_size(offset, self._size)
+        for part in missing:
+            wanted.add(part.start, unchecked.bytes_of(part))
+        wanted.moved_bytes += offset - unchecked.filled_bytes()
 
     def _take_from_start(self, answer: Any, media_type: str, wanted: WantedRanges) -> None:
         if answer.length_remaining is None and not media_type.startswith("text/html"):

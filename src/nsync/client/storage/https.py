@@ -8,6 +8,7 @@ the authorities in NSYNC_STORAGE_CA. A strict client reads such storage only at 
 
 from __future__ import annotations
 
+import gzip
 import ipaddress
 import logging
 import os
@@ -16,6 +17,7 @@ import ssl
 import threading
 import time
 import warnings
+import zlib
 from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import cache
@@ -229,20 +231,30 @@ class Connections:
             if start >= true_end:
                 return
             answer = self._follow("GET", url, token, {"Range": f"bytes={start}-{true_end - 1}"}, SILENCE_S)
+        if part and file_size is not None and _may_be_compressed(answer, url, start, file_size):
+            _release(answer)  # its range is one of the compressed bytes
+            answer = self._follow("GET", url, token, {}, SILENCE_S)
         try:
             if answer.status == 416:  # the file ends before `start`
                 return
             at, size = _position(answer, start, origin(url))
-            if file_size is not None and _is_other(answer, size, file_size):
-                raise ReplicaFailed(f"{origin(url)} sends something else than the file, such as an error page")
-            while (end is None or at < end) and (chunk := answer.read(CHUNK_BYTES)):
+            body = answer
+            if file_size is not None and is_compressed(answer, url, file_size):
+                body, size = gzip.GzipFile(fileobj=answer, mode="rb"), None
+            elif answer.status == 200 and size is not None and size <= start:
+                return
+            while (end is None or at < end) and (chunk := body.read(CHUNK_BYTES)):
                 wanted = chunk[max(start - at, 0) : None if end is None else end - at]
                 at += len(chunk)
                 if wanted:
                     yield wanted
             if size is not None and at < min(size, size if end is None else end):
                 raise Interrupted(f"{origin(url)} sends only a part of the file")
-        except (exceptions.HTTPError, OSError) as error:
+        except (gzip.BadGzipFile, zlib.error) as error:
+            raise ReplicaFailed(
+                f"{origin(url)} sends the file compressed, and it cannot be unpacked ({error})"
+            ) from error
+        except (exceptions.HTTPError, OSError, EOFError) as error:
             raise _failure(origin(url), error) from error
         finally:
             _release(answer)
@@ -427,6 +439,26 @@ def _position(answer: Any, start: int, host: str) -> tuple[int, Optional[int]]:
             raise ReplicaFailed(f"{host} sends another part of the file than was asked for")
         return int(found[1]), int(found[2]) + 1 if found[3] == "*" else int(found[3])
     raise _refusal(answer, host)
+
+
+def is_compressed(answer: Any, url: str, file_size: int) -> bool:
+    """Tells whether a server has compressed a file, although it was asked not to. Some servers send
+    the same header for a file that is itself packed, so the size decides, or else the name."""
+    if answer.headers.get("Content-Encoding", "").lower() not in ("gzip", "x-gzip"):
+        return False
+    told_size = answer.headers.get("Content-Length", "")
+    if answer.status == 206:
+        told_size = answer.headers.get("Content-Range", "").rpartition("/")[2]
+    if re.fullmatch("[0-9]{1,20}", told_size):
+        return int(told_size) != file_size
+    return not urlsplit(url).path.lower().endswith((".gz", ".tgz"))
+
+
+def _may_be_compressed(answer: Any, url: str, start: int, file_size: int) -> bool:
+    """Tells whether the answer to a range may be about the compressed file, which ends earlier."""
+    if answer.status == 416:
+        return start < file_size
+    return answer.status == 206 and is_compressed(answer, url, file_size)
 
 
 def _is_other(answer: Any, told_size: Optional[int], file_size: int) -> bool:

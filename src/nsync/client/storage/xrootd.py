@@ -22,7 +22,7 @@ from tempfile import TemporaryFile
 from typing import Any, NamedTuple, Optional
 
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
-from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
+from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, ServerError, StorageDown, origin
 from nsync.client.storage.ranges import ByteRange, RemoteFile, WantedRanges, check_size
 
 SCHEMES = frozenset({"root", "roots", "xroot", "xroots"})
@@ -44,7 +44,7 @@ _NO_ANSWER = range(100, 200)
 """Holds XRootD's codes for errors of the connection (XrdClStatus.hh)."""
 _EXPIRED = 206
 _NO_LOGIN = (203, 204)
-_SERVER_SAYS = {3010: AccessRefused, 3011: FileAbsent, 3030: AccessRefused}
+_SERVER_SAYS = {3010: AccessRefused, 3011: FileAbsent, 3012: ServerError, 3024: ServerError, 3030: AccessRefused}
 """Gives the failure for a code of the server (XProtocol.hh)."""
 _OFFLINE = 8
 """The flag of a file that is on no disk (kXR_offline)."""

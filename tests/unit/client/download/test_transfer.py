@@ -7,7 +7,8 @@ import pytest
 
 from nsync.cli import progress
 from nsync.client.download import speeds
-from nsync.client.storage import patience
+from nsync.client.filesystem import NsyncFileSystem
+from nsync.client.storage import ReplicaFailed, StorageClient, patience
 from tests.support import cli
 from tests.support.waiting import wait_until
 from tests.support.web.downloading import download, here
@@ -44,6 +45,27 @@ def test_a_download_outlasts_a_failure(failure, world):
     done = cli.run("download", "s:d")
     assert done.returncode == 0 and len(here()) == len(done.stdout.splitlines()) == 8
     assert "trying again for up to 120 s" in done.stderr
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+def test_streaming_outlasts_a_failure(failure, world):
+    world.publish("s:d", {"part": b"data", "whole": b"data"})
+    world.cms.stored.clear()
+    fail_at_first(world.atlas, FAILURES[failure])
+    try:
+        files = NsyncFileSystem()
+        assert (files.cat_file("s:part", 1, 3), files.cat_file("s:whole")) == (b"at", b"data")
+    finally:
+        NsyncFileSystem.clear_instance_cache()
+
+
+@pytest.mark.parametrize(("failure", "requests"), [("500", 1), ("503", 3), ("broken", 3)])
+def test_the_client_of_verify_has_no_patience(failure, requests, world):
+    replica = world.publish("s:d", {"f": b"data"})["f"]["replicas"][0]
+    fail_at_first(world.atlas, FAILURES[failure])
+    with StorageClient(is_strict=True, backs_off=False) as storage, pytest.raises(ReplicaFailed):
+        list(storage.read(replica))
+    assert world.atlas.asked("/data/f") == requests
 
 
 def test_a_failed_file_waits_behind_the_others_and_is_given_up(world):
