@@ -43,6 +43,7 @@ class Site:
         self.atlas, self.dav, self.directory, self.patch = atlas, dav, directory, patch
         self.xrootd = XRootD(directory / "xrootd")
         patch.setenv("PATH", self.xrootd.path)
+        patch.setattr("nsync.client.storage.xrootd.find_spec", lambda name: None)  # the bindings would connect
         patch.setenv("X509_USER_PROXY", str(dav.proxy))
         for name in ("BEARER_TOKEN", "BEARER_TOKEN_FILE", "RUCIO_ACCOUNT"):
             patch.delenv(name, raising=False)
