@@ -166,7 +166,7 @@ def _options(given: dict[str, Any]) -> RemoteOptions:
     password = os.environ.get(PASSWORD) or None if given["user"] else None
     if given["user"] and not (password or given["password_file"]) and sys.stdin and sys.stdin.isatty():
         password = click.prompt(f"Password of {given['user']}", hide_input=True, err=True)
-    values = {**given, "password": password, "prefix": given["prefix"] or ""}
+    values = {**given, "password": password, "grid_ca": None, "prefix": given["prefix"] or ""}
     login = remotes.SourceLogin._make(values[name] for name in remotes.SourceLogin._fields)
     per_s = given["rate"] or (FOLLOWING_PER_S if follows else None)
     return remotes.RemoteOptions(

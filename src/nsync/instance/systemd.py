@@ -79,7 +79,7 @@ def verify_unit_text(config: Path, key: Path, arguments: Sequence[str]) -> str:
 
 def import_unit_text(config: Path, key: Path, arguments: Sequence[str]) -> str:
     """Returns the unit that runs `nsync import rucio` with these arguments."""
-    inherited, command = (*_INHERITED, "X509_USER_PROXY"), f"import rucio {_words(arguments)}"
+    inherited, command = (*_INHERITED, "X509_USER_PROXY", "X509_CERT_DIR"), f"import rucio {_words(arguments)}"
     return _unit(config, key, inherited, "nsync, import of another Rucio", command, "Nice=10\n")
 
 

@@ -57,6 +57,30 @@ def test_a_clients_file_gives_the_certificate_the_authority_and_the_host_for_log
         assert (done.returncode, f"is for {site.url}" in done.stderr) == (1, True)
 
 
+def test_the_authorities_of_the_grid_are_trusted_beside_those_of_the_clients_file(site, tmp_path, monkeypatch):
+    grid, empty, key, config = (tmp_path / name for name in ("grid", "empty", "key.pem", "rucio.cfg"))
+    grid.mkdir()
+    empty.mkdir()
+    made = "openssl req -x509 -nodes -newkey rsa:2048 -subj /CN=server -addext subjectAltName=IP:127.0.0.1"
+    subprocess.run([*made.split(), "-out", grid / "ca.pem", "-keyout", key], check=True, capture_output=True)
+    subprocess.run(["openssl", "rehash", grid], check=True, capture_output=True)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(grid / "ca.pem", key)
+    site.dataset("d", 0)
+
+    def exit_code(url, cert_dir, ca_cert, *more):
+        monkeypatch.setenv("X509_CERT_DIR", str(cert_dir))
+        config.write_text(f"[client]\nca_cert = {ca_cert}")
+        return cli.run(*site.arguments("--auth-url", url, *more), "--client-config", config).returncode
+
+    with site.server.listening(site.source, tls) as url:
+        assert exit_code(url, grid, tmp_path / "absent.pem") == 0
+        assert exit_code(url, empty, grid / "ca.pem") == 0
+        assert exit_code(url, empty, "") == 5
+        assert exit_code(url, grid, "", "--ca", str(empty)) == 5, "--ca names the only ones"
+        assert exit_code(url.replace("127.0.0.1", "localhost"), grid, "") == 5, "the host's name is checked"
+
+
 def test_an_expired_token_is_replaced_or_named(site: RemoteSite, tmp_path: Path) -> None:
     site.dataset("d", 1)
     login = {"X-Rucio-Username": "reader", "X-Rucio-Password": site.password.read_text().strip()}

@@ -8,14 +8,16 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from queue import LifoQueue
 from typing import Any, NamedTuple, Optional, TypeVar
 
 import requests  # type: ignore[import-untyped]
+from requests.adapters import HTTPAdapter  # type: ignore[import-untyped]
 
 from nsync import net
 from nsync.errors import ConfigError, NsyncError
-from nsync.importing.remote.login import SourceLogin, secret_in
+from nsync.importing.remote.login import SourceLogin, secret_in, trusting
 from nsync.net import HttpPolicy
 
 PAUSES_S = (0.2, 1.0, 3.0)
@@ -65,6 +67,20 @@ class RequestLimits(NamedTuple):
     silence_s: float = 300.0
 
 
+class _GridAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no types
+    """Trusts more authorities, beside those that a request names."""
+
+    def __init__(self, authorities: Path) -> None:
+        super().__init__()
+        self._context = trusting(authorities)
+        self._context.check_hostname = False  # urllib3 compares the name itself, also an IP address
+
+    def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
+        # Some releases of requests load their bundle into another context only if it is named.
+        super().cert_verify(conn, url, requests.certs.where() if verify is True else verify, cert)
+        conn.conn_kw["ssl_context"] = self._context
+
+
 class SourceConnection:
     """Holds the token and the open connections for one source."""
 
@@ -77,6 +93,8 @@ class SourceConnection:
         self._free: LifoQueue[requests.Session] = LifoQueue()
         for session in self._all:
             session.headers["User-Agent"] = net.USER_AGENT
+            if login.grid_ca is not None:
+                session.mount("https://", _GridAdapter(login.grid_ca))
             self._free.put(session)
         self._token: Optional[str] = None
         self._login_lock, self._turn_lock = threading.Lock(), threading.Lock()
@@ -142,7 +160,7 @@ class SourceConnection:
         except requests.RequestException as error:
             text = f"no whole answer to {path}: {net.cause_text(error)}"
             if isinstance(error, requests.exceptions.SSLError):
-                text += "; if the source has an authority of its own, give --ca"
+                text += "; if the source has an authority of its own, give --ca, or set X509_CERT_DIR"
             raise UnsureAnswer(text) from error
         finally:
             self._free.put(session)

@@ -32,6 +32,8 @@ class SourceLogin(NamedTuple):
     token_file: Optional[Path] = None
     ca: Optional[Path] = None
     password: Optional[str] = None
+    grid_ca: Optional[Path] = None
+    """The authorities of X509_CERT_DIR. They are trusted beside the others."""
 
     def __repr__(self) -> str:
         return f"SourceLogin(account={self.account!r})"
@@ -49,12 +51,24 @@ def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> So
         raise ConfigError("--key belongs to --cert, and --password-file to --user")
     if login.cert is not None:
         _check_certificate(login.cert, login.key)
-    if login.ca is not None and not login.ca.is_dir():
-        try:
-            ssl.create_default_context(cafile=login.ca)
-        except OSError as error:
-            raise ConfigError(f"{login.ca} holds no certificate of an authority in PEM: {error}") from error
+    if given.ca is None:
+        login = _with_grid_authorities(login)
+    for authorities in filter(None, (login.ca, login.grid_ca)):
+        trusting(authorities)
     return login
+
+
+def trusting(authorities: Path) -> ssl.SSLContext:
+    """Returns a context that trusts a file or folder of authorities. Raises ConfigError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        if authorities.is_dir():
+            context.load_verify_locations(capath=authorities)
+        else:
+            context.load_verify_locations(cafile=authorities)
+    except OSError as error:
+        raise ConfigError(f"{authorities} holds no certificate of an authority in PEM: {error}") from error
+    return context
 
 
 def secret_in(path: Path) -> str:
@@ -67,6 +81,18 @@ def secret_in(path: Path) -> str:
     if not text or len(text) > SECRET_BYTES_MAX or not text.isprintable():
         raise ConfigError(f"{path} should hold one line, with only the password or the token")
     return text
+
+
+def _with_grid_authorities(login: SourceLogin) -> SourceLogin:
+    """Adds X509_CERT_DIR. Rucio's client then ignores `ca_cert`, so that file need not exist.
+
+    The other authorities stay trusted, since the variable may be set only for this site's storage.
+    """
+    named = os.environ.get("X509_CERT_DIR")
+    if not named or not Path(named).exists():
+        return login
+    has_ca = login.ca is not None and login.ca.exists()
+    return login._replace(grid_ca=Path(named), ca=login.ca if has_ca else None)
 
 
 def _check_certificate(cert: Path, key: Optional[Path]) -> None:
