@@ -62,6 +62,14 @@ def test_a_cut_list_hides_no_empty_dataset_of_a_container(site: RemoteSite) -> N
     assert site.home.children(site.scope, "c") == {"empty"}
 
 
+def test_a_container_that_cannot_be_listed_fails_with_the_answer_of_the_source(site: RemoteSite) -> None:
+    site.dataset("empty", 0, None)
+    site.container("c", "empty")
+    site.server.fault = answering("/c/dids", 403)
+    found = site.run(code=3)
+    assert "answers 403" in found["dids"][0]["problems"][0]["text"] and found["warnings"] == []
+
+
 def test_no_error_and_no_empty_answer_removes_anything(site: RemoteSite) -> None:
     site.dataset("a", 2, None)
     site.dataset("empty", 0, None)
@@ -99,11 +107,10 @@ def test_an_empty_list_of_open_data_takes_no_state_and_frees_no_draft(site: Remo
     assert "draft" not in site.home.names(site.scope)
 
 
-@pytest.mark.long
-def test_a_name_that_the_source_itself_refuses_spoils_only_itself(site: RemoteSite) -> None:
-    for name in ("d", "old name"):
-        site.dataset(name, 0)
-    assert site.results(code=3) == {"d": "created", "old name": "failed"}
+def test_a_name_that_the_source_allows_no_more_is_read_and_spoils_no_other(site: RemoteSite) -> None:
+    for name in ("d", "old+name", "old name"):
+        site.dataset(name, 1)
+    assert site.results("--metadata", "all", code=4) == {"d": "created", "old+name": "created", "old name": "refused"}
 
 
 def test_a_dataset_that_changes_while_it_is_read_is_read_again(site: RemoteSite) -> None:

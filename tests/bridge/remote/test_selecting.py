@@ -8,15 +8,13 @@ import pytest
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from rucio.core import opendata, rule
-from rucio.core.account_limit import set_local_account_limit
-from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import DIDType
 from werkzeug.wrappers import Request, Response
 
 from nsync.importing.remote import reading
 from tests.support import cli
 from tests.support.bridge.remote import RemoteSite, cut, protocol
-from tests.support.databases.instances import ROOT, everything
+from tests.support.databases.instances import everything
 
 GUID = "0123456789abcdef0123456789abcdef"
 BY_SCOPE = ("--select", "scope")
@@ -26,13 +24,6 @@ def set_metadata(site: RemoteSite, name: str, **values: object) -> None:
     with site.source.session() as session:
         for key, value in values.items():
             core_did.set_metadata(InternalScope(site.scope), name, key, value, session=session)
-
-
-def add_rule(site: RemoteSite, name: str) -> str:
-    with site.source.session() as session:
-        set_local_account_limit(ROOT, get_rse_id(site.rse, session=session), -1, session=session)
-        dids = [{"scope": InternalScope(site.scope), "name": name}]
-        return str(rule.add_rule(dids, ROOT, 1, site.rse, "DATASET", None, None, False, None, session=session)[0])
 
 
 @pytest.mark.quick
@@ -111,12 +102,21 @@ def test_a_scope_publishes_no_dataset_at_private_storage_and_a_wrong_one_is_name
     assert site.at_peer() == {"open", "open.f0"}
 
 
+def test_an_option_that_matches_nothing_is_named(site: RemoteSite) -> None:
+    site.dataset("d", 1)
+    fitting = ("--scheme", "root", "--rename", f"{site.rse}={site.rse}X")
+    assert site.run(*fitting)["warnings"] == []
+    mistyped = ("--scheme", "dav", "--rse", f"{site.rse}|TYPO", "--rename", "opne=atlas.x", "--prefix", "atlas.")
+    named = [" ".join(text.split()[:2]) for text in site.run(*fitting, *mistyped)["warnings"]]
+    assert named == ["--scheme dav", "TYPO in", "--rename opne=atlas.x", "--prefix atlas."]
+
+
 def test_a_rule_selects_and_only_a_whole_answer_ends_that(site: RemoteSite) -> None:
     for name in ("block1", "block2", "block3", "unruled"):
         site.dataset(name, 1, None)
     site.container("whole", "block1", "block2", state=None)
-    on_container = add_rule(site, "whole")
-    add_rule(site, "block3")
+    on_container = site.add_rule("whole")
+    site.add_rule("block3")
     options = ("--select", "rse", "--publish", "--max-removals", "100")
     assert site.results(*options) == dict.fromkeys(["block1", "block2", "block3", "whole"], "created")
 

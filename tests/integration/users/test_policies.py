@@ -41,7 +41,7 @@ scope, dataset, name, rse = sys.argv[1:]
 client = Client()
 if scope not in client.list_scopes():
     client.add_scope(client.account, scope)
-file = {"scope": scope, "name": name, "bytes": 1, "adler32": "00000001"}
+file = {"scope": scope, "name": name, "type": "FILE", "bytes": 1, "adler32": "00000001"}
 client.add_dataset(scope, dataset, files=[file], rse=rse)
 """
 
@@ -105,16 +105,15 @@ def test_belle2_needs_other_names_for_foreign_rses(bed: Layout) -> None:
     await_datasets(belle2)
 
 
-def test_cms_refuses_foreign_scopes_and_is_told_which_rule_does(bed: Layout) -> None:
+def test_cms_refuses_foreign_names_and_is_told_which_rule_does(bed: Layout) -> None:
     cms = bed.instance("cms")
     expected = {f"RSE {lent_rse(bed.instance(name))} of {name}" for name in ("atlas", "belle2")}
     for name in ("atlas", "belle2"):
         scope, dataset, file = DATA[name]
-        expected |= {f"scope {scope}", f"{scope}:{dataset}", f"{scope}:{file}"}
+        expected |= {f"{scope}:{dataset}", f"{scope}:{file}"}
     reasons = await_causes(cms, expected)
-    assert "R_SCOPE of its policy package" in reasons["scope mc20_13TeV"]
     scope, dataset, _ = DATA["atlas"]
-    assert all(rule in reasons[f"{scope}:{dataset}"] for rule in ("R_SCOPE", "R_NAME")), "both lines must change"
+    assert "R_NAME of its policy package" in reasons[f"{scope}:{dataset}"]
 
 
 def test_the_producer_fills_each_instance_with_the_names_of_its_experiment(bed: Layout) -> None:

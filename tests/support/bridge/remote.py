@@ -12,7 +12,8 @@ from typing import Any, NamedTuple, Optional
 
 from flask import Flask
 from rucio.common.types import InternalScope
-from rucio.core import replica, rse
+from rucio.core import replica, rse, rule
+from rucio.core.account_limit import set_local_account_limit
 from rucio.db.sqla import session as rucio_session
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.web.rest.flaskapi.v1.main import DEFAULT_ENDPOINTS, apply_endpoints
@@ -111,6 +112,13 @@ class RemoteSite(NamedTuple):
         with self.source.session() as session:
             rse_id = rse.get_rse_id(at or self.rse, session=session)
             replica.add_replicas(rse_id, [{**one, "adler32": "00000001"} for one in files], ROOT, session=session)
+
+    def add_rule(self, name: str, at: str = "") -> str:
+        dids, at = [{"scope": InternalScope(self.scope), "name": name}], at or self.rse
+        with self.source.session() as session:
+            set_local_account_limit(ROOT, rse.get_rse_id(at, session=session), -1, session=session)
+            expression = f"{at}=True"  # the generic schema takes no name with small letters by itself
+            return str(rule.add_rule(dids, ROOT, 1, expression, "DATASET", None, None, False, None, session=session)[0])
 
     def dataset(self, name: str, files: int = 2, state: Optional[str] = "PUBLIC", scope: str = "") -> None:
         """Makes a closed dataset at the source. Its files are at a private RSE too."""

@@ -36,6 +36,7 @@ class SourceCurator:
     def __init__(self, source: Instance, rng: Random, has_states: bool, tell: Callable[[str, Seen], None]) -> None:
         self._source, self._rng, self._has_states, self._tell = source, rng, has_states, tell
         self._numbers, self._seen = count(1), Seen()
+        self.lost_files: set[str] = set()
 
     def step(self) -> None:
         """Takes one step that fits, and that Rucio allows."""
@@ -161,6 +162,7 @@ class SourceCurator:
         with self._transaction(f"{name} is lost everywhere") as session:
             for (rse_id,) in rses:
                 replica.delete_replicas(rse_id.replace("-", ""), _named([name]), session=session)
+            self.lost_files.add(name)
 
     # ---- their parts
 

@@ -122,7 +122,8 @@ class ImportHistory:
         is_still = before is self.oracle.source and not any(one.is_open for one in before.values())
         # Nothing proves that the list of a scope is whole, or that a container has no empty child.
         is_proven = self._select == "open-data" and all(has_files(before, name) for name in before)
-        if code == 0 and is_still and (is_proven or weather == Weather()) and not json.loads(report)["read_before"]:
+        is_done = code == 0 or (code == 4 and _tells_only_of_lost_files(json.loads(report)))
+        if is_done and is_still and (is_proven or weather == Weather()) and not json.loads(report)["read_before"]:
             self.oracle.require_equal()
             return True
         return False
@@ -185,7 +186,7 @@ class ImportHistory:
     def _changed(self, what: str, seen: Seen) -> None:
         self.events.append(f"source: {what}")
         self.counts["changes"] += 1
-        self.oracle.source_is(seen)
+        self.oracle.source_is(seen, self.curator.lost_files)
 
     def _look(self) -> None:
         """Lets the peer take what was imported, and judges it after each step of its node."""
@@ -197,6 +198,11 @@ class ImportHistory:
                 return
             self.counts["looks"] += 1
             self.oracle.peer_is(seen_at(self._peer, SCOPE))
+
+
+def _tells_only_of_lost_files(report):
+    codes = {problem["code"] for outcome in report["dids"] for problem in outcome["problems"]}
+    return codes - {"skipped"} == {"lost"}
 
 
 @contextmanager

@@ -10,6 +10,9 @@ added to them, and no more is asked of them until they are PUBLIC again.
 
 Rucio counts the files in a container, and not its children. So a list that was cut can hide a
 child without files until the next round.
+
+A file that the source has lost stays attached at the peer, if it was imported in time. So only its
+replicas are judged here; tests/bridge/remote/test_lost_files.py tests the rest.
 """
 
 from __future__ import annotations
@@ -133,6 +136,13 @@ def _is_whole(name: str, one: SeenCollection, source: Seen, is_public: bool) -> 
     return not is_public or not any(one.is_dataset or has_files(source, child) for child in lacking)
 
 
+def _without(seen: Seen, files: Collection[str]) -> Seen:
+    return {
+        name: collection._replace(content=frozenset(child for child in collection.content if child[0] not in files))
+        for name, collection in seen.items()
+    }
+
+
 class PeerOracle:
     """Remembers each state of the source, and the last one of the peer."""
 
@@ -140,6 +150,7 @@ class PeerOracle:
         self._select = select
         self._versions: list[Seen] = [{}]
         self._first = 0
+        self._lost_files: Collection[str] = ()
         self.peer: Seen = {}
         self.lost = 0
         """Counts what the peer has rightly lost."""
@@ -148,9 +159,11 @@ class PeerOracle:
     def source(self) -> Seen:
         return self._versions[-1]
 
-    def source_is(self, seen: Seen) -> None:
-        """Notes the source after a transaction."""
-        self._versions.append(seen)
+    def source_is(self, seen: Seen, lost_files: Collection[str]) -> None:
+        """Notes the source after a transaction, and all files that it has lost so far."""
+        self._lost_files = set(lost_files)
+        self._versions = [_without(version, lost_files) for version in (*self._versions, seen)]
+        self.peer = _without(self.peer, lost_files)
 
     def round_begins(self) -> None:
         """Notes that the import can no longer see an earlier state of the source."""
@@ -158,6 +171,7 @@ class PeerOracle:
 
     def peer_is(self, seen: Seen) -> None:
         """Checks the first three promises."""
+        seen = _without(seen, self._lost_files)
         public = offered(seen, "open-data", ())
         for name, one in seen.items():
             is_whole = any(_is_whole(name, one, version, name in public) for version in self._versions)

@@ -8,6 +8,7 @@
     plan.py        which DIDs are selected now, and which are gone
     reading.py     reads them whole, several at a time, into temporary files
     removals.py    counts what a change would take away, and decides whether it may
+    lost_files.py  tells the files that the source has lost from those that were detached
     rounds.py      plans, reads and writes, once
     remotes.py     runs the rounds; lists, approves and forgets sources
     tables.py      stores the sources, and when each DID was read

@@ -15,6 +15,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from email.utils import parsedate_to_datetime
 from typing import Any, NamedTuple, Optional, TypeVar
 from urllib.parse import quote
 
@@ -42,6 +44,13 @@ LISTINGS_MAX = 5
 _ROW = "did_type is_open length bytes created_at updated_at closed_at"
 _FILE = "parent_scope parent_name scope name bytes guid events"
 _FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
+_NO_DECODE = "its Apache needs 'AllowEncodedSlashes NoDecode', and its Rucio RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE=true"
+_CMS_NAMES = {
+    "FILE": re.compile(r"/store/.+"),
+    "DATASET": re.compile(r"(/[^/#]+){3}#.+"),
+    "CONTAINER": re.compile(r"(/[^/#]+){3}"),
+}
+"""Gives the form that CMS's schema demands of the names of each type."""
 
 T = TypeVar("T")
 
@@ -80,14 +89,16 @@ class RucioCalls:
 
     def rows(self, dids: Sequence[Did]) -> dict[Did, SourceRow]:
         """Returns the rows of those DIDs that exist. The source has denied each of the others."""
-        found: dict[Did, SourceRow] = {}
+        return {did: _row(columns) for did, columns in self.columns(dids).items()}
+
+    def columns(self, dids: Sequence[Did]) -> dict[Did, Any]:
+        """Returns the same as `rows`, with all columns as the source sends them."""
+        found: dict[Did, Any] = {}
 
         def ask() -> None:
             for _ in range(LISTINGS_MAX):
                 lacking = [did for did in dids if did not in found]
-                body = {"dids": _named(lacking), "inherit": False, "plugin": "DID_COLUMN"}
-                lines = self.connection.lines("/dids/bulkmeta", body=body, keys=_ROW) if lacking else ()
-                if not (new := {did_of(line): _row(line) for line in lines}):
+                if not lacking or not (new := self._metadata(lacking, "DID_COLUMN", _ROW)):
                     break
                 found.update(new)
             if any(did not in found and not self.is_gone(did) for did in dids):
@@ -95,6 +106,26 @@ class RucioCalls:
 
         self.connection.patiently(ask)
         return found
+
+    def _metadata(self, dids: Sequence[Did], plugin: str, keys: str = "") -> dict[Did, Any]:
+        """Asks once for the metadata of DIDs. The caller must prove that none is left out.
+
+        Rucio checks this request by its rules for new DIDs, which an older name may break. Such a
+        DID is found by halving the list, and is asked for by its URL, where no schema applies.
+        """
+        body = {"dids": list(map(_typed, dids)), "inherit": False, "plugin": plugin}
+        try:
+            return {did_of(line): line for line in self.connection.lines("/dids/bulkmeta", body=body, keys=keys)}
+        except SourceRefusal as error:
+            if error.kind != "InvalidObject":
+                raise
+        if len(dids) > 1:
+            middle = len(dids) // 2
+            return self._metadata(dids[:middle], plugin, keys) | self._metadata(dids[middle:], plugin, keys)
+        (did,) = dids
+        if self.is_gone(did):
+            return {}
+        return {did: self.connection.document(f"/dids/{_path(did)}/meta", {"plugin": plugin}, keys) or {}}
 
     def is_gone(self, did: Did) -> bool:
         """Tells whether the source says that this very DID does not exist."""
@@ -114,8 +145,7 @@ class RucioCalls:
         except SourceRefusal as error:
             if "/" in did.name and f"'{did}'" not in error.message:
                 raise UnfitData(
-                    f"the source's server cannot read this name in a URL ({error}); its Apache needs"
-                    " 'AllowEncodedSlashes NoDecode', and its Rucio RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE=true"
+                    f"the source's server cannot read this name in a URL ({error}); {_NO_DECODE}"
                 ) from error
             raise
         if did_of(found) != did:
@@ -126,6 +156,17 @@ class RucioCalls:
         """Returns the content of a container; with `ever`, what was detached from it."""
         listing = "dids/history" if ever else "dids"
         return set(map(did_of, self.connection.lines(f"/dids/{_path(did)}/{listing}")))
+
+    def detached_before_closing(self, dataset: Did) -> set[Did]:
+        """Returns the files that had left a dataset when it was last closed. Rucio sends whole
+        seconds, so a file that left in that very second is not among them."""
+        columns = self.columns([dataset]).get(dataset)
+        if columns is None or not columns["closed_at"]:
+            return set()
+        closed_at, path = _time(columns["closed_at"]), f"/dids/{_path(dataset)}/dids/history"
+        detached = self._until_steady(lambda: map(_detachment, self.connection.lines(path, keys="deleted_at")))
+        since = {did for did, when in detached if not when or _time(when) >= closed_at}
+        return {did for did, _ in detached} - since
 
     def files(self, dids: Sequence[Did]) -> Iterator[Any]:
         """Yields a line for each file of these datasets. Rucio reads each in one statement."""
@@ -147,8 +188,7 @@ class RucioCalls:
         """Returns the same for several DIDs, in one request where the source can."""
         if not release.lists_json_in_bulk(self.release):
             return {did: self.json_keys(did) for did in dids}
-        body = {"inherit": False, "plugin": "JSON"}
-        found = self.connection.patiently(lambda: self._line_for_each("/dids/bulkmeta", dids, body))
+        found = self.connection.patiently(lambda: _for_each(dids, "/dids/bulkmeta", self._metadata(dids, "JSON")))
         return {
             did: {key: metadata[key] for key in metadata if key not in ("scope", "name")}
             for did, metadata in found.items()
@@ -158,14 +198,9 @@ class RucioCalls:
         """Returns the line of each file, with its replicas at these RSEs in any state."""
         asked = {"rse_expression": "|".join(sorted(rses)), "schemes": sorted(schemes), "domain": "wan"}
         plain = {"all_states": True, "ignore_availability": True, "resolve_archives": False, "sort": "random"}
-        return self._line_for_each("/replicas/list", files, {**asked, **plain}, "bytes adler32 md5 rses")
-
-    def _line_for_each(self, path: str, dids: Sequence[Did], body: Mapping[str, Any], keys: str = "") -> dict[Did, Any]:
-        lines = self.connection.lines(path, body={"dids": _named(dids), **body}, keys=keys)
-        found = {did_of(line): line for line in lines}
-        if found.keys() != set(dids):
-            raise UnsureAnswer(f"{path} has answered for {len(found)} of {len(set(dids))} files")
-        return found
+        body = {"dids": _named(files), **asked, **plain}
+        lines = self.connection.lines("/replicas/list", body=body, keys="bytes adler32 md5 rses")
+        return _for_each(files, "/replicas/list", {did_of(line): line for line in lines})
 
     # ---- what marks data as open
 
@@ -185,6 +220,11 @@ class RucioCalls:
             if error.kind == "OpenDataDataIdentifierNotFound" and f" {did} " in error.message:
                 return None
             self.count(did, "NONE")  # says so if the name is the cause
+            if error.status == 404 and not error.kind and "/" in did.name:
+                raise UnfitData(
+                    f"the source's server cannot read this name in a URL of open data ({error}); {_NO_DECODE}. If it"
+                    " has no open-data states, give --no-states"
+                ) from error
             raise
         return OpenDataValues(found["state"], found.get("meta") or None, found.get("doi"), found.get("record_id"))
 
@@ -277,12 +317,40 @@ def did_of(line: Any) -> Did:
         raise UnsureAnswer(f"the source has sent {fields.show(line)} in place of a DID") from error
 
 
+def _for_each(dids: Sequence[Did], path: str, found: dict[Did, Any]) -> dict[Did, Any]:
+    """Returns an answer that has a line for each DID. Raises UnsureAnswer for any other."""
+    if found.keys() != set(dids):
+        raise UnsureAnswer(f"{path} has answered for {len(found)} of {len(set(dids))} files")
+    return found
+
+
+def _time(text: str) -> datetime:
+    try:
+        return parsedate_to_datetime(text)
+    except (TypeError, ValueError) as error:
+        raise UnsureAnswer(f"the source has sent {fields.show(text)} in place of a time") from error
+
+
+def _detachment(line: Any) -> tuple[Did, Optional[str]]:
+    return did_of(line), line["deleted_at"]
+
+
 def _lock(line: Any) -> tuple[Did, str]:
     return did_of(line), line["rule_id"]
 
 
 def _named(dids: Iterable[Did]) -> list[dict[str, str]]:
     return [{"scope": did.scope, "name": did.name} for did in dids]
+
+
+def _typed(did: Did) -> dict[str, str]:
+    """Names a DID for /dids/bulkmeta. CMS's schema demands the type that fits the name, and the
+    list of open data tells none. Rucio itself ignores the type, so it does no harm elsewhere."""
+    named = {"scope": did.scope, "name": did.name}
+    for did_type, form in _CMS_NAMES.items():
+        if form.fullmatch(did.name):
+            return {**named, "type": did_type}
+    return named
 
 
 def _path(did: Did) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from nsync.core.charter.charter import Charter, Instance
@@ -46,6 +47,7 @@ class LocalScopes:
         self._choice, self._charter, self._me = choice, charter, me
         self._names: dict[str, str] = {}
         self._sources: dict[str, str] = {}
+        self._met: set[str] = set()
 
     def did(self, did: Did) -> Did:
         """Returns the name that a DID has here. Raises UnfitData."""
@@ -54,6 +56,7 @@ class LocalScopes:
     def scope(self, scope: str) -> str:
         """Returns the name that a scope has here. Raises UnfitData."""
         if scope not in self._names:
+            self._met.add(scope)
             name = self.wanted(scope)
             if not self._is_ours(name):
                 organisation = self._charter.organisation(self._me.organisation)
@@ -70,6 +73,23 @@ class LocalScopes:
     def wanted(self, scope: str) -> str:
         """Returns the name that the options give to a scope, whether or not it can have it."""
         return dict(self._choice.renames).get(scope) or (scope if self._is_ours(scope) else self._choice.prefix + scope)
+
+    def at_source(self, name: str) -> set[str]:
+        """Returns the scopes of the source that can have this name here; only one, once it was
+        met."""
+        if name in self._sources:
+            return {self._sources[name]}
+        candidates = {name, name.removeprefix(self._choice.prefix), *dict(self._choice.renames)}
+        return {scope for scope in candidates if scope and self.wanted(scope) == name}
+
+    def unused_options(self, rses: Collection[str]) -> Iterator[str]:
+        """Says which options have given a name to no scope that was met, and to none of `rses`."""
+        renames, prefix = dict(self._choice.renames), self._choice.prefix
+        for old, new in sorted(renames.items()):
+            if old not in self._met and old not in rses:
+                yield f"--rename {old}={new} matches no selected scope or RSE; is {old} its name at the source?"
+        if prefix and all(scope in renames or self._is_ours(scope) for scope in self._met):
+            yield f"--prefix {prefix} changes no scope: each is renamed, or has a prefix of your organisation"
 
     def _is_ours(self, scope: str) -> bool:
         return self._charter.is_home(self._me, scope)

@@ -250,7 +250,8 @@ class Planner:
 
     def _prove(self) -> None:
         """Compares what was listed in each container with the sums of the source."""
-        doubted = [did for did, agrees in self._each(sorted(self._unproven), self._agrees).items() if not agrees]
+        listed = sorted(self._unproven - self.failed.keys())  # one that has failed keeps its cause
+        doubted = [did for did, agrees in self._each(listed, self._agrees).items() if not agrees]
         self._unproven.clear()
         for did in doubted:
             self.failed[did] = MISCOUNTED

@@ -80,6 +80,15 @@ class SpooledFiles:
         """Counts the "files", their "replicas", and the files that are "nowhere"."""
         self.misfits: Counter[str] = Counter()
         """Counts by RSE the replicas whose address is not understood."""
+        self.lost: list[Did] = []
+        """Names those of the files that the source has lost."""
+
+    def add_lost(self, files: Sequence[ImportedFile]) -> None:
+        """Adds files that the source has lost. They have no replica."""
+        rows = [(file.scope, file.name, file.bytes, file.adler32, file.md5, (), file.metadata) for file in files]
+        self.parts.append(self._spool.put(rows))
+        self.counts.update(files=len(files), nowhere=len(files))
+        self.lost += [Did(file.scope, file.name) for file in files]
 
     def __iter__(self) -> Iterator[ImportedFile]:
         for part in self.parts:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cache
+from typing import NamedTuple
 
 from sqlalchemy import select
 
@@ -26,8 +27,16 @@ ROWS_MAX = 10_000
 """Limits the rows that are in memory at a time."""
 
 
-def losses(database: RucioDatabase, did: Did, files: Iterable[ImportedFile]) -> Amount:
-    """Counts the files and replicas that were imported with `did`, and that `files` lack."""
+class Unlisted(NamedTuple):
+    """Holds what was imported with a DID, and what the source lists no more."""
+
+    files: dict[Did, bytes]
+    """The files by their names here, each with the encoded values that the import has written."""
+    replicas: int
+
+
+def unlisted(database: RucioDatabase, did: Did, files: Iterable[ImportedFile]) -> Unlisted:
+    """Finds the files and replicas that were imported with `did`, and that `files` lack."""
     staying = {
         hash((file.scope, file.name, rse))
         for file in files
@@ -36,16 +45,17 @@ def losses(database: RucioDatabase, did: Did, files: Iterable[ImportedFile]) -> 
     items, parts = schema.imported.c, schema.imported_part.c
     query = select(parts.scope, parts.name, parts.stated).join(schema.imported, items.id == parts.item)
     query = query.where(items.scope == internal(did.scope), items.name == did.name, parts.is_listed)
-    lost_files = lost_replicas = 0
+    gone_files, gone_replicas = {}, 0
     with database.reading() as tx:
         names = cache(lambda rse_id: tx.rows.rses([rse_id])[rse_id].name)
         with tx.session.execute(query.execution_options(yield_per=ROWS_MAX)) as rows:
             for stored, name, stated in rows:
                 scope = external(stored)
-                lost_files += hash((scope, name, None)) not in staying and Did(scope, name) != did
+                if hash((scope, name, None)) not in staying and Did(scope, name) != did:
+                    gone_files[Did(scope, name)] = stated
                 rses = [names(key.removeprefix(AT)) for key, _ in codec.load(stated) if key.startswith(AT)]
-                lost_replicas += sum(hash((scope, name, rse)) not in staying for rse in rses)
-    return Amount(0, lost_files, lost_replicas)
+                gone_replicas += len([rse for rse in rses if hash((scope, name, rse)) not in staying])
+    return Unlisted(gone_files, gone_replicas)
 
 
 def lately_removed(record: SourceRecord, now_ms: int) -> Amount:

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace.fields import CONTAINER, SUSPENDED
 from nsync.core.namespace.keys import Did
-from nsync.importing.remote import removals, tables
+from nsync.importing.remote import lost_files, removals, tables
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import COLLECTIONS, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError
@@ -119,7 +119,7 @@ class ImportRound:
         planner, storage, selected = self._plan(asking)
         self._reader = SourceReader(self._calls, asking, storage, self._terms.choice, self._scopes)
         report.selected, report.files_read = len(selected), lambda: self._reader.files_read
-        for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in selected}):
+        for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in (*selected, *planner.failed)}):
             report.warnings.append(f"nothing is selected in --scope {scope}; is that its name at the source?")
         due = self._due(selected.values())
         report.due, report.read_before, now_s = len(due), len(selected) - len(due), time.monotonic()
@@ -128,6 +128,7 @@ class ImportRound:
         if self._reader.given_up is not None:
             raise self._reader.given_up
         self._warn_of_file_metadata()
+        self._warn_of_unused_names(storage)
         going = [Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._going]
         amount = total([*going, *(amount for _, amount in self._held.values())])
         if not any(amount) or self._terms.may_remove(holds, amount, planner.is_unproven):
@@ -147,7 +148,7 @@ class ImportRound:
                 report.add(outcome)
         self._store(suspended)
         storage = SourceStorage(calls, self._terms.choice)
-        report.warnings += storage.left_out
+        report.warnings += storage.left_out + storage.unused_options
         self._importer.storage(list(storage.rses.values()))
         selected = planner.selected(storage.names)
         for _ in range(PLANS_MAX - 1):
@@ -256,22 +257,36 @@ class ImportRound:
         planned, did = read.planned, self._local(read.planned.did)
         if did not in self._here:
             return False
-        is_container = planned.row.did_type == CONTAINER
-        lost = Amount() if is_container else removals.losses(self._database, did, read.files)
-        if lost.replicas and read.files.misfits:
+        try:
+            going = Amount() if planned.row.did_type == CONTAINER else self._keep_lost_files(read)
+        except (SourceError, UnfitData) as error:
+            self._leave(planned, FAILED, f"it lacks files, and it is not known whether they are lost: {error}")
+            return True
+        if going.replicas and read.files.misfits:
             self._leave(planned, FAILED, f"{_misfits(read)}, so it is not known which are lost")
-        elif did in allowed and not lost.is_within(allowed[did]):
+        elif did in allowed and not going.is_within(allowed[did]):
             self._leave(planned, FAILED, "it has lost more at the source while it was read")
-        elif did not in allowed and (any(lost) or self._lets_go(planned)):
-            self._held[did] = (planned, lost)
+        elif did not in allowed and (any(going) or self._lets_go(planned)):
+            self._held[did] = (planned, going)
         else:
             return False
         return True
+
+    def _keep_lost_files(self, read: ReadDid) -> Amount:
+        """Adds the files that the source has lost to those that were read. Returns what would still
+        go here, which includes their replicas. Raises SourceError and UnfitData."""
+        unlisted = removals.unlisted(self._database, self._local(read.planned.did), read.files)
+        lost = lost_files.find(self._calls, self._scopes, read, list(unlisted.files))
+        for files in lost_files.without_replicas(self._database, {did: unlisted.files[did] for did in lost}):
+            read.files.add_lost(files)
+        return Amount(0, len(unlisted.files) - len(read.files.lost), unlisted.replicas)
 
     def _written(self, read: ReadDid, outcome: ImportOutcome) -> SourceDid:
         planned, counts, report = read.planned, read.files.counts, self._report
         if read.files.misfits:
             outcome = outcome._replace(notes=(*outcome.notes, ("address", f"{_misfits(read)}; they are left out")))
+        if read.files.lost:
+            outcome = outcome._replace(notes=(*outcome.notes, ("lost", _lost(read.files.lost))))
         report.add(outcome)
         if outcome.result == REFUSED:
             return self._row(planned)._replace(
@@ -300,6 +315,12 @@ class ImportRound:
     def _row(self, planned: PlannedDid) -> SourceDid:
         did = self._local(planned.did)
         return self._rows.get(did) or SourceDid(did, planned.did.scope, planned.row.did_type)
+
+    def _warn_of_unused_names(self, storage: SourceStorage) -> None:
+        """Warns only after a round that has read all, since any file may have another scope."""
+        report = self._report
+        if report.selected and not (report.read_before or report.is_cut or report.results[FAILED]):
+            report.warnings += self._scopes.unused_options(storage.names)
 
     def _warn_of_file_metadata(self) -> None:
         did = self._reader.sample
@@ -347,6 +368,13 @@ class ImportRound:
         if values and not self._importer.dry_run:
             with self._database.engine.begin() as connection:
                 write(connection, self._importer.source, values)
+
+
+def _lost(files: Sequence[Did]) -> str:
+    return (
+        f"the source has lost {counted(len(files), 'file')}, such as {files[0]}, which only mirrors can serve now;"
+        " restore what is lost there, or accept the loss by opening and closing the dataset there"
+    )
 
 
 def _misfits(read: ReadDid) -> str:

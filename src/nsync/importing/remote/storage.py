@@ -17,6 +17,7 @@ from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.writer.items import ImportedReplica, ImportedRse
 from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.host.naming_rules import is_valid
 from nsync.rucio_bridge.storage import limits
 from nsync.rucio_bridge.tables import rse_rows
 
@@ -40,9 +41,12 @@ class SourceStorage:
         """The RSEs with their names here, by their names at the source."""
         if not self.rses:
             raise ConfigError(f"no RSE of --rse {choice.rse} can be used: {'; '.join(self.left_out)}")
+        self._require_valid_names()
         readable = [[protocol for protocol in rse.protocols if protocol.wan is not None] for rse in self.rses.values()]
         self.best_schemes = {min(protocols, key=lambda protocol: protocol.wan or 0).scheme for protocols in readable}
         self.all_schemes = {protocol.scheme for protocols in readable for protocol in protocols}
+        self.unused_options = list(self._unused_options(calls, choice))
+        """Which values of --rse and --scheme match nothing."""
         self._heads = {
             name: sorted({head for protocol in rse.protocols for head in _heads(protocol)}, key=len, reverse=True)
             for name, rse in self.rses.items()
@@ -60,6 +64,31 @@ class SourceStorage:
                 else:
                     misfits.append(rse)
         return tuple(found), misfits
+
+    def _require_valid_names(self) -> None:
+        """Raises ConfigError for names such as T3_CH_CERN_OpenData: most schemas allow only
+        capitals."""
+        refused = {name: rse.name for name, rse in self.rses.items() if not is_valid("rse", rse.name)}
+        if refused:
+            options = [
+                f"--rename {name}={here.upper() if is_valid('rse', here.upper()) else 'NAME'}"
+                for name, here in refused.items()
+            ]
+            raise ConfigError(
+                f"this Rucio's schema does not allow {', '.join(refused.values())} as the name of an RSE; give"
+                f" {' '.join(options)}"
+            )
+
+    def _unused_options(self, calls: RucioCalls, choice: SourceChoice) -> Iterator[str]:
+        for scheme in sorted(set(choice.schemes) - self.all_schemes):
+            yield f"--scheme {scheme} matches no protocol for reading at --rse {choice.rse}"
+        is_plain_union = "|" in choice.rse and not re.search(r"[()&\\]", choice.rse)
+        if is_plain_union:
+            for part in sorted(set(choice.rse.split("|")) - set(self.names)):
+                try:
+                    calls.rses(part)
+                except ConfigError:
+                    yield f"{part} in --rse matches no RSE at the source"
 
     def _path(self, rse: str, pfn: str) -> Optional[str]:
         head = next((prefix for prefix in self._heads[rse] if pfn.startswith(prefix)), None)
