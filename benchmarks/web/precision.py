@@ -26,7 +26,7 @@ QUERIES: dict[str, dict[str, str]] = {
     "5.02 tev": {"energy": '"5.02TeV'},
     "900 GeV": {"energy": '"0.9TeV'},
     "ATLAS 13 TeV": {"experiment": "ATLAS", "energy": '"13TeV'},
-    "higgs 8 TeV": {"subject": "higgs", "energy": '"8TeV'},
+    "higgs 7 TeV": {"subject": "higgs", "energy": '"7TeV'},
     "CMS collision 2012": {"experiment": "CMS", "type": "Collision", "date_created": "2012"},
     "DELPHI 1994": {"experiment": "DELPHI", "date_created": "1994"},
     "ALICE Pb-Pb": {"experiment": "ALICE", "energy": "Pb-?Pb"},

@@ -21,12 +21,14 @@ NAMES = (
     "search_growth_worst",
     "search_by_filter_ms",
     "public_files_per_s",
+    "search_with_facets_growth",
 )
 GOALS = {
     "search_growth_median": Goal(most=2),
     "search_growth_worst": Goal(most=2),
+    "search_with_facets_growth": Goal(most=3),
 }
-RECORDS_MAX, LISTED_MAX, PAGE, ROUNDS, REPEATS, SCOPE = 100_000, 20_000, 20, 7, 5, "atlas.records"
+RECORDS_MAX, LISTED_MAX, PAGE, ROUNDS, REPEATS, SCOPE = 100_000, 20_000, 20, 7, 5, "portal"
 
 VOCABULARY = [f"w{''.join(chr(98 + int(digit)) for digit in str(n))}q" for n in range(30_000)]
 """Holds the words of the records, the commonest one first."""
@@ -67,28 +69,62 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
 
 
 def _search(many: int) -> Iterator[Row]:
-    """Takes turns between the two databases, so that the load of the machine counts for both."""
-    from tests.support.web.guest_server import serving
-
-    spent: dict[tuple[str, int], list[float]] = {}
     with instances.on_postgres("atlas") as small, instances.on_postgres("cms") as large:
         sizes = {many // 10: small, many: large}
         for size, instance in sizes.items():
             add_records(instance, _made_up(size))
-        for _ in range(ROUNDS):
-            for size, instance in sizes.items():
-                with serving(instance) as client:
-                    for name, ranks in QUERIES.items():
-                        asked = {"text": " ".join(VOCABULARY[rank] for rank in ranks), "limit": PAGE}
-                        _get(client, "records", asked)  # the connection is new, and has no caches yet
-                        times = [_seconds(_get, client, "records", asked) for _ in range(REPEATS)]
-                        spent.setdefault((name, size), []).extend(times)
-        with serving(large) as client:
-            filter_s = min(_seconds(_get, client, "records", {"filters": "keywords=none"}) for _ in range(REPEATS))
+        yield from _first_pages(sizes)
+        yield _with_facets(sizes)
+
+
+def _by_words() -> dict[str, dict[str, str]]:
+    return {name: {"text": " ".join(VOCABULARY[rank] for rank in ranks)} for name, ranks in QUERIES.items()}
+
+
+def _median_ms(sizes: dict[int, Any], searches: dict[str, dict[str, str]]) -> dict[tuple[str, int], float]:
+    """Takes turns between the two databases, so that the load of the machine counts for both."""
+    from tests.support.web.guest_server import serving
+
+    spent: dict[tuple[str, int], list[float]] = {}
+    for _ in range(ROUNDS):
+        for size, instance in sizes.items():
+            with serving(instance) as client:
+                for name, search in searches.items():
+                    asked = {**search, "limit": PAGE}
+                    _get(client, "records", asked)  # the connection is new, and has no caches yet
+                    times = [_seconds(_get, client, "records", asked) for _ in range(REPEATS)]
+                    spent.setdefault((name, size), []).extend(times)
     ms = {key: statistics.median(times) * 1000 for key, times in spent.items()}
+    for name in searches:
+        say(f"{name}: {ms[name, min(sizes)]:.1f} ms, then {ms[name, max(sizes)]:.1f} ms")
+    return ms
+
+
+def _with_facets(sizes: dict[int, Any]) -> Row:
+    searches = {
+        **_by_words(),
+        "all records": {},
+        "one facet": {"facet.experiment": "ALICE"},
+        "three facets": {"facet.experiment": "ALICE", "facet.year": "2012", "facet.format": "csv"},
+        "a word and a facet": {"text": VOCABULARY[20], "facet.experiment": "ATLAS"},
+        "a phrase of common words": {"text": f'"{VOCABULARY[20]} {VOCABULARY[60]}"'},
+        "a beginning": {"text": f"{VOCABULARY[500][:-1]}*"},
+        "one of two words without a third": {"text": f"{VOCABULARY[60]} OR {VOCABULARY[500]} -{VOCABULARY[20]}"},
+    }
+    ms = _median_ms(sizes, {name: {**search, "counts": "true"} for name, search in searches.items()})
+    growth = {name: ms[name, max(sizes)] / ms[name, min(sizes)] for name in searches}
+    worst = max(growth, key=growth.__getitem__)
+    what = f"times as long with its facets among ten times the records, for {worst}, which grows most"
+    return Row(NAMES[5], growth[worst], f"{what}; median of {len(growth)}: {statistics.median(growth.values()):.2g}")
+
+
+def _first_pages(sizes: dict[int, Any]) -> Iterator[Row]:
+    from tests.support.web.guest_server import serving
+
+    many, ms = max(sizes), _median_ms(sizes, _by_words())
+    with serving(sizes[many]) as client:
+        filter_s = min(_seconds(_get, client, "records", {"filters": "keywords=none"}) for _ in range(REPEATS))
     growth = {name: ms[name, many] / ms[name, many // 10] for name in QUERIES}
-    for name in QUERIES:
-        say(f"{name}: {ms[name, many // 10]:.1f} ms, then {ms[name, many]:.1f} ms")
     worst = max(growth, key=growth.__getitem__)
     typical = [statistics.median(ms[name, size] for name in QUERIES) for size in sizes]
     what = f"ms for the first {PAGE} of {many:,} records, median of {len(QUERIES)} searches"

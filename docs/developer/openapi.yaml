@@ -95,7 +95,13 @@ paths:
         - name: text
           in: query
           schema: {type: string, maxLength: 4000}
-          description: Words that a record must all have; `muo*` may go on. A DOI counts as `doi`.
+          description: Words that a record must all have, with the operators of docs/user/finding_data.md. A DOI counts as `doi`.
+        - &facet_experiment {name: facet.experiment, in: query, schema: {type: string}, description: 'A value that a record must have. Letter case and spaces do not count. Release 0.3.0 refuses facets and `counts`.'}
+        - &facet_type {name: facet.type, in: query, schema: {type: string}}
+        - &facet_year {name: facet.year, in: query, schema: {type: string}}
+        - &facet_energy {name: facet.energy, in: query, schema: {type: string}}
+        - &facet_format {name: facet.format, in: query, schema: {type: string}}
+        - {name: counts, in: query, schema: {type: string, enum: ['true', 'false'], default: 'false'}, description: Adds `counts` to the answer.}
         - {name: filters, in: query, schema: {type: string, maxLength: 4000}, description: 'On shared metadata, and on keys of the document.'}
         - {name: doi, in: query, schema: {type: string}, description: 'In any letter case, also as a link.'}
         - {name: record_id, in: query, schema: {type: string, pattern: '^[0-9]{0,19}$'}}
@@ -115,6 +121,8 @@ paths:
                 properties:
                   records: {type: array, items: {$ref: '#/components/schemas/summary'}}
                   next: &next {type: string, nullable: true, description: Null on the last page.}
+                  notes: {type: array, items: {type: string}, description: Sentences on what was not searched for as it was typed. Show them.}
+                  counts: {$ref: '#/components/schemas/counts'}
         default: {$ref: '#/components/responses/error'}
   /nsync/record:
     get:
@@ -214,6 +222,11 @@ paths:
       security: []
       parameters:
         - {name: text, in: query, schema: {type: string}, description: 'Words, a DOI, a record id or a DID.'}
+        - *facet_experiment
+        - *facet_type
+        - *facet_year
+        - *facet_energy
+        - *facet_format
         - {name: filters, in: query, schema: {type: string}}
         - *after
       responses:
@@ -236,6 +249,16 @@ paths:
           description: The page, or the citation.
           content: {text/html: {schema: {type: string}}, text/plain: {schema: {type: string}}, application/json: {schema: {type: object}}}
         default: *page
+  /nsync/public/sitemap.xml:
+    get:
+      operationId: show_sitemap
+      summary: Lists the pages of all PUBLIC records for search engines.
+      security: []
+      parameters:
+        - {name: part, in: query, schema: {type: string, pattern: '^[0-9]{1,9}$'}, description: 'Without it, the answer is the index of the parts.'}
+      responses:
+        '200': {description: A sitemap or its index., content: {application/xml: {}}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/uploads/check:
     post:
       operationId: check_files
@@ -363,6 +386,25 @@ components:
         record_id: {type: integer, nullable: true}
         length: {type: integer, nullable: true, description: The number of files. A search has Rucio's figure; a record counts those that are listed.}
         bytes: {type: integer, nullable: true}
+        facets: {type: object, additionalProperties: {type: array, items: {type: string}}, description: The values of each facet. Only a search has them.}
+    counts:
+      type: object
+      required: [hits, capped, facets]
+      properties:
+        hits: {type: integer, description: 'How many records match, on all pages.'}
+        capped: {type: boolean, description: 'If true, only a sample of `hits` records was counted, and all numbers are lower bounds.'}
+        facets:
+          type: array
+          items:
+            type: object
+            required: [name, values, more_values]
+            properties:
+              name: {type: string}
+              values:
+                type: array
+                description: The 50 commonest values.
+                items: {type: object, required: [value, hits], properties: {value: {type: string}, hits: {type: integer}}}
+              more_values: {type: integer, description: How many rarer values are not listed.}
     record:
       allOf:
         - {$ref: '#/components/schemas/summary'}

@@ -3,7 +3,8 @@
 
     asked with                  who answers
     --from                      the public routes of any member: PUBLIC records, the best first
-    --text or --record-id       the user's own instance: all records, the best first
+    --text, --record-id,        the user's own instance: all records, the best first
+    --facet or --counts
     none of them                her own instance, or each --instance: all shared DIDs, by name
 
 It runs on the machines of users. Rucio's client is imported only when an account is used.
@@ -22,13 +23,14 @@ import click
 from nsync import exit_codes
 from nsync.cli import param_types, query_text
 from nsync.cli.options import examples, from_option, json_option
-from nsync.cli.output import fail, stream_json, warn
+from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.cli.selection import SelectingCommand
 from nsync.client.reader import Reader, printable
 from nsync.client.reader.errors import MembersBehind
 from nsync.client.reader.wanted import RECORD_ID_MAX
 from nsync.core.namespace.fields import NAME_CHARS_MAX
 from nsync.records import doi as dois
+from nsync.records.facets import FACETS
 from nsync.wording import NO_ANSWER_IN, age
 
 if TYPE_CHECKING:
@@ -51,6 +53,7 @@ _NO_KEYS = {
     "doi": "use --doi",
     "record_id": "use --record-id",
     **dict.fromkeys(("home", "scope"), "use --scope, or a key such as experiment"),
+    **{facet: f"use --facet {facet}=VALUE" for facet in ("year", "format")},
     "state": "each result shows its state",
 }
 """Gives the advice for what results show, and a filter cannot name."""
@@ -67,12 +70,14 @@ class QueryTerms(NamedTuple):
     did_type: str
     doi: Optional[str]
     record_id: Optional[int]
+    facets: Mapping[str, str]
 
 
 @click.command(
     cls=SelectingCommand,
     epilog=examples(
         "nsync query --from https://rucio.cms.example.org --text 'double muon 2012' --filter energy=8TeV",
+        "nsync query --text 'muon 13 TeV -trigger' --facet experiment=CMS --counts",
         "nsync query https://doi.org/10.5072/atlas.d1 --show metadata",
         "nsync query 'data15*' --instance all",
         "nsync query atlas.open:d1 --show files --instance cms",
@@ -80,7 +85,7 @@ class QueryTerms(NamedTuple):
 )
 @click.argument("pattern", type=param_types.NAME, default="*")
 @click.option(
-    "--text", type=param_types.NAME, help="Find records with these words in their title, keywords or abstract."
+    "--text", type=param_types.NAME, help='Find records with these words. Write also muo*, -word, a OR b, "a phrase".'
 )
 @click.option(
     "--filter",
@@ -89,6 +94,17 @@ class QueryTerms(NamedTuple):
     default="",
     metavar="FILTER",
     help="As for 'rucio did list', also on keys of a record's document: 'energy=8TeV,run_number>=3000'.",
+)
+@click.option(
+    "--facet",
+    "facets",
+    type=param_types.NAME,
+    multiple=True,
+    metavar="FACET=VALUE",
+    help=f"Find records with this value, in any letter case. Once for each of: {', '.join(FACETS)}.",
+)
+@click.option(
+    "--counts", is_flag=True, help="Print only how many records match, and how many have each value of a facet."
 )
 @click.option("--doi", type=param_types.NAME, metavar="DOI", help="Find the record with this DOI, in any form.")
 @click.option("--record-id", type=click.IntRange(0, RECORD_ID_MAX), metavar="ID", help="Find the record with this id.")
@@ -116,6 +132,8 @@ def query(
     pattern: str,
     text: Optional[str],
     filters: str,
+    facets: tuple[str, ...],
+    counts: bool,
     doi: Optional[str],
     record_id: Optional[int],
     scope: Optional[str],
@@ -135,9 +153,17 @@ def query(
     Exit codes: 0 done, also if nothing was found; 1 failed; 2 wrong usage; 5 an instance did not
     answer, or its newest changes may be missing.
     """
-    terms = _split(QueryTerms((text or "").strip(), filters, pattern, scope, did_type, doi, record_id))
+    terms = _split(QueryTerms((text or "").strip(), filters, pattern, scope, did_type, doi, record_id, _chosen(facets)))
     instance = ",".join(instances) or None
     _check(terms, show, url, instance)
+    if counts:
+        if show or instance or limit:
+            fail(
+                "--counts counts the records of all instances; leave out --show, --instance and --limit",
+                exit_codes.USAGE,
+            )
+        _print_counts(terms, url, json_)
+        return
     with closing(_Asker(Reader(url), instance)) as asker:
         found = asker.ask(terms, show)
         states: dict[str, dict[str, Any]] = getattr(found, "instances", {})
@@ -166,6 +192,28 @@ def query(
         raise SystemExit(exit_codes.UNREACHABLE)
 
 
+def _print_counts(terms: QueryTerms, url: Optional[str], json_: bool) -> None:
+    with closing(Reader(url)) as reader:
+        counts = reader.counts(**terms._asdict())
+    if json_:
+        as_json({"counts": counts})
+    else:
+        query_text.print_counts(counts)
+
+
+def _chosen(facets: Iterable[str]) -> dict[str, str]:
+    """Reads the values of --facet."""
+    chosen: dict[str, str] = {}
+    for typed in facets:
+        facet, _, value = map(str.strip, typed.partition("="))
+        if facet not in FACETS or not value:
+            fail(f"--facet {typed!r} should be FACET=VALUE, with one of {', '.join(FACETS)}", exit_codes.USAGE)
+        if facet in chosen:
+            fail(f"--facet {facet} is given twice; for either value, write --text 'A OR B'", exit_codes.USAGE)
+        chosen[facet] = value
+    return chosen
+
+
 def _split(terms: QueryTerms) -> QueryTerms:
     """Finds the DOI or the scope in what was typed as the pattern."""
     if terms.scope is None and terms.doi is None and "*" not in terms.name and dois.parse(terms.name):
@@ -190,6 +238,8 @@ def _check(terms: QueryTerms, show: Optional[str], url: Optional[str], instance:
         "--text and --record-id search the records of all instances at your own one; leave out --instance": (
             instance and (terms.text or terms.record_id is not None) and not show
         ),
+        "--facet searches the records of all instances; leave out --show and --instance": terms.facets
+        and (show or instance),
         "--show needs one DID: SCOPE:NAME, a DOI or --record-id": show and (sum(names) != 1 or terms.text),
     }
     for mistake, is_made in mistakes.items():
@@ -229,7 +279,7 @@ class _Asker:
 
     def finds_records(self, terms: QueryTerms) -> bool:
         """Tells whether only records are searched."""
-        return self._reader.is_anonymous or bool(terms.text) or terms.record_id is not None
+        return self._reader.is_anonymous or bool(terms.text or terms.facets) or terms.record_id is not None
 
     def ask(self, terms: QueryTerms, part: Optional[str]) -> _Lines:
         """Yields the results of the command."""
@@ -293,9 +343,11 @@ class _Asker:
                 if not self._finds(terms._replace(filters=f"{key!r}!=None")):
                     advice = _NO_KEYS.get(key, "--show metadata lists the keys of one")
                     return f"no {what} that was searched has the key {key!r}; {advice}"
-            return f"no {what} meets the filter; letter case counts in its values, and * stands for any text"
+            advice = "; --facet takes any spelling" if set(FACETS).intersection(_keys_in(terms.filters)) else ""
+            return f"no {what} meets the filter; letter case counts in its values, and * stands for any text{advice}"
         given = {
             f"the words {terms.text!r}": terms.text,
+            **{f"the {facet} {value!r}": True for facet, value in terms.facets.items()},
             f"the DOI {terms.doi}": terms.doi,
             f"the record id {terms.record_id}": terms.record_id is not None,
             f"the scope {terms.scope}": terms.scope,
@@ -337,6 +389,8 @@ def _keys_in(filters: str) -> list[str]:
 
 
 def _advice(terms: QueryTerms) -> str:
+    if terms.facets:
+        return "; --counts without --facet lists the values"
     if terms.name.isdecimal():
         return f"; for a record id, write --record-id {terms.name}"
     if terms.name != "*":

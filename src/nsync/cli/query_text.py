@@ -1,8 +1,8 @@
 """Prints what `nsync query` has found, for people.
 
 In a pipe, each line begins with its DID, and two spaces separate its cells. In a terminal, a record
-has its title above it, and sizes have units. Any instance may have written the values, so none
-of them can control the terminal, and none is trusted to have its usual type.
+has its title above it, sizes have units, and its facets are shown. Any instance may have written
+the values, so none of them can control the terminal, and none is trusted to have its usual type.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import click
 
 from nsync.client.reader import did_of, printable, why_unreadable
 from nsync.core.namespace.fields import NUMBER_MAX, SUSPENDED
+from nsync.records.facets import FACETS
 from nsync.wording import size
 
 _Line = dict[str, Any]
@@ -62,6 +63,20 @@ def print_dids(lines: Iterable[_Line], show: Optional[str]) -> None:
             _print(did, (*cells, ", ".join(sorted(instances))), is_terminal, show not in ("metadata", "replicas"))
 
 
+def print_counts(counts: _Line) -> None:
+    """Prints the number of hits, and a line for each value of a facet as `--facet` takes it."""
+    hits, more = counts["hits"], "+" if counts["capped"] else ""
+    if counts["capped"]:
+        click.echo(f"at least {hits} records; only that many were counted, so rare values can be missing")
+    else:
+        click.echo("1 record" if hits == 1 else f"{hits} records")
+    for facet in counts["facets"]:
+        for value in facet["values"]:
+            click.echo(printable(f"{value['hits']:>{len(str(hits))}}{more}  {facet['name']}={value['value']}"))
+        if facet["more_values"]:
+            click.echo(printable(f"rarer values of {facet['name']} that are not listed: {facet['more_values']}"))
+
+
 def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple[object, _Cells]]:
     """Yields the cells of each row, after what is equal if two instances mean the same."""
     if show == "metadata":
@@ -100,9 +115,16 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
         line.get("home") and f"home {line['home']}",
         line.get("doi") and f"doi:{line['doi']}",
         number is not None and f"record {number}",
+        is_terminal and _facet_values(line),
         line.get("title"),
     )
     return tuple(str(cell or "") for cell in cells)
+
+
+def _facet_values(line: _Line) -> str:
+    with suppress(LookupError, TypeError):
+        return ", ".join(value for facet in FACETS for value in line["facets"][facet])
+    return ""
 
 
 def _assignments(path: str, value: Any) -> Iterator[str]:

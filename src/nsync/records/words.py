@@ -1,69 +1,117 @@
-"""Splits texts into the words by which records are found.
+"""Splits texts into the words by which records are found. `search_text` reads queries with it.
 
 The names of datasets join their words: `/DoubleMuParked/Run2012B/AOD`. A database would take that
 for one path. So nsync splits the text, and the database stems, indexes and matches the words.
 
-    a text with         is found by
-    DoubleMuParked      double, mu, parked, doublemu, muparked, doublemuparked
-    8TeV                8, tev, 8tev
-    Schrödinger         schrodinger, SCHRÖDINGER
+    a text with         has the words
+    DoubleMuParked      doublemuparked; its parts double, mu, parked; doublemu, muparked
+    8 TeV, 8TeV         8tev; its parts 8, tev
+    2.76 TeV, 2p76TeV   2p76tev; its parts 2p76, tev
+    Schrödinger, J/ψ    schrodinger; j, psi; j_psi
+
+Two words or parts that follow each other are also indexed as a pair, by which phrases are found.
 """
 
 from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator
-from itertools import islice
-from typing import NamedTuple
+from collections.abc import Iterable, Sequence
 
 WORD_CHARS_MAX = 64
 """After how many characters a word is cut, in a record and in a query alike."""
 JOINED_MAX = 4
 """How many neighbouring parts of a word are indexed together, beside the whole word."""
-WORDS_MAX = 3000
-"""How many different words of a record are indexed. PostgreSQL takes 1 MB of them."""
+PAIRS_MAX = 2000
+"""How many different pairs of a record are indexed."""
+BYTES_MAX = 100_000
+"""How large the different words of a record may be together. PostgreSQL takes 1 MB of them, with
+their stems and pairs."""
 
 _WORD = re.compile(r"[^\W_]+")
-_ASKED = re.compile(r"([^\W_]+)(\*?)")
-_PART = re.compile(r"[kKMGTP]eV|[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+|[^A-Za-z0-9]+")
+_PART = re.compile(r"[KMGTP]eV|[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+(?:p[0-9]+)?|[^A-Za-z0-9]+")
+_UNIT = re.compile(r"([0-9])[ -]?([kKmMgGtTpP])[eE][vV](?![a-z])")
+_DECIMAL = re.compile(r"(?<![0-9.])([0-9]{1,3})\.([0-9]{1,3})(?!\.?[0-9])")
+_GREEK_NAMES = (
+    "Alpha Beta Gamma Delta Epsilon Zeta Eta Theta Iota Kappa Lambda Mu Nu Xi Omicron Pi Rho Sigma Sigma Tau Upsilon"
+    " Phi Chi Psi Omega"
+)
+_GREEK = {code: name for alpha in (0x391, 0x3B1) for code, name in enumerate(_GREEK_NAMES.split(), alpha)}
+"""The names of the capital and the small letters. Unicode has two places for sigma."""
 
 
-class QueryWord(NamedTuple):
-    """Holds a word that a record must have."""
+class IndexedWords:
+    """Collects the words of a record. What is added first is kept if there are too many."""
 
-    text: str
-    is_prefix: bool
-    """Tells whether the word may go on in the record: the user has written `muo*`."""
+    def __init__(self) -> None:
+        self._words: dict[str, None] = {}
+        self._pairs: dict[str, None] = {}
+        self._bytes = 0
+
+    def so_far(self) -> list[str]:
+        """Returns the different words and pairs."""
+        return [*self._words, *self._pairs]
+
+    def add_texts(self, texts: Iterable[str]) -> None:
+        """Adds the words of each text, and their parts."""
+        for text in texts:
+            words = split(normalised(text))
+            parts = [parts_of(word) for word in words]
+            self._add_phrase([folded(word) for word in words])
+            compounds = [of_word for of_word in parts if len(of_word) > 1]
+            if compounds:
+                self._add_phrase([part for of_word in parts for part in of_word])
+            for compound in compounds:
+                self._add_neighbours(compound)
+
+    def add_names(self, names: Iterable[str]) -> None:
+        """Adds only whole words. The parts of a hash in a file's name would match any number."""
+        for name in names:
+            if self._bytes >= BYTES_MAX:
+                return
+            self._add_phrase([folded(word) for word in split(normalised(name))])
+
+    def _add_phrase(self, words: Sequence[str]) -> None:
+        for word in words:
+            self._add(word)
+        self._pairs.update(dict.fromkeys(pairs_of(words)[: PAIRS_MAX - len(self._pairs)]))
+
+    def _add_neighbours(self, parts: Sequence[str]) -> None:
+        for count in range(2, JOINED_MAX + 1):
+            for start in range(len(parts) - count + 1):
+                self._add("".join(parts[start : start + count]))
+
+    def _add(self, word: str) -> None:
+        if word not in self._words and self._bytes < BYTES_MAX:
+            self._words[word] = None
+            self._bytes += len(word.encode())
 
 
-def indexed(texts: Iterable[str]) -> list[str]:
-    """Returns the different words under which `texts` are found, the earlier ones first."""
-    found: dict[str, None] = {}
-    for word in (word for text in texts for word in dict.fromkeys(_WORD.findall(_unaccented(text)))):
-        found.update(dict.fromkeys(map(_folded, _forms(word[:WORD_CHARS_MAX]))))
-        if len(found) >= WORDS_MAX:
-            break
-    return list(islice(found, WORDS_MAX))
+def normalised(text: str) -> str:
+    """Returns a text without accents and Greek letters, in which a number with its decimals and
+    its unit is one word."""
+    if not text.isascii():
+        unaccented = (char for char in unicodedata.normalize("NFKD", text) if not unicodedata.combining(char))
+        text = "".join(unaccented).translate(_GREEK)
+    text = _UNIT.sub(lambda found: f"{found[1]}{found[2].upper()}eV", text)
+    return _DECIMAL.sub(r"\1p\2", text)
 
 
-def asked(text: str) -> list[QueryWord]:
-    """Returns the different words of a query. It has no operators: all else is ignored."""
-    return list(dict.fromkeys(QueryWord(_folded(word), bool(star)) for word, star in _ASKED.findall(_unaccented(text))))
+def split(text: str) -> list[str]:
+    """Returns the words of a normalised text. They have only letters and digits."""
+    return _WORD.findall(text)
 
 
-def _forms(word: str) -> Iterator[str]:
-    yield word
-    parts = _PART.findall(word)
-    for start in range(len(parts)) if len(parts) > 1 else ():
-        yield from ("".join(parts[start : start + count]) for count in range(1, JOINED_MAX + 1))
+def parts_of(word: str) -> list[str]:
+    """Returns the folded parts that capitals and digits mark in a word."""
+    return [folded(part) for part in _PART.findall(word[:WORD_CHARS_MAX])]
 
 
-def _unaccented(text: str) -> str:
-    if text.isascii():
-        return text
-    return "".join(char for char in unicodedata.normalize("NFKD", text) if not unicodedata.combining(char))
+def pairs_of(words: Sequence[str]) -> list[str]:
+    """Returns each word together with the next one."""
+    return [f"{first}_{second}"[:WORD_CHARS_MAX] for first, second in zip(words, words[1:])]
 
 
-def _folded(word: str) -> str:
+def folded(word: str) -> str:
+    """Returns a word as the index has it."""
     return word.casefold()[:WORD_CHARS_MAX]

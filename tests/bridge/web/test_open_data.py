@@ -153,6 +153,24 @@ def test_a_guest_sees_no_draft_and_no_withdrawn_did(described: Described, path: 
 
 
 @pytest.mark.parametrize("source", ["", "--from URL"])
+def test_the_command_counts_and_says_what_it_has_not_searched_for(command, source, caplog):
+    asked = f"--text 'the muon' --scope {OPEN} {source}"
+    lines = command(f"{asked} --counts").stdout.splitlines()
+    assert lines[0] == "1 record" and "1  energy=8 TeV" in lines
+    assert json.loads(command(f"{asked} --counts --json").stdout)["counts"]["hits"] == 1
+    assert json.loads(command(f"{asked} --json").stdout)["dids"][0]["facets"]["energy"] == ["8 TeV"]
+    assert caplog.messages.count("not searched for: the") == 3
+
+
+def test_a_released_member_does_not_ignore_operators_in_silence(command, monkeypatch, caplog):
+    monkeypatch.setattr("nsync.web.public.records.search", lambda view, args: {"records": [], "next": None})
+    command("--text t-channel --from URL")
+    assert "older nsync" not in caplog.text
+    command("--text 'muon -trigger' --from URL")
+    assert "older nsync" in caplog.text
+
+
+@pytest.mark.parametrize("source", ["", "--from URL"])
 @pytest.mark.parametrize(
     "asked",
     [
@@ -161,6 +179,7 @@ def test_a_guest_sees_no_draft_and_no_withdrawn_did(described: Described, path: 
         f"https://doi.org/10.5072/{OPEN}.MUONS",
         f"--doi doi:10.5072/{OPEN}.muons",
         "--record-id 6004",
+        f"--facet 'energy=8 tev' --scope {OPEN}",
         "--record-id 6004 --show did",
     ],
 )
@@ -217,6 +236,11 @@ def test_what_instances_say_alike_is_printed_once(
         ("--type file --from URL", 0, "--show files"),
         ("--instance all --from URL", 2, "--instance needs an account"),
         ("--instance all --text muon", 2, "leave out --instance"),
+        ("--facet energy=9TeV", 0, "no record has the energy '9TeV'; --counts"),
+        ("--facet enrgy=8TeV", 2, "with one of experiment, type"),
+        ("--facet year=2011 --facet year=2012", 2, "given twice"),
+        ("--facet year=2011 --instance all", 2, "leave out --show and --instance"),
+        ("--counts --limit 3", 2, "leave out --show"),
         ("muons --show files", 2, "--show needs one DID"),
         ("x" * 2000, 2, "2000 characters"),
         (f"--filter {'x' * 9000}", 2, "9000 characters"),

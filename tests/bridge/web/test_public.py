@@ -4,7 +4,8 @@ and at a member on SQLite that has another name for a scope."""
 from __future__ import annotations
 
 import re
-from urllib.parse import urlsplit
+from urllib.parse import parse_qsl, urlsplit
+from xml.etree import ElementTree
 
 import pytest
 from hypothesis import given, settings
@@ -136,6 +137,26 @@ def test_a_search_finds_the_records_with_all_words_in_the_order_of_their_ranks(c
     ranks = {did: rank for did in world.records if (rank := world.rank(did, words)) is not None}
     order = sorted(ranks, key=lambda did: (ranks[did], len(world.dids[did].document["title"]) * bool(words), did))
     assert dids(listed(client, "public/records", text=text, limit=limit)) == order
+    assert get(client, "public/records", text=text, limit=limit, counts="true").json["counts"]["hits"] == len(order)
+
+
+def test_the_second_try_finds_beginnings_on_all_pages_and_says_so(client):
+    whole = listed(client, "public/records", text="electron")
+    assert listed(client, "public/records", text="electr", limit=1) == whole and len(whole) > 1
+    answer = get(client, "public/records", text="electr", counts="true").json
+    assert "words that begin so" in answer["notes"][0] and answer["counts"]["hits"] == len(whole)
+    assert listed(client, "public/records", text='"electr"') == []
+
+
+def test_the_parts_of_the_sitemap_have_each_public_record_once(client, world, monkeypatch):
+    def linked(**args):
+        root = ElementTree.fromstring(get(client, "public/sitemap.xml", **args).data)
+        return [dict(parse_qsl(urlsplit(link.text).query)) for link in root.iterfind("*/{*}loc")]
+
+    monkeypatch.setattr("nsync.web.public.pages.sitemap.PART_RECORDS", 3)
+    parts = linked()
+    assert sorted(did for part in parts for did in dids(linked(**part))) == world.records and len(parts) > 1
+    assert get(client, "public/sitemap.xml", part=len(parts)).status_code == 400
 
 
 def test_a_record_is_found_by_its_doi_and_its_id_only_if_it_is_public(client, world):
@@ -164,6 +185,8 @@ def test_no_answer_to_any_request_tells_anything_private(client, world, data):
         "doi": [world.dids[did].doi],
         "record_id": [str(number), "9" * 19],
         "type": ["all", "file", "container"],
+        "counts": ["true"],
+        "facet.energy": ["8 tev"],
         "limit": ["1", "1000", "0"],
         "after": [":", str(did), f"0.0.{did}", f"2.9.{did}"],
     }

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
+from dataclasses import replace
+from importlib import import_module
 from types import SimpleNamespace
 from unittest.mock import patch
 
 import flask
 import pytest
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
 from rucio.common.config import config_remove_option, config_set
 from rucio.common.exception import RSENotFound
 from rucio.core.replica import declare_bad_file_replicas
@@ -28,11 +32,12 @@ from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import READERS, GuestName, OverLimit
 from nsync.web.public import access, records
+from nsync.web.public.pages import addresses
 from nsync.web.public.recent_pages import RecentPages
 from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import ROOT, Instance, settle
-from tests.support.fixed_keys import AUTHOR
+from tests.support.fixed_keys import AUTHOR, CHARTER
 from tests.support.web.guest_server import application, ask, guest_token, serving
 
 SCOPE = "atlas.open"
@@ -239,6 +244,64 @@ TABLES_OF_0003 = {
     *("nsync_comparison", "nsync_expired", "nsync_unwritten", "nsync_withheld"),
     *("nsync_keeping", "nsync_kept_file", "nsync_withdrawn"),
 }
+
+
+def test_the_index_of_a_released_database_is_filled_again(atlas):
+    with atlas.engine.begin() as connection:
+        connection.execute(text(f"UPDATE {WORDS} SET title_words = 'mu', key_words = 'mu', all_words = 'mu'"))
+        connection.execute(text("DROP INDEX nsync_record_id"))
+        connection.execute(text("ALTER TABLE nsync_record DROP COLUMN facets"))
+        with Operations.context(MigrationContext.configure(connection)):
+            import_module("nsync.store.migrations.versions.0012_facets").upgrade()
+    with serving(atlas) as client:
+        assert client.get("/nsync/public/records").status_code == 503
+        restart(atlas)
+        assert found(client, '"double mu"') == ["DoubleMu2012"]
+
+
+def test_a_container_is_found_by_the_datasets_that_it_has_now(atlas, cms):
+    def found_everywhere(words):
+        settle([atlas, cms])
+        with serving(atlas) as client:
+            at_home = found(client, words)
+        with serving(cms) as client:
+            assert found(client, words) == at_home
+        return at_home
+
+    def change(how, dataset):
+        atlas.set_open(SCOPE, "release", True)
+        how(SCOPE, "release", [dataset])
+        atlas.set_open(SCOPE, "release", False)
+
+    first, second = (SCOPE, "mc.410470.ttbar"), (SCOPE, "mc.345060.ggH")
+    for dataset in (first, second):
+        atlas.add_did(*dataset)
+    atlas.add_did(SCOPE, "release", DIDType.CONTAINER)
+    atlas.attach(SCOPE, "release", [first])
+    atlas.set_open(SCOPE, "release", False)
+    atlas.add_open_data(SCOPE, "release")
+    atlas.set_open_data(SCOPE, "release", state=OpenDataDIDState.PUBLIC)
+    assert found_everywhere("410470 -345060") == ["release"]
+    change(atlas.attach, second)
+    assert found_everywhere("410470 345060") == ["release"]
+    change(atlas.detach, first)
+    assert found_everywhere("-410470 345060") == ["release"]
+
+
+def test_all_members_name_the_same_address_of_a_record():
+    def named(*serving):
+        def published(instance):
+            return replace(instance, rucio=f"https://{instance.name}.invalid/" if instance.name in serving else None)
+
+        members = [
+            replace(member, instances=tuple(map(published, member.instances))) for member in CHARTER.organisations
+        ]
+        charter = replace(CHARTER, organisations=tuple(members))
+        views = [SimpleNamespace(charter=charter, me=name) for name in serving]
+        return {addresses.canonical(view, {"scope": "cms.open", "name": "d"}) for view in views}
+
+    assert named("atlas", "cms") == {"https://cms.invalid/nsync/public/page?scope=cms.open&name=d"}
+    assert named("atlas", "belle2") == {"https://atlas.invalid/nsync/public/page?scope=cms.open&name=d"}
 
 
 def test_after_an_upgrade_readers_get_no_empty_list_until_the_node_has_filled_the_index(atlas, caplog):

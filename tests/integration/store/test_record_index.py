@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from sqlalchemy import create_engine, select
+from sqlalchemy import create_engine, select, true
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
-from nsync.records import words
+from nsync.records import search_text
 from nsync.store import schema
-from nsync.store.records import index, ranking
+from nsync.store.records import counts, index, ranking
 from nsync.store.records.rows import document_keys
 from nsync.store.sql.stand_alone import create_tables
 from tests.support.plugins.repetitions import times
@@ -28,6 +28,8 @@ DOCUMENT = {
 FOUND = "doublemuparked, DOUBLEMU, double muon 2012, Run2012B, /Run2012B-22Jan2013-v1/, 8 TeV, 8tev, collision, doub*"
 FOUND += ", schrodinger, SCHRÖDINGER, МЮОН, the muons of 2012, record 1"
 TEXT = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"))
+OPERATORS = st.lists(st.sampled_from([*"\"*-: aψ1.'\\", " OR ", "NOT ", "TeV", "muon"])).map("".join)
+KEYS = [*DOCUMENT, "experiment", "type", "year", "distribution", "system_details", "authors", "files"]
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | TEXT,
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXT | st.just("description"), inner, max_size=3),
@@ -49,13 +51,74 @@ def entry(document):
 
 def search(connection, text):
     query = select(schema.record.c.scope, schema.record.c.name)
-    return [row.name for row in ranking.page(connection, query, words.asked(text), ranking.Cursor(), 10)[0]]
+    return [row.name for row in ranking.page(connection, query, search_text.parse(text), ranking.Cursor(), 10)[0]]
 
 
 def test_a_record_is_found_by_its_words_and_their_parts_in_any_letter_case(connection):
     index.update(connection, {DID: entry(DOCUMENT)}, {})
     assert [text for text in FOUND.split(", ") if not search(connection, text)] == []
     assert [text for text in ("doub", "201", "hidden", "amp", "double electron") if search(connection, text)] == []
+
+
+SAMPLES = {
+    "seven": {"title": "/TTJets_7TeV/PU_S13/AODSIM", "system_details": {"release": "CMSSW_5_3_32"}},
+    "thirteen": {"title": "Jets at 13 TeV", "files": [{"uri": "root://a.invalid//b/mc_410470.Sherpa.root"}]},
+    "ions": {"title": "JPsi_2760GeV MagUp", "abstract": "The top, and a single trigger"},
+    "s": {"title": "Single top s-channel at 4 T", "keywords": ["13.6TeV"]},
+    "t": {"title": "SingleTop_tchannel MagDown"},
+    "sim": {"title": "Simulated luminosity analysis"},
+    "csv": {"title": "Dimuon", "authors": [{"name": "Examplesen, Ada"}], "distribution": {"formats": ["csv"]}},
+}
+TYPED = {
+    **dict.fromkeys(("13 TeV", "13tev", "13000 GeV", "410470", "mc_410470.Sherpa.root"), "thirteen"),
+    **dict.fromkeys(("2.76 TeV", "2p76TeV", "J/ψ", "mag up", 'top -"single top"'), "ions"),
+    **dict.fromkeys(("ttbar", "CMSSW_5_3_32", "/TTJ*/PU*/AODSIM", "/ttjets_7tev/pu_s13", "jets -13 TeV"), "seven"),
+    **dict.fromkeys(("t-channel", "mag down", "mag -up"), "t"),
+    **dict.fromkeys(("simulat*", "luminosit*", "analy*", "simulation", '"simulated lumi"*'), "sim"),
+    **dict.fromkeys(("Ada Examplesen", "dimuon csv", "-top -jets -analysis"), "csv"),
+    **dict.fromkeys(('"single top"', "“single top”", '"single top', "top -triggers", "top NOT trigger"), "s t"),
+    **dict.fromkeys(("6 TeV", "CMSSW_3_5_32", '"top single"', '"dimuon csv"', '"simulation"', "1-3"), ""),
+    "13.6 TeV": "s",
+    "dimuon " + " ".join(f"-{number}TeV" for number in range(49)): "csv",
+    "dimuon OR luminosity or ttbar": "csv seven sim",
+    "top dimuon OR down": "t",
+}
+
+
+def test_what_physicists_type_finds_the_right_records_and_no_others(connection):
+    names = list(SAMPLES)
+    index.update(connection, {Did("x", str(names.index(name))): entry(SAMPLES[name]) for name in names}, {})
+    assert {text: " ".join(sorted(names[int(hit)] for hit in search(connection, text))) for text in TYPED} == TYPED
+
+
+def test_what_is_not_searched_for_is_named():
+    ignored = {"the muon": "the", "(mu | e)": "( | )", "mu OR": "OR", "mu OR -e": "OR", "*muon - pt>20": "* - >"}
+    for text, named in ignored.items():
+        assert search_text.parse(text).notes == (f"not searched for: {named}",)
+    assert [text for text in TYPED if search_text.parse(text).notes] == []
+
+
+def test_each_count_of_a_facet_is_the_number_of_hits_with_its_value(connection, monkeypatch):
+    documents = [
+        {"experiment": ["CMS", "cms"], "collision_information": {"energy": "8TeV", "type": "pp"}, "year": 2012},
+        {"experiment": "CMS", "energy": "8 TeV", "date_created": ["2011-03-01", "2012"], "format": "CSV"},
+        {"title": "CMS", "type": {"primary": "Dataset", "secondary": ["Derived"]}},
+    ]
+    index.update(connection, {Did("x", str(n)): entry(document) for n, document in enumerate(documents)}, {})
+    query = select(schema.record)
+    whole = counts.count(connection, query, true(), 4)
+    counted = {(facet["name"], value["value"]): value["hits"] for facet in whole["facets"] for value in facet["values"]}
+    assert counted == {
+        **dict.fromkeys([("experiment", "CMS"), ("energy", "8 TeV"), ("year", "2012")], 2),
+        **dict.fromkeys([("type", "Dataset"), ("type", "Derived"), ("year", "2011"), ("format", "csv")], 1),
+    }
+    for (facet, value), hits in counted.items():
+        narrowed = query.where(ranking.has_facet(connection, facet, value.upper()))
+        assert counts.count(connection, narrowed, true(), 4)["hits"] == hits
+    sample = counts.count(connection, query, true(), 2)
+    assert (whole["hits"], whole["capped"], sample["hits"], sample["capped"]) == (3, False, 2, True)
+    monkeypatch.setattr(counts, "VALUES_MAX", 1)
+    assert [facet["more_values"] for facet in counts.count(connection, query, true(), 4)["facets"]] == [0, 1, 1, 0, 0]
 
 
 def test_a_record_is_found_only_by_its_present_words(connection):
@@ -74,9 +137,10 @@ def test_the_largest_texts_are_indexed_by_their_beginnings(connection):
 
 
 @settings(max_examples=times(60, 2000), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(document=st.dictionaries(st.sampled_from(list(DOCUMENT)) | TEXT, JSON, max_size=4), text=TEXT)
+@given(document=st.dictionaries(st.sampled_from(KEYS) | TEXT, JSON, max_size=4), text=TEXT | OPERATORS)
 def test_no_document_stops_a_log_and_no_text_a_search(connection, document, text):
     index.update(connection, {DID: entry(document)}, {})
+    assert counts.count(connection, select(schema.record), true(), 10)["hits"] == 1
     assert set(search(connection, text)) <= {DID.name}
     assert search(connection, "record") == [DID.name]
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlencode
+from xml.etree import ElementTree
 
 import extruct
 import pytest
@@ -122,8 +124,8 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
     page.keyboard.press("Tab")
     expect(page.get_by_label("Words, DOI or record id")).to_be_focused()
     page.keyboard.type("double MU 2012\n")
-    expect(page.locator(".results h3")).to_have_text([TITLE])
-    for key in ("Tab", "Enter", *["Tab"] * 4, "Enter"):  # skip, both fields, the button, the result
+    expect(page.locator(".results h3")).to_have_text([TITLE, "all"])  # its container has its name
+    for key in ("Tab", "Enter", *["Tab"] * 5, "Enter"):  # skip, both fields, the button, the facets, the result
         page.keyboard.press(key)
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
     expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
@@ -152,7 +154,7 @@ def test_the_one_field_takes_a_doi_an_id_and_a_did(page: Page) -> None:
     assert found(page, filters="collision_information.energy=8TeV") == [TITLE]
     assert found(page, text="muon", filters="collision_information.energy=7TeV") == []
     page.get_by_role("link", name="Search without the filter").click()
-    expect(page.locator(".results h3")).to_have_text([TITLE])
+    expect(page.locator(".results h3")).to_have_text([TITLE, "all"])
     page.goto(f"page?doi=doi:{DOI}")
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
 
@@ -181,6 +183,32 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
     command = page.locator("#fetch pre").first.inner_text()
     said = subprocess.run(["sh", "-c", f"printf '%s\\n' {command}"], capture_output=True, text=True, check=True)
     assert said.stdout.splitlines() == ["nsync", "download", "--from", SERVER, f"{SCOPE}:{ODD_NAME}"]
+
+
+@pytest.mark.parametrize("width", [375, 1280])
+def test_facets_narrow_a_search_and_stay_text(page, width):
+    page.set_viewport_size({"width": width, "height": 740})
+    page.goto("./")
+    expect(page.locator("#hits")).to_have_text(re.compile("^[0-9]{2} records$"))
+    expect(page.get_by_role("link", name="Narrow the search")).to_be_visible(visible=width == 375)
+    page.locator("#facets").get_by_role("link", name=HOSTILE).click()
+    expect(page.locator("#hits")).to_have_text("1 record")
+    expect(page.locator(".values")).to_have_text(HOSTILE)
+    expect(page.locator("#facets li")).to_have_text([f"{HOSTILE} 1"])
+    assert page.locator("img, script").count() == 0 and page.evaluate("document.documentElement.scrollWidth") == width
+    page.get_by_role("searchbox").fill("the series")
+    page.get_by_role("button", name="Search").click()
+    expect(page.get_by_role("heading", name="No public record matches")).to_be_visible()
+    page.get_by_role("link", name="Remove Experiment").click()
+    expect(page.locator("#hits")).to_have_text(f"{SERIES} records")
+    expect(page.get_by_role("note")).to_have_text("Not searched for: the")
+
+
+def test_the_sitemap_has_the_canonical_address_of_a_hostile_name(client, page):
+    root = ElementTree.fromstring(client.get("/nsync/public/sitemap.xml?part=0").data)
+    assert SERVER + path_of(ODD_NAME) in [link.text for link in root.iterfind("{*}url/{*}loc")]
+    page.goto("../.." + path_of(ODD_NAME, after=f"{SCOPE}:taped"))
+    expect(page.locator("link[rel=canonical]")).to_have_attribute("href", SERVER + path_of(ODD_NAME))
 
 
 def test_each_file_is_listed_with_a_link_or_a_reason(page: Page) -> None:
@@ -255,7 +283,7 @@ def test_too_many_requests_get_a_page(page: Page, monkeypatch: pytest.MonkeyPatc
 
 
 @settings(max_examples=times(10, 500))
-@given(DOCUMENTS, st.sampled_from(["text", "filters", "after"]), TEXTS)
+@given(DOCUMENTS, st.sampled_from(["text", "filters", "after", "facet.type"]), TEXTS)
 def test_any_document_and_any_input_give_a_page(client: FlaskClient, document: object, key: str, text: str) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(records, "record", lambda *_: record(document, name=PLAIN))

@@ -26,7 +26,7 @@ from rucio.common.exception import (
 )
 
 from nsync.client.client import ORIGIN, NoSuchPath, NsyncClient, lines_of
-from nsync.client.reader import pages, shapes
+from nsync.client.reader import pages, searching, shapes
 from nsync.client.reader.backlog import Backlog, accept_if_closed, lacks, partial_list
 from nsync.client.reader.errors import DataNotFound, MembersBehind, WrongRequest
 from nsync.client.reader.public import named, query_of, search_for
@@ -72,6 +72,13 @@ class AccountSource:
         found = self._search(asked)
         return found if doubt is None else partial_list(found, doubt)
 
+    def first_page(self, asked: Json) -> Json:
+        """Returns the first page of a search, if the server has all changes."""
+        query_of(asked)
+        if doubt := self._backlog.doubt(asked.get("scope")):
+            raise doubt
+        return self._first_page(asked)
+
     def find(self, wanted: WantedData) -> list[str]:
         """Returns the DIDs that a pattern, a DOI or a record id names, also private ones."""
         is_pattern = wanted.kind is WantedKind.PATTERN
@@ -113,13 +120,17 @@ class AccountSource:
         self._client.session.close()
 
     def _search(self, asked: Json) -> Iterator[Json]:
+        first = self._first_page(asked)
+        searching.log_notes(first, asked.get("text", ""))
+        return pages.items(first, "records", lambda after: self._ask("records", {**asked, "after": after}))
+
+    def _first_page(self, asked: Json) -> Json:
         try:
-            first = self._ask("records", asked)
+            return self._ask("records", asked)
         except NoSuchPath:
             raise NoSuchPath(
                 f"{self._client.host} has nsync 0.2.0, which cannot search records; ask a newer member with --from URL"
             ) from None
-        return pages.items(first, "records", lambda after: self._ask("records", {**asked, "after": after}))
 
     def _find(self, wanted: WantedData) -> list[str]:
         if wanted.kind is WantedKind.PATTERN:

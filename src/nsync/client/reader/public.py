@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import parse_qsl, urlencode
 
-from nsync.client.reader import pages
+from nsync.client.reader import pages, searching
 from nsync.client.reader.backlog import accept_if_closed, partial_list
 from nsync.client.reader.errors import DataNotFound, InvalidName, MembersBehind
 from nsync.client.reader.members import Members
@@ -55,6 +55,10 @@ class PublicSource:
             return self._listed("records", query, must_be_whole=True)
         except MembersBehind as doubt:
             return partial_list(self._listed("records", query), doubt)
+
+    def first_page(self, asked: Json) -> Json:
+        """Returns the first page of a search, from a member that has all changes."""
+        return self._members.ask("records", query_of(asked), must_be_whole=True)
 
     def find(self, wanted: WantedData) -> list[str]:
         """Returns the records that a pattern, a DOI or a record id names."""
@@ -107,4 +111,6 @@ class PublicSource:
         def following(after: str) -> Json:
             return self._members.ask(route, f"{query}&{urlencode({'after': after})}", is_known, must_be_whole)
 
-        return pages.items(self._members.ask(route, query, is_known, must_be_whole), route, following)
+        first = self._members.ask(route, query, is_known, must_be_whole)
+        searching.log_notes(first, dict(parse_qsl(query)).get("text", ""))
+        return pages.items(first, route, following)

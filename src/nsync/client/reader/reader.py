@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Optional, Union
 
-from nsync.client.reader import addresses, wanted
+from nsync.client.reader import addresses, searching, wanted
 from nsync.client.reader.errors import DataNotFound, WrongRequest
 from nsync.client.reader.families import PathFinder
 from nsync.client.reader.members import Members
@@ -64,14 +64,32 @@ class Reader:
         did_type: str = "all",
         doi: Optional[str] = None,
         record_id: Optional[int] = None,
+        facets: Optional[Mapping[str, str]] = None,
     ) -> Iterator[Json]:
         """Yields the summary of each record that matches all that is given, the best first.
 
         Raises TransportError after the last one if there may be more, since members are behind.
         """
         asked = {"text": text, "filters": filters, "name": name, "scope": scope, "type": did_type, "doi": doi}
-        given = {key: wanted.checked(value) for key, value in asked.items() if value}
-        return self._source.search({**given, "record_id": record_id})
+        return self._source.search(searching.parameters(asked, record_id, facets))
+
+    def counts(
+        self,
+        text: str = "",
+        filters: str = "",
+        name: str = "*",
+        scope: Optional[str] = None,
+        did_type: str = "all",
+        doi: Optional[str] = None,
+        record_id: Optional[int] = None,
+        facets: Optional[Mapping[str, str]] = None,
+    ) -> Json:
+        """Returns the number of `hits` of the same search, and its `facets`. If they are `capped`,
+        all numbers are lower bounds. Raises TransportError if members are behind."""
+        asked = {"text": text, "filters": filters, "name": name, "scope": scope, "type": did_type, "doi": doi}
+        page = self._source.first_page({**searching.parameters(asked, record_id, facets), "counts": "true", "limit": 1})
+        searching.log_notes(page, text)
+        return searching.counts_in(page)
 
     def resolve(self, what: Union[str, int], as_doi: bool = False) -> list[str]:
         """Returns the DIDs that `what` names, as SCOPE:NAME. Raises DataNotFound if there is none.

@@ -38,6 +38,11 @@ FILE = {
     **dict.fromkeys(("adler32", "md5", "problem"), _TEXT),
     "replicas": [{"rse": str, "instance": _TEXT, "pfn": str}],
 }
+COUNTS = {
+    "hits": int,
+    "capped": bool,
+    "facets": [{"name": str, "values": [{"value": str, "hits": int}], "more_values": int}],
+}
 ANSWERS: dict[str, Json] = {
     "instances": {"instances": [{"name": str, "rucio": _TEXT, "me": bool}]},
     "records": {"records": [SUMMARY], "next": _TEXT},

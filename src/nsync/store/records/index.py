@@ -9,8 +9,9 @@ from sqlalchemy import Connection, delete, func, or_, select, text
 
 from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Did, Fact
+from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.store import schema
+from nsync.store.records import full_text
 from nsync.store.records.rows import id_of, row_of
 from nsync.store.schema.records import RANKS, WORDS
 from nsync.store.sql import long_keys, named_values
@@ -19,9 +20,11 @@ from nsync.store.sql.queries import chunks
 
 PART_RECORDS = 100
 """How many records are in memory at once. The document of each can have megabytes."""
+CHILDREN_MAX = 1000
+"""By how many of the names in it a container is found. They are read again with each change."""
 
 _UNINDEXED = "unindexed"
-"""Names the value that migration 0004 stores, if the catalogue is older than the index."""
+"""Names the value that a migration stores, if the index must be filled again."""
 
 _ROW, _ENTRY = schema.record.c, schema.entry.c
 _DELETE = BoundQuery(("scope", "name"), lambda sql: sql.delete(schema.record.name, same("t", "scope", "name")))
@@ -34,7 +37,7 @@ def _adding(sql: KeyedSql) -> str:
     values = {column.name: f"s.{column.name}" for column in _ROW}
     if sql.is_postgresql:
         values.update((name, f"CAST(s.{name} AS jsonb)") for name in ("metadata", "document_keys"))
-    values.update((name, f"strip(to_tsvector('english', s.{name}))" if sql.is_postgresql else "NULL") for name in RANKS)
+    values.update((name, full_text.vector_sql(f"s.{name}") if sql.is_postgresql else "NULL") for name in RANKS)
     replaced = ", ".join(f"{name} = excluded.{name}" for name in values if name not in ("scope", "name"))
     return (
         f"INSERT INTO nsync_record ({', '.join(values)}) SELECT {', '.join(values.values())}"  # noqa: S608 - constants
@@ -46,8 +49,8 @@ _ADD = BoundQuery([column.name + (" bigint" if column.name in _NUMBERS else "") 
 
 
 def update(connection: Connection, entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]) -> None:
-    """Lets the index show `entries` in place of those `before`."""
-    changed = {}
+    """Lets the index show `entries` in place of those `before`. The catalogue has them already."""
+    changed = _with_other_children(entries, before)
     for did, entry in entries.items():
         if isinstance(did, Did) and (now := _indexed(did, entry)) != _indexed(did, before.get(did)):
             changed[did] = now
@@ -83,6 +86,28 @@ def _indexed(did: Did, entry: Optional[Entry]) -> Optional[DidEntry]:
     return entry._replace(closed=None, content="", inventory=None)
 
 
+def _with_other_children(
+    entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]
+) -> dict[Did, Optional[DidEntry]]:
+    """Returns the records that are containers, and gain or lose a child. An attachment is derived
+    from the entry of its parent, so `before` has that."""
+    parents = {
+        fact.parent for fact, entry in entries.items() if isinstance(fact, Attachment) and entry != before.get(fact)
+    }
+    records = {parent: _indexed(parent, before.get(parent)) for parent in parents}
+    return {did: entry for did, entry in records.items() if entry and entry.identity.type == fields.CONTAINER}
+
+
+def _children(connection: Connection, did: Did, entry: DidEntry) -> list[str]:
+    """Returns the names of the collections that are directly in a container."""
+    if entry.identity.type != fields.CONTAINER:
+        return []
+    prefix = long_keys.key_column(Attachment(did, did))[: long_keys.prefix_bytes(did)]
+    query = select(_ENTRY.key, _ENTRY.whole).where(_ENTRY.key > prefix, _ENTRY.key < prefix + b"\xff")
+    links = map(long_keys.key_in, connection.execute(query.order_by(_ENTRY.key).limit(CHILDREN_MAX)))
+    return [link.child.name for link in links if isinstance(link, Attachment) and link.parent == did]
+
+
 def _delete(connection: Connection, dids: Collection[Did]) -> None:
     _DELETE.run(connection, [did.names for did in dids])
     if dids and connection.dialect.name == "sqlite":
@@ -90,10 +115,11 @@ def _delete(connection: Connection, dids: Collection[Did]) -> None:
 
 
 def _add(connection: Connection, records: Mapping[Did, DidEntry]) -> None:
+    is_postgresql = connection.dialect.name == "postgresql"
     for some in chunks(sorted(records), PART_RECORDS):
-        rows = [row_of(did, records[did]) for did in some]
+        rows = [row_of(did, records[did], _children(connection, did, records[did]), is_postgresql) for did in some]
         _ADD.run(connection, [[row[column.name] for column in _ROW] for row in rows])
-        if connection.dialect.name == "sqlite":
+        if not is_postgresql:
             connection.execute(_ADD_WORDS, rows)
 
 

@@ -4,17 +4,20 @@ that both databases take, since an error here would stop a log."""
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
+from itertools import chain
 from typing import Any
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Did
-from nsync.records import doi, words
-from nsync.records.description import describe
-from nsync.store.schema.records import RANKS
+from nsync.records import doi, facets, markup
+from nsync.records.authors import creators_of
+from nsync.records.description import RecordKeys, describe
+from nsync.records.words import IndexedWords
+from nsync.store.records import full_text
 
 TITLE_CHARS_MAX = 1000
 """How much of a title a search shows. The longest one of CERN's portal has a third of it."""
@@ -40,16 +43,29 @@ def id_of(did: Did) -> int:
     return int.from_bytes(blake2b(str(did).encode(), digest_size=8).digest(), "big", signed=True)
 
 
-def row_of(did: Did, entry: DidEntry) -> dict[str, Any]:
-    """Returns the value of each column. JSON is text, and words are separated by spaces."""
+def row_of(did: Did, entry: DidEntry, children: Iterable[str], is_postgresql: bool) -> dict[str, Any]:
+    """Returns the value of each column. `children` are the names in a container. JSON is text, and
+    words are in the form of `full_text.stored`."""
     document, metadata = document_of(entry), metadata_of(entry)
-    said = describe(document, metadata)
+    said, keys = describe(document, metadata), RecordKeys(document, metadata)
     title = said.title.replace("\0", "")[:TITLE_CHARS_MAX]
-    places = (
-        (title or did.name, said.subtitle),
-        (*said.keywords, did.scope, did.name),
-        (said.abstract, said.methodology),
-    )
+    its_facets = facets.facets_of(keys)
+
+    words = IndexedWords()  # each rank has the words of the one before it too
+    facet_values = list(chain(*its_facets.values()))
+    words.add_texts((title or did.name, said.subtitle, *facet_values))
+    of_facets = (full_text.facet_word(facet, value) for facet, values in its_facets.items() for value in values)
+    title_words = full_text.stored([*words.so_far(), *of_facets], is_postgresql)
+
+    words.add_texts(keyword for keyword in said.keywords if keyword not in facet_values)
+    words.add_texts((did.scope, did.name))
+    key_words = full_text.stored(words.so_far(), is_postgresql)
+
+    words.add_texts((said.abstract, said.methodology))
+    words.add_names(chain(*facets.software_of(keys).values()))
+    words.add_names(creator.name for creator in creators_of(keys))
+    words.add_texts(children)
+    words.add_names(_file_names(document))
     return {
         "scope": did.scope,
         "name": did.name,
@@ -62,8 +78,19 @@ def row_of(did: Did, entry: DidEntry) -> dict[str, Any]:
         "record_id": entry.record,
         "metadata": written(metadata),
         "document_keys": written(document_keys(document)),
-        **{rank: " ".join(words.indexed(sum(places[: n + 1], ()))) for n, rank in enumerate(RANKS)},
+        "title_words": title_words,
+        "key_words": key_words,
+        "all_words": full_text.stored(words.so_far(), is_postgresql),
+        "facets": written(its_facets),
     }
+
+
+def _file_names(document: dict[str, Any]) -> Iterator[str]:
+    """Yields the names of the files that a document lists, without their folders."""
+    listed = document.get("files")
+    for file in listed if isinstance(listed, list) else ():
+        if isinstance(file, dict):
+            yield markup.line(file.get("uri")).rpartition("/")[2]
 
 
 def document_keys(document: dict[str, Any]) -> dict[str, list[Any]]:

@@ -29,15 +29,18 @@ record = Table(
     Column("metadata", _JSON),
     Column("document_keys", _JSON),
     *(Column(name, _WORDS) for name in RANKS),
+    Column("facets", Text),
+    Index("nsync_record_id", "id"),
     Index("nsync_record_order", "title_chars", "scope", "name"),
     Index("nsync_record_doi", "doi_key", **partial_index("doi_key IS NOT NULL")),
     Index("nsync_record_number", "record_id", **partial_index("record_id IS NOT NULL")),
     *(Index(f"nsync_record_{name}", name, postgresql_using="gin") for name in RANKS),
 )
 """Each DID that is PUBLIC or SUSPENDED, with shared values only. `document_keys` has the
-values of its document by their keys (store.records.rows).
+values of its document by their keys (store.records.rows). `facets` is JSON, by which hits are
+grouped.
 
-PostgreSQL keeps the words in the last columns. SQLite keeps them in WORDS, under the `id`."""
+PostgreSQL keeps the words in the columns RANKS. SQLite keeps them in WORDS, under the `id`."""
 
 WORDS = "nsync_words"
 """Names SQLite's full-text table. SQLite adds tables of its own, whose names begin alike."""

@@ -3,36 +3,58 @@ private, and none was added by a local user."""
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from typing import Any, Optional
 
 from rucio.common.exception import InvalidObject
 from rucio.db.sqla.constants import DIDType
-from sqlalchemy import ColumnElement, Select, literal_column, select
+from sqlalchemy import ColumnElement, Row, Select, literal_column, select
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.records import doi, words
+from nsync.records import doi, search_text, words
 from nsync.records.description import describe
+from nsync.records.facets import FACETS
+from nsync.records.search_text import SearchText
 from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.rucio_bridge.tables.visibility import Finds, as_in_rucio, is_parked
 from nsync.store import schema
-from nsync.store.records import ranking, rows
+from nsync.store.records import counts, ranking, rows
 from nsync.store.sql.name_patterns import matches
 from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.holdings import holdings
 from nsync.web.public.related import related
 from nsync.web.public.view import PublicView
 
-PARAMETERS = ("text", "filters", "doi", "record_id", "scope", "name", "type", "limit", "after")
+FACET_PARAMETERS = {f"facet.{facet}": facet for facet in FACETS}
+PARAMETERS = (
+    "text",
+    "filters",
+    "doi",
+    "record_id",
+    "scope",
+    "name",
+    "type",
+    "limit",
+    "after",
+    "counts",
+    *FACET_PARAMETERS,
+)
 """Names the parameters of a search."""
 PAGE = 100
 """How many records a page has, unless the request says it."""
 QUERY_WORDS_MAX = 50
 """How many words a search may have. A pasted title fits."""
+COUNTED_MAX = 1000
+"""How many hits of a search are counted. That takes about as long as the rest of the request."""
+ALL_COUNTED_MAX = 10_000
+"""The same for the list of all records, from which a reader learns which values there are."""
+
+_SECOND_TRY = "no record has just what was typed; these have its words apart, or words that begin so"
 
 _ROW = schema.record.c
 
@@ -45,18 +67,38 @@ def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
     after = ranking.Cursor.read(args["after"]) if args.get("after") else ranking.Cursor()
     if after is None or (after.rank and not text):
         raise InvalidObject("after should be the value of next in the page before")
-    query, asked, limit = _shown(view).where(*_conditions(view, args)), _words(text), limit_in(args, PAGE)
-    for key in doi.keys(wanted_doi) if wanted_doi else [None]:
-        with_doi = query if key is None else query.where(_ROW.doi_key == key)
-        found, following = ranking.page(view.session.connection(), with_doi, asked, after, limit)
+    if args.get("counts", "false") not in ("true", "false"):
+        raise InvalidObject("counts should be true or false")
+    asked, limit, connection = _parsed(text), limit_in(args, PAGE), view.session.connection()
+    matching = _indexed(view).where(*_conditions(view, args))
+    if wanted_doi:
+        matching = _with_doi(view, matching, wanted_doi)
+    query = matching.where(is_visible(view))
+
+    found, following = ranking.page(connection, query, asked, after, limit)
+    notes = list(asked.notes)
+    loose = search_text.parse(text, is_loose=True)
+    needs_second_try = not found and loose != asked
+    if needs_second_try and args.get("after"):  # an empty later page can also be the end of the first try
+        needs_second_try = not _finds(view, matching.where(ranking.has_text(connection, asked)))
+    if needs_second_try:
+        asked = loose
+        found, following = ranking.page(connection, query, asked, after, limit)
         if found:
-            break
-    shown = [
-        _summary(view, Did(row.scope, row.name), row.did_type, row.state, row.title, row.doi, row.record_id)
-        | {"length": 1 if row.did_type == DIDType.FILE else row.length, "bytes": row.bytes}
-        for row in found
-    ]
-    return {"records": shown, "next": following and str(following)}
+            notes.append(_SECOND_TRY)
+
+    answer: dict[str, Any] = {
+        "records": [_hit(view, row) for row in found],
+        "next": following and str(following),
+        "notes": notes,
+    }
+    if args.get("counts") == "true":
+        is_narrowed = any(map(args.get, ("text", "filters", *FACET_PARAMETERS)))
+        hits = matching.where(ranking.has_text(connection, asked))
+        answer["counts"] = counts.count(
+            connection, hits, is_visible(view), COUNTED_MAX if is_narrowed else ALL_COUNTED_MAX
+        )
+    return answer
 
 
 def record(view: PublicView, scope: str, name: str) -> dict[str, Any]:
@@ -100,18 +142,47 @@ def _summary(
     return {**view.named(did), "did_type": did_type.name, **said}
 
 
-def _shown(view: PublicView) -> Select[Any]:
-    """Returns the query for all records that the request sees."""
-    scope, name = as_in_rucio(view.session, "nsync_record.scope", "nsync_record.name")
-    state: ColumnElement[str] = literal_column(view.visibility.state_sql(scope, name, signed="nsync_record.state"))
+def _hit(view: PublicView, row: Row[Any]) -> dict[str, Any]:
+    return {
+        **_summary(view, Did(row.scope, row.name), row.did_type, row.state, row.title, row.doi, row.record_id),
+        "length": 1 if row.did_type == DIDType.FILE else row.length,
+        "bytes": row.bytes,
+        "facets": json.loads(row.facets),
+    }
+
+
+def _with_doi(view: PublicView, query: Select[Any], pasted: str) -> Select[Any]:
+    """Narrows a query to the first reading of a DOI that a record has."""
+    *first, last = [query.where(_ROW.doi_key == key) for key in doi.keys(pasted)]
+    return next((narrowed for narrowed in first if _finds(view, narrowed)), last)
+
+
+def _finds(view: PublicView, query: Select[Any]) -> bool:
+    return view.session.execute(query.where(is_visible(view)).limit(1)).first() is not None
+
+
+def is_visible(view: PublicView) -> ColumnElement[bool]:
+    """Returns the condition that the request sees a row of `nsync_record`."""
     finds_only_public = view.visibility.policy.finds is Finds.PUBLIC
+    # Not "= PUBLIC": PostgreSQL would guess that few rows pass, and not read them in their order.
+    has_state = _state(view) != fields.SUSPENDED if finds_only_public else _state(view).is_distinct_from(None)
+    return has_state & ~is_parked(_ROW.scope, _ROW.name)
+
+
+def _state(view: PublicView) -> ColumnElement[str]:
+    scope, name = as_in_rucio(view.session, "nsync_record.scope", "nsync_record.name")
+    return literal_column(view.visibility.state_sql(scope, name, signed="nsync_record.state"))
+
+
+def _indexed(view: PublicView) -> Select[Any]:
+    """Returns the query for all records, visible or not. Each visible one has a row in `dids`. The
+    join is an outer one, so that the database can leave it out of a count."""
+    scope, name = as_in_rucio(view.session, "nsync_record.scope", "nsync_record.name")
     is_same = (DIDS.c.scope == literal_column(scope)) & (DIDS.c.name == literal_column(name))
     return (
-        select(_ROW.scope, _ROW.name, _ROW.title, _ROW.doi, _ROW.record_id, state.label("state"))
+        select(_ROW.scope, _ROW.name, _ROW.title, _ROW.doi, _ROW.record_id, _ROW.facets, _state(view).label("state"))
         .add_columns(DIDS.c.did_type, DIDS.c.length, DIDS.c.bytes)
-        .join_from(schema.record, DIDS, is_same)
-        .where(~is_parked(_ROW.scope, _ROW.name))
-        .where(state.is_distinct_from(None), *([state != fields.SUSPENDED] if finds_only_public else []))
+        .outerjoin_from(schema.record, DIDS, is_same)
     )
 
 
@@ -121,7 +192,9 @@ def _conditions(view: PublicView, args: Mapping[str, str]) -> list[ColumnElement
         raise InvalidObject(f"{type_[:20]!r} is no type; use {', '.join(sql.TYPES)}")
     if number and not (re.fullmatch("[0-9]{1,19}", number) and int(number) <= fields.NUMBER_MAX):
         raise InvalidObject(f"{number[:30]!r} is no record id; it should be a whole number")
+    chosen = {facet: args[parameter] for parameter, facet in FACET_PARAMETERS.items() if args.get(parameter)}
     return [
+        *(ranking.has_facet(view.session.connection(), facet, value) for facet, value in chosen.items()),
         sql.where_record(sql.parse(args.get("filters", "")), type_),
         *([_ROW.record_id == int(number)] if number else []),
         *([_ROW.scope == view.rename(args["scope"])] if args.get("scope") else []),
@@ -129,10 +202,11 @@ def _conditions(view: PublicView, args: Mapping[str, str]) -> list[ColumnElement
     ]
 
 
-def _words(text: str) -> list[words.QueryWord]:
-    asked = words.asked(text)
-    if text and not asked:
+def _parsed(text: str) -> SearchText:
+    count = len(words.split(words.normalised(text)))
+    if count > QUERY_WORDS_MAX:
+        raise InvalidObject(f"the text has {count} words; search with at most {QUERY_WORDS_MAX}")
+    asked = search_text.parse(text)
+    if text and not asked.choices and not asked.excluded:
         raise InvalidObject("the text has no word to search for; leave it out to list all records")
-    if len(asked) > QUERY_WORDS_MAX:
-        raise InvalidObject(f"the text has {len(asked)} words; search with at most {QUERY_WORDS_MAX}")
     return asked

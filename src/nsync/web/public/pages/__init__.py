@@ -4,6 +4,7 @@ The server renders all of it, and the pages have no script. They edit nothing.
 
 search      finds what a person has typed
 record      collects what the page of a record shows
+sitemap     lists the pages of all records
 addresses   says where a page is, for search engines and commands
 rendering   fills the templates, and tells the browser to load nothing else
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 import flask
 
 from nsync.web.public import access
-from nsync.web.public.pages import record, search
+from nsync.web.public.pages import record, search, sitemap
 from nsync.web.public.recent_pages import RecentPages
 
 
@@ -22,6 +23,7 @@ def add_to(blueprint: flask.Blueprint) -> None:
     # Flask's own redirection names a host and a scheme, which are wrong behind a proxy.
     blueprint.add_url_rule("", "without_slash", lambda: flask.redirect("public/"))
     blueprint.add_url_rule("/", "search_page", access.public(search.show, on_error=search.show_error))
+    blueprint.add_url_rule("/sitemap.xml", "sitemap", access.public(sitemap.show))
     blueprint.add_url_rule(
         "/page", "record_page", access.public(record.show, on_error=search.show_error, recent=RecentPages())
     )

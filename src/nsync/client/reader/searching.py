@@ -1,0 +1,48 @@
+"""Writes the parameters of a search, and reads what its first page says beside the records."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Mapping
+from typing import Optional
+
+from nsync.client.reader import shapes, wanted
+from nsync.client.reader.errors import WrongRequest
+from nsync.client.reader.shapes import Json, printable
+from nsync.errors import ProtocolError
+from nsync.records.facets import FACETS
+
+log = logging.getLogger("nsync.client")
+
+_OPERATOR = re.compile(r'"|(?<!\S)(-\w|OR\s|NOT\s)')
+
+
+def parameters(
+    texts: Mapping[str, Optional[str]], record_id: Optional[int], facets: Optional[Mapping[str, str]]
+) -> Json:
+    """Returns the parameters that have a value. Raises WrongRequest."""
+    asked = dict(texts)
+    for facet, value in (facets or {}).items():
+        if facet not in FACETS:
+            raise WrongRequest(f"there is no facet {facet!r}; there are {', '.join(FACETS)}")
+        asked[f"facet.{facet}"] = str(value)
+    return {**{key: wanted.checked(value) for key, value in asked.items() if value}, "record_id": record_id}
+
+
+def log_notes(page: Json, text: str) -> None:
+    """Warns of what the server has not searched for as it was typed."""
+    if isinstance(notes := page.get("notes"), list):
+        for note in notes:
+            log.warning("%s", printable(str(note)))
+    elif _OPERATOR.search(text):
+        log.warning("this member has an older nsync, which ignores -, OR and quotes; ask another one with --from URL")
+
+
+def counts_in(page: Json) -> Json:
+    """Returns the counts of a page. Raises ProtocolError."""
+    try:
+        shapes.check(page, {"counts": shapes.COUNTS})
+    except ValueError as error:
+        raise ProtocolError(f"the server's counts are not nsync's JSON: {error}; try another member") from error
+    return dict(page["counts"])

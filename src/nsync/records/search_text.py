@@ -1,0 +1,157 @@
+"""Reads what a person has typed into a search. What is not searched for is named in a note.
+
+typed                       a record must have
+double muon                 both words, in any English form
+muo*                        a word that begins so
+"single top", t-channel     these words in this order, or joined into one
+muon OR electron            one of them; OR binds more closely than a space
+-trigger, NOT trigger       not this
+"""
+
+from __future__ import annotations
+
+import re
+from decimal import Decimal
+from typing import NamedTuple
+
+from nsync.records import words
+
+PREFIX_CHARS_MIN = 4
+"""From which length the second try takes a word for the beginning of one."""
+
+STOP_WORDS = frozenset(("a", "an", "and", "at", "by", "for", "from", "in", "of", "on", "the", "to", "with"))
+"""The words that a record need not have. The lists of databases have `t`, `up` and `down` too."""
+SYNONYMS = {
+    "ttbar": ("ttjets", "ttto"),
+    **dict.fromkeys(("muon", "muons"), ("mu",)),
+    **dict.fromkeys(("electron", "electrons"), ("ele",)),
+    "mc": ("simulated",),
+}
+"""Gives how names and documents spell what people type."""
+
+_TERM = re.compile(r'(?P<minus>(?<!\S)(?:-|NOT\s+))?(?P<body>"[^"]*"?|[^\s"*]+|\*)(?P<star>\**)')
+_TYPOGRAPHY = str.maketrans(dict.fromkeys("\u201c\u201d\u201e", '"') | dict.fromkeys("\u2013\u2212", "-"))
+_SIGN = re.compile(r"""[^\w\s"'/.,-]""")
+"""Matches what may be meant as an operator, and only separates words."""
+_ENERGY = re.compile(r"([0-9]{1,6}(?:p[0-9]{1,3})?)([gt]ev)")
+_OTHER_UNIT = {"gev": ("tev", -3), "tev": ("gev", 3)}
+
+
+class Spelling(NamedTuple):
+    """Holds one word, or several that follow each other."""
+
+    words: tuple[str, ...]
+    is_prefix: bool = False
+    """Whether the last word may go on."""
+    is_stemmed: bool = False
+    """Whether the only word counts in any English form."""
+
+
+class SearchText(NamedTuple):
+    """Holds what a record must have: a spelling of each choice, and none that is excluded."""
+
+    choices: tuple[tuple[Spelling, ...], ...] = ()
+    excluded: tuple[Spelling, ...] = ()
+    notes: tuple[str, ...] = ()
+
+
+class _Term(NamedTuple):
+    words: list[str]
+    is_quoted: bool
+    is_prefix: bool
+    is_excluded: bool
+
+    @property
+    def plain(self) -> str:
+        """Returns the term in small letters, if no sign marks it."""
+        if self.is_quoted or self.is_prefix or self.is_excluded:
+            return ""
+        return " ".join(self.words).lower()
+
+
+def parse(text: str, is_loose: bool = False) -> SearchText:
+    """Returns what a text asks for. If it `is_loose`, which is the second try, words may go on, and
+    only quotes keep them together."""
+    terms, ignored = _terms(text)
+    groups = _grouped(terms)
+    meant = [group for group in groups if not _is_filler(group)] or groups
+    ignored += [group[0].words[0] for group in groups if group not in meant]
+    if is_loose:
+        meant = [loose for group in meant for loose in _loosened(group)]
+    choices = [tuple(spelling for term in group for spelling in _spellings(term, is_loose)) for group in meant]
+    excluded = [spelling for term in terms if term.is_excluded for spelling in _spellings(term)]
+    notes = [f"not searched for: {' '.join(dict.fromkeys(ignored))}"] if ignored else []
+    if any(len(word) > words.WORD_CHARS_MAX for term in terms for word in term.words):
+        notes.append(f"only the first {words.WORD_CHARS_MAX} characters of a word are compared")
+    return SearchText(tuple(dict.fromkeys(choices)), tuple(excluded), tuple(notes))
+
+
+def _terms(text: str) -> tuple[list[_Term], list[str]]:
+    """Returns the terms, and the signs that have no meaning."""
+    terms, signs = [], []
+    for typed in _TERM.finditer(words.normalised(text).translate(_TYPOGRAPHY)):
+        body = typed["body"]
+        if found := words.split(body):
+            terms.append(_Term(found, body.startswith('"'), bool(typed["star"]), bool(typed["minus"])))
+            signs += _SIGN.findall(body)
+        else:
+            signs.append(typed[0])
+    return terms, signs
+
+
+def _grouped(terms: list[_Term]) -> list[list[_Term]]:
+    """Returns the wanted terms. Those with OR between them are in one group."""
+    groups: list[list[_Term]] = []
+    goes_on = False
+    for index, term in enumerate(terms):
+        is_between = 0 < index < len(terms) - 1 and _is_wanted(terms[index - 1]) and _is_wanted(terms[index + 1])
+        if term.plain == "or" and is_between:
+            goes_on = True
+        elif goes_on:
+            groups[-1].append(term)
+            goes_on = False
+        elif not term.is_excluded:
+            groups.append([term])
+    return groups
+
+
+def _is_wanted(term: _Term) -> bool:
+    return not term.is_excluded and term.plain != "or"
+
+
+def _is_filler(group: list[_Term]) -> bool:
+    """Tells whether this is a stop word, or an OR that joins nothing."""
+    return len(group) == 1 and (group[0].plain in STOP_WORDS or group[0].plain == "or")
+
+
+def _loosened(group: list[_Term]) -> list[list[_Term]]:
+    """Takes a name such as `/DoubleMu/AOD` apart."""
+    term = group[0]
+    if len(group) > 1 or term.is_quoted:
+        return [group]
+    return [[term._replace(words=[word])] for word in term.words]
+
+
+def _spellings(term: _Term, is_loose: bool = False) -> list[Spelling]:
+    whole = tuple(map(words.folded, term.words))
+    parts = tuple(part for word in term.words for part in words.parts_of(word))
+    joined = words.folded("".join(whole))
+    phrases = [whole, parts]
+    if not joined.isdecimal() and len(joined) < words.WORD_CHARS_MAX:  # 1-3 is not 13
+        phrases.append((joined,))
+    found = [Spelling(phrase, term.is_prefix) for phrase in dict.fromkeys(phrases)]
+    if term.is_quoted or term.is_prefix or len(whole) > 1:
+        return found
+    if joined.isalpha():
+        found[0] = Spelling(whole, is_stemmed=True)
+    if is_loose and len(joined) >= PREFIX_CHARS_MIN and not joined.isdecimal():
+        found.append(Spelling(whole, is_prefix=True))
+    return found + [Spelling((synonym,)) for synonym in _synonyms(joined)]
+
+
+def _synonyms(word: str) -> tuple[str, ...]:
+    if energy := _ENERGY.fullmatch(word):
+        unit, exponent = _OTHER_UNIT[energy[2]]
+        number = Decimal(energy[1].replace("p", ".")).scaleb(exponent).normalize()
+        return (f"{number:f}{unit}".replace(".", "p"),)
+    return SYNONYMS.get(word, ())
