@@ -67,7 +67,7 @@ def print_counts(counts: _Line) -> None:
     """Prints the number of hits, and a line for each value of a facet as `--facet` takes it."""
     hits, more = counts["hits"], "+" if counts["capped"] else ""
     if counts["capped"]:
-        click.echo(f"at least {hits} records; only that many were counted, so rare values can be missing")
+        click.echo(f"at least {hits} records; only that many were counted, so values can be missing")
     else:
         click.echo("1 record" if hits == 1 else f"{hits} records")
     for facet in counts["facets"]:

@@ -20,10 +20,9 @@ _ROW = schema.record.c
 def count(connection: Connection, query: Select[Any], is_visible: ColumnElement[bool], hits_max: int) -> dict[str, Any]:
     """Returns `counts` of docs/developer/openapi.yaml for a query on `nsync_record`.
 
-    It stops at `hits_max`. The id is a hash, so the hits that are counted are a fair sample, and
-    the same at each member. Only the sample is checked for `is_visible`, which costs most.
+    It stops after `hits_max` rows. Only these are checked for `is_visible`, which costs most.
     """
-    sample = query.with_only_columns(_ROW.facets, is_visible.label("is_visible")).order_by(_ROW.id).limit(hits_max)
+    sample = query.with_only_columns(_ROW.facets, is_visible.label("is_visible")).limit(hits_max)
     columns = sample.subquery().c
     sampled = connection.execute(select(*columns, func.count().label("records")).group_by(*columns)).all()
     groups = [(row.facets, row.records) for row in sampled if row.is_visible]

@@ -52,7 +52,8 @@ def has(connection: Connection, place: str, choices: Sequence[Sequence[Spelling]
 
 
 def _joined(operator: str, queries: Iterable[ColumnElement[Any]]) -> ColumnElement[Any]:
-    """Joins them by halves. SQLAlchemy would compile a long chain beyond Python's depth of calls."""
+    """Joins them by halves. SQLAlchemy would compile a long chain beyond Python's depth of
+    calls."""
     listed = list(queries)
     if len(listed) == 1:
         return listed[0]

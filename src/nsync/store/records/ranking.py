@@ -57,11 +57,20 @@ def page(
             wanted.append(~has(connection, RANKS[rank - 1], text.choices))
         if rank == after.rank and after.name:
             wanted.append(tuple_(*order) > tuple_(*map(literal, (getattr(after, column.name) for column in order))))
+        if RANKS[rank] == RANKS[-1] and _is_overestimated(text):
+            # This order has no index. So the database finds the hits first, and sorts only them.
+            query = query.order_by(None).order_by(_ROW.title_chars + 0, _ROW.scope, _ROW.name)
         found += [(rank, row) for row in connection.execute(query.where(*wanted).limit(limit + 1 - len(found)))]
         if len(found) > limit:
             rank, last = found[limit - 1]
             return [row for _, row in found[:limit]], Cursor(rank, last.title_chars, last.scope, last.name)
     return [row for _, row in found], None
+
+
+def _is_overestimated(text: SearchText) -> bool:
+    """PostgreSQL expects each unknown spelling in up to 0.5 % of the records, and a beginning in
+    2 %. It would read them in their order to fill a page, and so read all if there are few hits."""
+    return any(len(choice) > 1 or choice[0].is_prefix for choice in text.choices)
 
 
 def has_text(connection: Connection, text: SearchText, place: str = RANKS[-1]) -> ColumnElement[bool]:

@@ -75,6 +75,8 @@ def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
         matching = _with_doi(view, matching, wanted_doi)
     query = matching.where(is_visible(view))
 
+    if asked.choices and view.is_postgresql:  # it does not reckon with the cost of reading a record's words
+        connection.exec_driver_sql("SET LOCAL enable_seqscan = off")
     found, following = ranking.page(connection, query, asked, after, limit)
     notes = list(asked.notes)
     loose = search_text.parse(text, is_loose=True)
@@ -95,6 +97,10 @@ def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
     if args.get("counts") == "true":
         is_narrowed = any(map(args.get, ("text", "filters", *FACET_PARAMETERS)))
         hits = matching.where(ranking.has_text(connection, asked))
+        if not asked.choices:
+            # The id is a hash, so a capped count has a fair sample. With words, that would read all
+            # hits.
+            hits = hits.order_by(_ROW.id)
         answer["counts"] = counts.count(
             connection, hits, is_visible(view), COUNTED_MAX if is_narrowed else ALL_COUNTED_MAX
         )
