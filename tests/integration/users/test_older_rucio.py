@@ -192,7 +192,7 @@ def _read_without_an_account(at: Member) -> None:
     def read(*words: str) -> str:
         return at.run(at.user(), *NSYNC, *words, "--from", at.instance.server_url)
 
-    assert read("query", "--text", "from cms", "--filter", "title=from*").startswith("cms.open:first ")
+    assert read("query", "--text", '"from cms"', "--filter", "title=from*").startswith("cms.open:first ")
     assert read("files", "7").startswith("root://127.0.0.1:9/")
 
 

@@ -182,7 +182,7 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
     assert json.loads(page.locator("script").text_content() or "")["name"] == HOSTILE
     command = page.locator("#fetch pre").first.inner_text()
     said = subprocess.run(["sh", "-c", f"printf '%s\\n' {command}"], capture_output=True, text=True, check=True)
-    assert said.stdout.splitlines() == ["nsync", "download", "--from", SERVER, f"{SCOPE}:{ODD_NAME}"]
+    assert said.stdout.splitlines() == ["nsync", "download", "--true-names", "--from", SERVER, f"{SCOPE}:{ODD_NAME}"]
 
 
 @pytest.mark.parametrize("width", [375, 1280])

@@ -49,5 +49,5 @@ def record(document: Any = DOCUMENT, **others: Any) -> dict[str, Any]:
     return {
         **{"scope": "cms.open", "name": "muons", "did_type": "DATASET", "state": "PUBLIC", "home": "cms"},
         **{"title": None, "doi": DOI, "record_id": 7, "length": 2, "bytes": 20, "document": document, "metadata": {}},
-        **{"copies": [], "holders": [], "incomplete": None, "within": [], "suspended": [], **others},
+        **{"copies": [], "holders": [], "incomplete": None, "within": [], "suspended": [], "related": [], **others},
     }
