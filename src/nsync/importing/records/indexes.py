@@ -12,6 +12,7 @@ from typing import Any, Optional
 
 from nsync.client.storage import ReplicaFailed, StorageClient
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
+from nsync.client.storage.patience import Patience, RsePfn
 from nsync.core.charter.saved_text import decoded
 from nsync.importing.records import reading
 from nsync.importing.records.entries import FileEntry, read_entry
@@ -32,6 +33,7 @@ class IndexReader:
 
     def __init__(self, places: Places, folder: Optional[Path]) -> None:
         self._places, self._folder, self._storage = places, folder, StorageClient()
+        self._patience = Patience()
         self._by_name: dict[str, list[Path]] = defaultdict(list)
         for path in reading.walk(folder) if folder else ():
             self._by_name[path.name].append(path)
@@ -58,24 +60,39 @@ class IndexReader:
         if sum(index.bytes for index in indexes) > INDEX_BYTES_MAX:
             raise UnreadableIndex(f"its indexes have more than {INDEX_BYTES_MAX >> 20} MiB; split the record")
         for index in indexes:
-            yield from _parsed(index, self._read(index))
+            yield from _parsed(index, self._from_folder(index) if self._folder else self._from_storage(index))
             self.files_read += 1
 
-    def _read(self, index: FileEntry) -> bytes:
-        """Returns the bytes of the first source that has the right ones."""
-        if self._folder is None:
-            rse, advice = index.replica.rse, "; name a folder that has it with --indexes"
-            sources = [self._storage.read({"rse": rse, "pfn": pfn}) for pfn in self._places.pfns(index.replica)]
-        else:
-            sources, advice = list(map(_chunks, self._by_name[index.path.rpartition("/")[2]])), ""
-        faults = []
-        for chunks in sources:
+    def _from_folder(self, index: FileEntry) -> bytes:
+        """Returns the bytes of the first file of this name that has the right ones."""
+        why = f"it is not in {self._folder}"
+        for path in self._by_name[index.path.rpartition("/")[2]]:
             try:
-                return _checked(index, chunks)
+                return _checked(index, _chunks(path))
             except (ReplicaFailed, OSError) as error:
-                faults.append(str(error))
-        why = faults[0] if faults else f"it is not in {self._folder}"
-        raise UnreadableIndex(f"its index {index.path} cannot be read: {why}{advice}")
+                why = f"{path}: {error}"
+        raise UnreadableIndex(f"its index {index.path} cannot be read: {why}")
+
+    def _from_storage(self, index: FileEntry) -> bytes:
+        """Tries each address, and waits for storage that is busy or down."""
+
+        def read(place: RsePfn) -> bytes:
+            rse, pfn = place
+            data = _checked(index, self._storage.read({"rse": rse, "pfn": pfn}))
+            self._patience.note_delivery(rse)
+            return data
+
+        failures = {}
+        for place in ((index.replica.rse, pfn) for pfn in self._places.pfns(index.replica)):
+            try:
+                return read(place)
+            except ReplicaFailed as error:
+                failures[place] = error
+        try:
+            return self._patience.retry(failures, read)
+        except ReplicaFailed as error:
+            why = "; ".join([*map(str, failures.values()), "name a folder that has it with --indexes"])
+            raise UnreadableIndex(f"its index {index.path} cannot be read: {why}") from error
 
 
 def _chunks(path: Path) -> Generator[bytes, None, None]:
