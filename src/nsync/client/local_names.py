@@ -63,7 +63,7 @@ def local_paths(files: Sequence[WantedFile]) -> list[str]:
     not matter."""
     levels = bytearray(len(files))
     paths = [_path(file, _AS_RUCIO) for file in files]
-    while clashes := list(_clashes(files, [_folded(path) for path in paths])):
+    while clashes := list(_clashes(files, [folded(path) for path in paths])):
         moved = {at: is_other_scope for at, is_other_scope in clashes if levels[at] < _DIGESTED}
         if not moved:
             raise NsyncError(f"{files[clashes[0][0]].did!r} finds no path of its own; download it into another folder")
@@ -81,7 +81,14 @@ def with_digest(name: str, of: str, bytes_max: int = FILE_BYTES_MAX) -> str:
     return stem.encode()[: bytes_max - len(end.encode())].decode(errors="ignore") + end
 
 
-def _folded(path: str) -> str:
+def unfit_parts(name: str) -> list[str]:
+    """Returns the parts of a name that this system cannot hold as they are."""
+    if sys.platform != "win32":
+        return []
+    return [part for part in name.split("/") if _UNFIT_ON_WINDOWS.search(part) or re.search(r"[:\\\x00-\x1f]", part)]
+
+
+def folded(path: str) -> str:
     """Returns a path as the file system compares it. Those of macOS and Windows ignore the case."""
     if sys.platform in ("darwin", "win32"):
         return unicodedata.normalize("NFC", unicodedata.normalize("NFD", path).upper().casefold())

@@ -28,6 +28,7 @@ from fsspec.utils import isfilelike, stringify_path
 
 from nsync.client.filesystem.lookup import ABSENT, Known, KnownDirectory, KnownFile, PathLookup, tree_info
 from nsync.client.filesystem.ranges import RangeReader
+from nsync.client.local_names import folded, unfit_parts
 from nsync.client.reader import DataSuspended, Reader, WrongRequest, printable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient
@@ -268,7 +269,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             return
         if isinstance(lpath, str) and Path(lpath).is_dir():  # fsspec finds no name in a DID without a slash
             lpath = str(Path(lpath, Path(file.did.partition(":")[2]).name))
-        if (other := options.get("written", {}).setdefault(lpath, file.did)) != file.did:
+        if (other := options.get("written", {}).setdefault(folded(str(lpath)), file.did)) != file.did:
             text = f"{other} and {file.did} would both be {lpath}; get their dataset, or name a path for each"
             raise FileExistsError(errno.EEXIST, printable(text))
         callback.set_size(file.size)
@@ -399,6 +400,10 @@ def _written(file: KnownFile, lpath: Any) -> Iterator[Any]:
     path = Path(lpath)
     if ".." in path.parts and ".." in file.did.split("/"):
         raise PermissionError(errno.EACCES, printable(f"the name of {file.did} leads out of the target folder"))
+    for part in unfit_parts(f"{file.did.partition(':')[2]}/{file.path}"):
+        if f"/{Path(part).as_posix()}/" in f"/{path.as_posix()}/":
+            text = f"Windows cannot hold the name {part!r}; name another target, or use 'nsync download'"
+            raise OSError(errno.EINVAL, printable(text))
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(f".nsync-{uuid.uuid4().hex}.part")
     try:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Optional
-from urllib.parse import urlencode
+from typing import Any
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.store.records.documents import related_records
+from nsync.web.public.addresses import canonical
 from nsync.web.public.view import PublicView
 
 
@@ -23,13 +23,9 @@ def related(view: PublicView, did: Did, document: Any) -> list[dict[str, Any]]:
         said: dict[str, Any] = {"relation": relation.kind, "scope": None, "name": None, "url": None}
         said.update({key: getattr(relation, key) or None for key in ("title", "description", "recid", "doi")})
         if record is not None and record.did in shown and shown[record.did].state == fields.PUBLIC:
-            said.update(view.named(record.did), url=_page_at_home(view, record.did))
+            said.update(
+                view.named(record.did), url=canonical(view, {"scope": record.did.scope, "name": record.did.name})
+            )
             said.update(title=record.title or said["title"], doi=record.doi or said["doi"])
         found.append(said)
     return found
-
-
-def _page_at_home(view: PublicView, did: Did) -> Optional[str]:
-    servers = (at.rucio for at in view.charter.instances if at.rucio and view.charter.is_home(at, did.scope))
-    server = next(servers, None)
-    return server and f"{server.rstrip('/')}/nsync/public/page?{urlencode({'scope': did.scope, 'name': did.name})}"

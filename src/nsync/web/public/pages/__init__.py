@@ -5,7 +5,6 @@ The server renders all of it, and the pages have no script. They edit nothing.
 search      finds what a person has typed
 record      collects what the page of a record shows
 sitemap     lists the pages of all records
-addresses   says where a page is, for search engines and commands
 rendering   fills the templates, and tells the browser to load nothing else
 """
 

@@ -19,8 +19,7 @@ from nsync.records.description import LINES_MAX, RecordKeys
 from nsync.records.markup import Paragraph, Phrase
 from nsync.records.relations import HEADINGS, PART
 from nsync.records.schema_org import as_schema_org
-from nsync.web.public import access, files, records
-from nsync.web.public.pages import addresses
+from nsync.web.public import access, addresses, files, records
 from nsync.web.public.pages.rendering import grouped, render, search_link
 from nsync.web.public.view import PublicView
 

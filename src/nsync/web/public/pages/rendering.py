@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Mapping
 from importlib.resources import files
 from typing import Any
 from urllib.parse import urlencode
@@ -17,6 +16,7 @@ from nsync import wording
 from nsync.preservation.copies.holders import METHODS
 from nsync.preservation.copies.reasons import REASONS
 from nsync.records import doi, formulas
+from nsync.web.public.addresses import page_link
 
 _STYLE = files("nsync.web.public.pages").joinpath("style.css").read_text(encoding="utf-8")
 """The style. It is in each page, so that a page costs a reader one request."""
@@ -32,11 +32,6 @@ HEADERS = {
 def search_link(**args: str) -> str:
     """Returns the link to a search. Links are relative, so they hold below any prefix."""
     return f"./?{urlencode({key: value for key, value in args.items() if value})}".rstrip("?")
-
-
-def page_link(did: Mapping[str, Any], **args: str) -> str:
-    """Returns the link to the page of a DID."""
-    return f"page?{urlencode({'scope': did['scope'], 'name': did['name'], **args}, safe='/')}"
 
 
 def grouped(count: int) -> str:

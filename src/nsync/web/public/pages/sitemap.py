@@ -13,9 +13,8 @@ from rucio.common.exception import InvalidObject
 from sqlalchemy import func, select
 
 from nsync.store import schema
-from nsync.web.public import access, records
-from nsync.web.public.pages import addresses
-from nsync.web.public.pages.rendering import page_link, render
+from nsync.web.public import access, addresses, records
+from nsync.web.public.pages.rendering import render
 from nsync.web.public.view import PublicView
 
 PART_RECORDS = 5000
@@ -45,4 +44,4 @@ def show() -> flask.Response:
 def _pages(view: PublicView, part: int, parts: int) -> list[str]:
     first, end = (_FIRST_ID + _IDS * number // parts for number in (part, part + 1))
     query = select(_ROW.scope, _ROW.name).where(records.is_visible(view), _ROW.id.between(first, end - 1))
-    return [page_link(row._asdict()) for row in view.session.execute(query.order_by(_ROW.id))]
+    return [addresses.page_link(row._asdict()) for row in view.session.execute(query.order_by(_ROW.id))]

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import urlencode
 
 import flask
 
-from nsync.web.public.pages.rendering import page_link
 from nsync.web.public.view import PublicView
+
+
+def page_link(did: Mapping[str, Any], **args: str) -> str:
+    """Returns the link to the page of a DID."""
+    return f"page?{urlencode({'scope': did['scope'], 'name': did['name'], **args}, safe='/')}"
 
 
 def own_server(view: PublicView) -> str:
