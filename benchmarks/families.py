@@ -41,6 +41,7 @@ FAMILIES: Mapping[str, Family] = {
     "diff": Family(diff.NAMES, diff.measure, diff.GOALS),
     "query": Family(query.NAMES, query.measure, query.GOALS),
     "readers": Family(readers.NAMES, readers.measure, readers.GOALS),
+    "readers.facets": Family(readers.NAMES_FACETS, readers.measure_facets, readers.GOALS),
     "downloads.speed": Family(downloads.NAMES_SPEED, downloads.measure_speed, downloads.GOALS),
     "downloads.memory": Family(downloads.NAMES_MEMORY, downloads.measure_memory, downloads.GOALS),
     "downloads.limited": Family(downloads.NAMES_LIMITED, downloads.measure_limited, downloads.GOALS),

@@ -8,6 +8,7 @@ import random
 import statistics
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from itertools import accumulate, islice
 from pathlib import Path
 from typing import Any
@@ -21,8 +22,8 @@ NAMES = (
     "search_growth_worst",
     "search_by_filter_ms",
     "public_files_per_s",
-    "search_with_facets_growth",
 )
+NAMES_FACETS = ("search_with_facets_growth",)
 GOALS = {
     "search_growth_median": Goal(most=2),
     "search_growth_worst": Goal(most=2),
@@ -64,17 +65,27 @@ _ROWS = (
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     del directory  # the server has its own
     instances.home()
-    yield from _search(min(entries // 100, RECORDS_MAX))
+    with _few_and_many(entries) as sizes:
+        yield from _first_pages(sizes)
     yield _listing(min(entries // 100, LISTED_MAX))
 
 
-def _search(many: int) -> Iterator[Row]:
+def measure_facets(directory: Path, entries: int) -> Iterator[Row]:
+    del directory
+    instances.home()
+    with _few_and_many(entries) as sizes:
+        yield _with_facets(sizes)
+
+
+@contextmanager
+def _few_and_many(entries: int) -> Iterator[dict[int, Any]]:
+    """Provides two instances by their numbers of records."""
+    many = min(entries // 100, RECORDS_MAX)
     with instances.on_postgres("atlas") as small, instances.on_postgres("cms") as large:
         sizes = {many // 10: small, many: large}
         for size, instance in sizes.items():
             add_records(instance, _made_up(size))
-        yield from _first_pages(sizes)
-        yield _with_facets(sizes)
+        yield sizes
 
 
 def _by_words() -> dict[str, dict[str, str]]:
@@ -115,7 +126,9 @@ def _with_facets(sizes: dict[int, Any]) -> Row:
     growth = {name: ms[name, max(sizes)] / ms[name, min(sizes)] for name in searches}
     worst = max(growth, key=growth.__getitem__)
     what = f"times as long with its facets among ten times the records, for {worst}, which grows most"
-    return Row(NAMES[5], growth[worst], f"{what}; median of {len(growth)}: {statistics.median(growth.values()):.2g}")
+    return Row(
+        NAMES_FACETS[0], growth[worst], f"{what}; median of {len(growth)}: {statistics.median(growth.values()):.2g}"
+    )
 
 
 def _first_pages(sizes: dict[int, Any]) -> Iterator[Row]:
