@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import fsspec
 import numpy as np
@@ -11,6 +12,7 @@ import pytest
 from fsspec.implementations.dirfs import DirFileSystem
 from fsspec.tests import abstract
 
+from nsync.client import local_names
 from nsync.client.filesystem import NsyncFileSystem, lookup
 from tests.support.web.made_up_members import Said, members  # noqa: F401 - a fixture
 
@@ -215,3 +217,14 @@ class TestFsspec(abstract.AbstractGetTests, abstract.AbstractFixtures):
         monkeypatch.setattr(fs, "mkdir", lambda path: None)
         monkeypatch.setattr(fs, "touch", lambda path: publish(bed, {path.removeprefix(f"{ROOT}/"): b""}))
         return ROOT
+
+
+@pytest.mark.parametrize(
+    ("platform", "name", "said"),
+    [("win32", "aux.txt", "cannot hold"), ("win32", "a<b", "cannot hold"), ("darwin", "readme", "would both be")],
+)
+def test_get_refuses_names_that_the_system_cannot_hold(bed, fs, tmp_path, monkeypatch, platform, name, said):
+    publish(bed, {"README": b"a", name: b"b"})
+    monkeypatch.setattr(local_names, "sys", SimpleNamespace(platform=platform))
+    with pytest.raises(OSError, match=said):
+        fs.get(ROOT, str(tmp_path / "copy"), recursive=True)
