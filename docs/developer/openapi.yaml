@@ -462,6 +462,7 @@ components:
         scope: {type: string}
         name: {type: string}
         path: {type: string, description: 'Its true name: the path below the base folder of its record, or else its name.'}
+        other_paths: {type: array, items: {type: string}, description: Only if several records of a container have it.}
         bytes: {type: integer}
         adler32: {type: string, nullable: true}
         md5: {type: string, nullable: true}

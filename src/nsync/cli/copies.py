@@ -71,7 +71,7 @@ def copies(
     with library.copy_list.opened(wanted) as found:
         totals = CopyTotals(found.settings, found.may_lack())
         (_print_json if json_ else _print)(found, totals, summary)
-        for text in found.doubts.remarks:
+        for text in found.remarks():
             warn(text)
     if not totals.is_settled:
         raise SystemExit(exit_codes.UNFINISHED)
@@ -108,7 +108,7 @@ def _print_json(found: CopyList, totals: CopyTotals, only_sums: bool) -> None:
             instance=found.settings.me.name,
             containers=list(map(_container_json, containers)),
             summary=totals.as_json(),
-            remarks=[*filter(None, [totals.may_lack]), *found.doubts.remarks],
+            remarks=[*filter(None, [totals.may_lack]), *found.remarks()],
         )
 
     stream_json(rest, "datasets", rows())

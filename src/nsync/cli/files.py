@@ -17,6 +17,7 @@ from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.reader import Reader, did_of, families, printable, why_unreadable
 from nsync.client.reader.shapes import Json
 from nsync.records.pfn import address, scheme_of
+from nsync.records.true_names import paths_of
 
 SCHEMES = {
     "https": ("https",),
@@ -113,7 +114,7 @@ class AddressListing:
             if did_of(file) in without:
                 continue
             listed += 1
-            if self._is_wanted(file["name"]) or self._is_wanted(file["path"]):
+            if any(map(self._is_wanted, [file["name"], *paths_of(file)])):
                 wanted += 1
                 replicas = [{**replica, "address": address(replica["pfn"])} for replica in file["replicas"]]
                 yield {"did": did_of(file), "address": self._address(file, replicas), **file, "replicas": replicas}

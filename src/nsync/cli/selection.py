@@ -39,12 +39,13 @@ class SelectingCommand(click.Command):
 
 def name_filter(patterns: Optional[str], regexp: Optional[str] = None) -> Callable[[str], bool]:
     """Returns which names are wanted. A pattern fits the last part of a name, or with a slash the
-    whole name. A name can have a comma too."""
+    whole name. A name can have a comma or brackets too."""
     try:
         expression = re.compile(regexp or "")
     except (re.error, OverflowError) as error:
         fail(f"{regexp!r} is no regular expression: {error}")
     each = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
+    each |= {pattern.replace("[", "[[]") for pattern in each}
     return lambda name: (
         expression.search(name) is not None
         and any(

@@ -54,7 +54,7 @@ class WantedFile(NamedTuple):
 
     did: str
     collection: Optional[str]
-    true_name: Optional[str] = None
+    true_name: str = ""
     """Stands in the path in place of its name."""
 
 

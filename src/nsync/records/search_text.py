@@ -25,6 +25,7 @@ SYNONYMS = {
     "ttbar": ("ttjets", "ttto"),
     **dict.fromkeys(("muon", "muons"), ("mu",)),
     **dict.fromkeys(("electron", "electrons"), ("ele",)),
+    "jpsi": ("j psi",),
     "mc": ("simulated",),
 }
 """Gives how names and documents spell what people type."""
@@ -33,6 +34,10 @@ _TERM = re.compile(r'(?P<minus>(?<!\S)(?:-|NOT\s+))?(?P<body>"[^"]*"?|[^\s"*]+|\
 _TYPOGRAPHY = str.maketrans(dict.fromkeys("\u201c\u201d\u201e", '"') | dict.fromkeys("\u2013\u2212", "-"))
 _SIGN = re.compile(r"""[^\w\s"'/.,-]""")
 """Matches what may be meant as an operator, and only separates words."""
+_LABEL = re.compile(
+    r"(?:(?:√|\\?sqrt)[({ ]?s(?:_?NN)?[)}]? ?=|\b(?:experiment|type|year|energy|format)[:=])(?= ?\w)", re.I
+)
+"""Matches what only says of which kind the next word is."""
 _ENERGY = re.compile(r"([0-9]{1,6}(?:p[0-9]{1,3})?)([gt]ev)")
 _OTHER_UNIT = {"gev": ("tev", -3), "tev": ("gev", 3)}
 
@@ -88,7 +93,8 @@ def parse(text: str, is_loose: bool = False) -> SearchText:
 
 def _terms(text: str) -> tuple[list[_Term], list[str]]:
     """Returns the terms, and the signs that have no meaning."""
-    terms, signs = [], []
+    terms, signs = [], _LABEL.findall(text)
+    text = _LABEL.sub("", text)
     for typed in _TERM.finditer(words.normalised(text).translate(_TYPOGRAPHY)):
         body = typed["body"]
         if found := words.split(body):
@@ -146,7 +152,7 @@ def _spellings(term: _Term, is_loose: bool = False) -> list[Spelling]:
         found[0] = Spelling(whole, is_stemmed=True)
     if is_loose and len(joined) >= PREFIX_CHARS_MIN and not joined.isdecimal():
         found.append(Spelling(whole, is_prefix=True))
-    return found + [Spelling((synonym,)) for synonym in _synonyms(joined)]
+    return found + [Spelling(tuple(synonym.split())) for synonym in _synonyms(joined)]
 
 
 def _synonyms(word: str) -> tuple[str, ...]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Optional
 from urllib.parse import quote, unquote
 
@@ -46,18 +46,18 @@ def _fits(path: str) -> bool:
 
 
 class FileTree:
-    """Arranges files, given the true name of each DID. A file whose name does not fit, or is that
-    of another file or of a folder, stands at the top under its percent-encoded DID."""
+    """Arranges files, given each DID with each of its true names. A file whose name does not fit,
+    or is that of another file or of a folder, stands at the top under its percent-encoded DID."""
 
-    def __init__(self, true_names: Mapping[str, str]) -> None:
+    def __init__(self, true_names: Iterable[tuple[str, str]]) -> None:
         self.dids: dict[str, str] = {}
         """The DID at each path."""
         self.children: dict[str, set[str]] = {"": set()}
         """The paths directly in each folder."""
-        paths = {did: name.lstrip("/") for did, name in true_names.items()}
-        uses = Counter(filter(_fits, paths.values()))
+        paths = {(did, name.lstrip("/")) for did, name in true_names}
+        uses = Counter(path for _, path in paths if _fits(path))
         folders = {folder for path in uses for folder in _folders_above(path)}
-        for did, path in sorted(paths.items()):
+        for did, path in sorted(paths):
             if uses[path] != 1 or path in folders:
                 path = quote(did, safe="")
                 while path in uses or path in folders or path in self.dids:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from hashlib import sha256
@@ -32,6 +32,19 @@ def mark_of(path: str) -> str:
 def may_have_true_name(name: str) -> bool:
     """Tells whether an import can have made this name of another one."""
     return SLASH in name or bool(_MARKED.match(name) or _CORRECTED.match(name))
+
+
+def as_keys(paths: Sequence[str]) -> dict[str, Any]:
+    """Returns the keys of a listed file. In a container, it has a path for each of its records."""
+    first, *others = paths
+    return {"path": first, "other_paths": others} if others else {"path": first}
+
+
+def paths_of(file: Mapping[str, Any]) -> list[str]:
+    """Returns the true names of a listed file; none if its listing has none."""
+    others = file.get("other_paths")
+    said = [file.get("path"), *(others if isinstance(others, list) else ())]
+    return [path for path in said if isinstance(path, str) and path]
 
 
 def common_folder(paths: Iterable[str]) -> str:

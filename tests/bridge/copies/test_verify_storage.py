@@ -124,6 +124,20 @@ def test_a_repair_keeps_the_published_address_or_says_what_to_put_where(pair):
     assert atlas.verify().bad == (by_rucio,)
 
 
+def test_nobody_is_advised_to_overwrite_the_file_that_corrects_another(pair):
+    atlas, cms = pair
+    old, new = atlas.publish("d", 2)
+    exchange(atlas, cms)
+    cms.put([old, new])
+    exchange(atlas, cms)
+    atlas.instance.edit(
+        "UPDATE replicas SET path = :path WHERE rse_id IN (SELECT id FROM rses WHERE rse = 'SE')", path=new
+    )
+    (bad,) = atlas.verify().bad
+    assert bad.did.name == old and not bad.declared
+    assert f"{new} has the same address" in bad.why and "by hand" not in bad.why
+
+
 def test_no_rule_is_advised_at_an_rse_that_cannot_be_written(pair):
     atlas, cms = pair
     files = atlas.publish("d", 2)

@@ -184,6 +184,8 @@ def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, t
 
     mirror = ("mirror", "add", "10", "--rse", lent_rse(portal.cms))
     assert "leaves out 2 parts" in portal.run(portal.operator, *mirror, code=1)
+    for command in ("copies", "verify"):
+        assert "leaves out 2 parts" in portal.run(portal.operator, command, "10", code=None)
     assert "3 datasets, 4 files" in portal.run(portal.operator, *mirror, "--with-parts", code=1)
 
     portal.contain("both", "record-11", "record-12")
@@ -193,3 +195,13 @@ def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, t
     for user in (portal.reader, client_environment(portal.cms)):
         listed = portal.run(user, "files", "atlas.portal:both", "--json")["files"]
         assert {file["path"] for file in listed} == set(on_disk(portal.folder / "parts"))
+
+
+def test_a_file_in_two_records_of_a_container_is_in_both_folders(portal, tmp_path):
+    portal.publish([{"recid": recid, "files": [portal.store("twice/a.csv")]} for recid in ("21", "22")])
+    portal.contain("twice", "record-21", "record-22")
+    portal.run(portal.reader, "download", "atlas.portal:twice", "--true-names", "--dir", tmp_path)
+    assert sorted(on_disk(tmp_path)) == ["twice/record-21/a.csv", "twice/record-22/a.csv"]
+    find = "import fsspec; print(*fsspec.filesystem('nsync').find('tree/atlas.portal:twice'))"
+    found = succeed(client_environment(portal.cms), sys.executable, "-c", find).split()
+    assert found == [f"tree/atlas.portal:{path}" for path in sorted(on_disk(tmp_path))]

@@ -73,6 +73,7 @@ TYPED = {
     **dict.fromkeys(("13 TeV", "13tev", "13000 GeV", "410470", "mc_410470.Sherpa.root"), "thirteen"),
     **dict.fromkeys(("2.76 TeV", "2p76TeV", "J/ψ", "mag up", 'top -"single top"'), "ions"),
     **dict.fromkeys(("ttbar", "CMSSW_5_3_32", "/TTJ*/PU*/AODSIM", "/ttjets_7tev/pu_s13", "jets -13 TeV"), "seven"),
+    **dict.fromkeys(("jpsi", "sqrt(s)=2.76 TeV", "√s = 2.76 TeV", "energy:2.76TeV"), "ions"),
     **dict.fromkeys(("t-channel", "mag down", "mag -up"), "t"),
     **dict.fromkeys(("simulat*", "luminosit*", "analy*", "simulation", '"simulated lumi"*'), "sim"),
     **dict.fromkeys(("Ada Examplesen", "dimuon csv", "-top -jets -analysis"), "csv"),

@@ -21,6 +21,7 @@ from nsync.client.storage import StorageClient
 from nsync.client.storage.https import CONNECTIONS_MAX
 from nsync.client.storage.patience import Patience
 from nsync.errors import NsyncError
+from nsync.records.true_names import paths_of
 
 PARALLEL = 4
 """How many files are fetched at a time, unless the user chooses."""
@@ -75,7 +76,7 @@ class Download:
         self._reader, self._folder = reader, Path(directory)
 
         def is_chosen(file: Json) -> bool:
-            return is_wanted(file["name"]) or or_path(file["path"])
+            return is_wanted(file["name"]) or any(map(or_path, paths_of(file)))
 
         self._plan = DownloadPlan(reader, what, is_chosen, allow_suspended, limit, true_names, with_parts)
         self.beyond_limit = len(self._plan.beyond_limit)

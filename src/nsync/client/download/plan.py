@@ -16,6 +16,7 @@ from nsync.client.local_names import WantedFile, local_paths
 from nsync.client.reader import DataNotFound, Reader, did_of, families, printable
 from nsync.client.reader.shapes import Json
 from nsync.errors import some_of
+from nsync.records.true_names import paths_of
 
 log = logging.getLogger("nsync.client")
 
@@ -93,7 +94,8 @@ class DownloadPlan:
         has_wanted, is_suspended = False, record["state"] == "SUSPENDED"
         unwanted: list[str] = []
         for file in files:
-            self._files.append(WantedFile(did := did_of(file), collection, file["path"] if self._true_names else None))
+            did, names = did_of(file), paths_of(file) if self._true_names else [""]
+            self._files += [WantedFile(did, collection, name) for name in names]
             if not is_wanted(file):
                 unwanted += [file["path"]][: EXAMPLES_MAX - len(unwanted)]
                 continue

@@ -24,11 +24,13 @@ from typing import NamedTuple, Optional, TypeVar, Union
 
 from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, why_unreadable
 from nsync.client.reader.errors import InvalidName, MembersBehind
+from nsync.client.reader.families import remarks_on
 from nsync.client.reader.shapes import Json, printable
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.errors import TransportError
 from nsync.records import tree_paths
 from nsync.records.tree_paths import FileTree, TreePath
+from nsync.records.true_names import paths_of
 
 FRESH_S = 600
 """Limits how long an answer is used. After it, a suspension or a new replica shows."""
@@ -50,8 +52,8 @@ class KnownFile(NamedTuple):
     """Holds a file, in less memory than its JSON."""
 
     did: str
-    path: str
-    """Its true name in the collection that was listed."""
+    paths: tuple[str, ...]
+    """Its true names in the collection that was listed."""
     size: int
     adler32: Optional[str]
     md5: Optional[str]
@@ -93,7 +95,7 @@ class KnownTree:
 
     def __init__(self, files: list[KnownFile]) -> None:
         self._files = {file.did: file for file in files}
-        self._paths = FileTree({file.did: file.path for file in files})
+        self._paths = FileTree((file.did, path) for file in files for path in file.paths)
 
     def file(self, inner: str) -> Optional[KnownFile]:
         """Returns the file at a path below the root, if there is one."""
@@ -166,6 +168,8 @@ class PathLookup:
             if known.files is None:
                 known.incomplete = []
                 known.files = self._list(known.record, known.incomplete)
+                for remark in remarks_on(known.record, False, "open each of them"):
+                    warnings.warn(remark, stacklevel=2)
         for sentence in known.incomplete:
             warnings.warn(sentence, stacklevel=2)
         return known.files
@@ -316,7 +320,7 @@ class PathLookup:
     def _matching(self, known: Known, pattern: str) -> list[KnownFile]:
         plain = f"/{pattern}".replace("/**/*", "/*").replace("/**/", "/*").lstrip("/")
         matches = re.compile(f"(?s:.*/)?{translate(plain)}").match
-        return [file for file in self.files(known) if matches(_name(file)) or matches(file.path.lstrip("/"))]
+        return [file for file in self.files(known) if any(map(matches, (_name(file), *file.paths)))]
 
     def _dids_like(self, pattern: str) -> list[str]:
         with suppress(*ABSENT):
@@ -345,7 +349,7 @@ def _check_absence(directory: KnownDirectory, name: str) -> None:
 def _with_name(files: list[KnownFile], name: str) -> list[KnownFile]:
     """Returns the files of this name, or else those of this true name."""
     name = name.lstrip("/")
-    return [file for file in files if _name(file) == name] or [file for file in files if file.path == name]
+    return [file for file in files if _name(file) == name] or [file for file in files if name in file.paths]
 
 
 def _splits(path: str) -> list[tuple[str, str]]:
@@ -360,9 +364,9 @@ def _name(file: KnownFile) -> str:
 def _known(file: Json) -> KnownFile:
     replicas = tuple((replica["rse"], replica["pfn"]) for replica in file["replicas"])
     problem = None if replicas else why_unreadable(file)
-    path = file.get("path") or file["name"]
+    paths = tuple(path.lstrip("/") for path in paths_of(file) or [file["name"]])
     return KnownFile(
-        did_of(file), path, file["bytes"], file["adler32"], file["md5"], replicas, problem, time.monotonic()
+        did_of(file), paths, file["bytes"], file["adler32"], file["md5"], replicas, problem, time.monotonic()
     )
 
 

@@ -400,7 +400,7 @@ def _written(file: KnownFile, lpath: Any) -> Iterator[Any]:
     path = Path(lpath)
     if ".." in path.parts and ".." in file.did.split("/"):
         raise PermissionError(errno.EACCES, printable(f"the name of {file.did} leads out of the target folder"))
-    for part in unfit_parts(f"{file.did.partition(':')[2]}/{file.path}"):
+    for part in unfit_parts("/".join([file.did.partition(":")[2], *file.paths])):
         if f"/{Path(part).as_posix()}/" in f"/{path.as_posix()}/":
             text = f"Windows cannot hold the name {part!r}; name another target, or use 'nsync download'"
             raise OSError(errno.EINVAL, printable(text))

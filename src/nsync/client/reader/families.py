@@ -13,7 +13,7 @@ from nsync.client.reader.suspensions import check_suspension
 from nsync.errors import some_of
 from nsync.records.file_lists import index_files
 from nsync.records.relations import IMPORTED, NEWER, PART, related_of
-from nsync.records.true_names import TrueNames, may_have_true_name
+from nsync.records.true_names import TrueNames, may_have_true_name, paths_of
 from nsync.wording import counted
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ def chosen(
                 continue
             seen.add(did_of(record))
             check_suspension(record, allow_suspended)
-            for remark in _remarks_on(record, with_parts):
+            for remark in remarks_on(record, with_parts):
                 on_remark(remark)
             parts = _related(record, PART) if with_parts else []
             if record["length"] or record["incomplete"] or not parts:
@@ -77,11 +77,11 @@ def chosen(
                     on_missing(printable(f"{did_of(record)} is incomplete: its part {_label(part)} is not public here"))
 
 
-def _remarks_on(record: Json, takes_parts: bool) -> Iterator[str]:
+def remarks_on(record: Json, takes_parts: bool, advice: str = "add --with-parts to take them") -> Iterator[str]:
     """Yields what a reader of a record's files may have expected, and does not get."""
     if not takes_parts and (parts := _related(record, PART)):
         named = f"{counted(len(parts), 'part')} ({some_of(list(map(_label, parts)))})"
-        yield printable(f"{did_of(record)} has {named}, whose files are left out; add --with-parts to take them")
+        yield printable(f"{did_of(record)} has {named}, whose files are left out; {advice}")
     if newer := _related(record, NEWER):
         yield printable(f"{did_of(record)} has a newer version: {some_of(list(map(_label, newer)))}")
 
@@ -108,16 +108,16 @@ class PathFinder:
     def __init__(self, reader: Reader, record: Json) -> None:
         self._reader, self._record = reader, record
 
-    def path_of(self, file: Json) -> str:
-        """Returns the path of a file below its record, or else its name."""
+    def find(self, file: Json) -> list[str]:
+        """Returns the paths of a file below its record, or else its name."""
         name: str = file["name"]
-        if isinstance(path := file.get("path"), str) and path:
-            return path
+        if paths := paths_of(file):
+            return paths
         if not may_have_true_name(name):
-            return name
+            return [name]
         if self._record["did_type"] == "CONTAINER":
-            return self._in_datasets.get(did_of(file), name)
-        return self._names.of(name)
+            return self._in_datasets.get(did_of(file), [name])
+        return [self._names.of(name)]
 
     @cached_property
     def _names(self) -> TrueNames:
@@ -129,11 +129,11 @@ class PathFinder:
         return TrueNames(record["document"])
 
     @cached_property
-    def _in_datasets(self) -> dict[str, str]:
-        found: dict[str, str] = {}
+    def _in_datasets(self) -> dict[str, list[str]]:
+        found: dict[str, list[str]] = {}
         for dataset in datasets_in(self._reader, self._record, IMPORTED):
             names = TrueNames(dataset["document"])
             for file in () if names.folder is None else self._reader.content(dataset):
                 if (path := names.of(file["name"])) != file["name"]:
-                    found.setdefault(did_of(file), f"{dataset['name']}/{path}")
+                    found.setdefault(did_of(file), []).append(f"{dataset['name']}/{path}")
         return found

@@ -16,6 +16,7 @@ from nsync.client.reader.shapes import Json, did_of, printable
 from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ConfigError, TransportError, some_of
 from nsync.records.file_lists import shortfall
+from nsync.records.true_names import as_keys
 
 if TYPE_CHECKING:
     from nsync.client.reader.account import AccountSource
@@ -186,7 +187,7 @@ class Reader:
         for count, file in enumerate(self._source.files(did_of(record)), 1):
             if self.is_anonymous and length is not None and count > length:
                 raise _miscounted(record, "more")
-            yield {**file, "path": finder.path_of(file)}
+            yield {**file, **as_keys(finder.find(file))}
         if length is not None and count < length:
             raise _miscounted(record, str(count))
 

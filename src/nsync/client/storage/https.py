@@ -472,7 +472,8 @@ def _refusal(answer: Any, host: str) -> ReplicaFailed:
     """Returns the failure for a status."""
     if answer.status in _BUSY:
         wait_s = net.retry_after_s(answer.headers) or 0
-        return StorageBusy(f"{host} is out of service or too busy (HTTP {answer.status})", wait_s)
+        pause = f", and asks for a pause of {wait_s:.0f} s" if wait_s >= 1 else ""
+        return StorageBusy(f"{host} is out of service or too busy (HTTP {answer.status}){pause}", wait_s)
     other = ServerError if answer.status >= 500 else ReplicaFailed
     kind, text = _STATUS.get(answer.status, (other, "it answers with an error"))
     return kind(f"{text} (HTTP {answer.status} from {host})")

@@ -91,6 +91,10 @@ class CopyList:
         """Yields the containers that were named, each with all its datasets."""
         return (self._container(named) for named in self._named if named.did_type == fields.CONTAINER)
 
+    def remarks(self) -> list[str]:
+        """Returns what else the reader of the list should know."""
+        return [*selection.parts_left_out(self._tx, self._named), *self.doubts.remarks]
+
     def may_lack(self) -> Optional[str]:
         """Says why public datasets may be missing from the list; None if none can be."""
         return None if self._named else self.doubts.of_list(self._wanted.home)

@@ -35,6 +35,7 @@ from nsync.store import schema
 from nsync.store.records.documents import published_documents, related_records
 from nsync.store.sql.name_patterns import matches
 from nsync.store.sql.queries import chunks
+from nsync.wording import counted
 
 _DID, _RECORD = schema.did.c, schema.record.c
 
@@ -88,6 +89,13 @@ def parts_of(tx: RucioTransaction, records: Collection[Did]) -> tuple[set[Did], 
                     found.add(part.did)
                     waiting.append(part.did)
     return found.difference(records), missing
+
+
+def parts_left_out(tx: RucioTransaction, named: Iterable[NamedData], advice: str = "name them too") -> list[str]:
+    """Returns a sentence if these records have parts that are not among them."""
+    parts, missing = parts_of(tx, {data.did for data in named if data.file is None})
+    left = [*map(str, sorted(parts)), *missing]
+    return [f"this leaves out {counted(len(left), 'part')} ({some_of(left)}); {advice}"] if left else []
 
 
 def common_scope(tx: RucioTransaction, scope: str) -> str:

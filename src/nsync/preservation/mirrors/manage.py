@@ -326,13 +326,10 @@ def _refused(tx: RucioTransaction, planned: MirrorPlan) -> Counter[MirrorProblem
 
 
 def _tell_of_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialogue) -> None:
-    parts, missing = selection.parts_of(tx, {named.did for named in selection.resolve(tx, request.data)})
-    named = [*map(str, sorted(parts)), *missing]
-    if named and not request.with_parts:
-        dialogue.warn(
-            f"this leaves out {counted(len(named), 'part')} ({some_of(named)}); add --with-parts to take them"
-        )
-    if request.with_parts and not named:
+    left_out = selection.parts_left_out(tx, selection.resolve(tx, request.data), "add --with-parts to take them")
+    if left_out and not request.with_parts:
+        dialogue.warn(*left_out)
+    if request.with_parts and not left_out:
         dialogue.warn("--with-parts matches nothing: no record that is named has further parts")
 
 

@@ -183,6 +183,19 @@ def of_files(session: Session, files: Collection[Did]) -> dict[tuple[str, Did], 
     return found
 
 
+def other_file_at(session: Session, copy: FileCopy) -> Optional[Did]:
+    """Returns a file with other content at the address of a replica. A correction leaves two."""
+    if not copy.path:
+        return None
+    columns = f"c.scope, c.name, {RSE_ID} AS rse, c.bytes, c.adler32, c.md5"
+    for row in session.execute(text(f"SELECT {columns} FROM replicas c WHERE c.path = :path"), {"path": copy.path}):
+        did = Did(external(row.scope), row.name)
+        is_same = did == copy.did or (row.bytes, row.adler32, row.md5) == (copy.bytes, copy.adler32, copy.md5)
+        if row.rse == copy.rse_id and not is_same:
+            return did
+    return None
+
+
 def in_use_at(session: Session, rse_id: str, files: Collection[Did]) -> list[FileCopy]:
     """Returns the AVAILABLE replicas of these files at an RSE, with their addresses."""
     rows = of_files(session, files).values()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Callable, NamedTuple, Optional
 
@@ -73,6 +74,15 @@ def scope_of(tx: RucioTransaction, wanted: VerifyRequest) -> VerifyScope:
     datasets.update({dataset.did: dataset.did_type for dataset in selection.datasets(tx, public)})
     rses = {local[name].id: local[name] for name in wanted.rses or local}
     return VerifyScope(rses, tx.rows.shared_rse_ids(), datasets, not wanted.names, held)
+
+
+def parts_left_out(tx: RucioTransaction, names: Collection[str]) -> list[str]:
+    """Returns a sentence if the public records among these names have parts that are not named."""
+    public = []
+    for name in names:
+        with suppress(ConfigError):  # `scope_of` judges the names
+            public += selection.resolve(tx, [name])
+    return selection.parts_left_out(tx, public)
 
 
 def _typed(

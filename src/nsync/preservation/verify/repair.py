@@ -271,6 +271,11 @@ def _why_not(tx: RucioTransaction, own: FileCopy, good: FileCopy, good_now: Opti
     at, source = rses[own.rse_id], rses[good.rse_id]
     if not good.is_like(good_now) or local_copies.never_asked(source) or local_copies.never_asked(at):
         return f"the right copy at {source.name}, or one of the RSEs, has changed meanwhile; {AGAIN}"
+    if other := local_copies.other_file_at(tx.session, own):
+        return (
+            f"{other} has the same address and other content, so a repair would overwrite that. If one corrects the"
+            " other, import each record that has the old one with --allow-corrections, or release the kept file"
+        )
     if why := declare_bad.why_distrusted(tx, own, source):
         return f"{source.name} has a right copy, but {why}. Then run 'nsync verify'"
     why = declare_bad.why_not_at(tx, own, at)

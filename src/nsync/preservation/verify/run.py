@@ -156,6 +156,8 @@ class Verification:
         with self._database.reading() as tx:
             if not self._database.is_known(tx):
                 raise ConfigError(f"nothing is checked: {self._database.unknown_schema}")
+            for text in plan.parts_left_out(tx, self._wanted.names):
+                self._watcher.warn(text)
             plan.scope_of(tx, self._wanted)
         with self._database.writing() as tx:  # so that workers which start together agree
             before = next((run for run in progress.open_runs(tx.connection) if run.key == self._wanted.key), None)

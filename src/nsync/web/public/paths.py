@@ -16,17 +16,17 @@ from nsync.web.public.view import PublicView
 _CHILD = ("c.child_scope", "c.child_name")
 
 
-def true_names(view: PublicView, listed: Located, files: Sequence[Did]) -> dict[Did, str]:
+def true_names(view: PublicView, listed: Located, files: Sequence[Did]) -> dict[Did, list[str]]:
     """Returns the true names of the files that have any. In a container, each begins with the name
     of its dataset, since two datasets can have the same path."""
     by_record = _by_record(view, listed, [file for file in files if may_have_true_name(file.name)])
-    found: dict[Did, str] = {}
+    found: dict[Did, list[str]] = {}
     for record, document in published_documents(view.catalogue, sorted(by_record)):
         names = TrueNames(document)
         folder = f"{record.name}/" if listed.did_type == fields.CONTAINER else ""
         for file in by_record[record]:
             if (path := names.of(file.name)) != file.name:
-                found.setdefault(file, folder + path)
+                found.setdefault(file, []).append(folder + path)
     return found
 
 

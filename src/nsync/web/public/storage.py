@@ -18,6 +18,7 @@ from sqlalchemy import select
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.reasons import rank
+from nsync.records.true_names import as_keys
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.rse_names import ORIGIN, SHARED_NAME, shared_rse
 from nsync.rucio_bridge.tables.scope_names import swapped
@@ -59,7 +60,7 @@ def open_rses(view: PublicView) -> dict[str, OpenRse]:
     return found
 
 
-def describe(view: PublicView, files: Sequence[Did], paths: Mapping[Did, str]) -> list[dict[str, Any]]:
+def describe(view: PublicView, files: Sequence[Did], paths: Mapping[Did, Sequence[str]]) -> list[dict[str, Any]]:
     """Returns each of these files with its true name, size, checksums and replicas."""
     rses = open_rses(view)
     asked = [{"scope": InternalScope(swapped(did.scope)), "name": did.name} for did in files]
@@ -74,7 +75,7 @@ def describe(view: PublicView, files: Sequence[Did], paths: Mapping[Did, str]) -
     ):
         if is_shown:
             found[Did(external(scope), name)]["problem"] = ARCHIVE
-    return [{**view.named(did), "path": paths.get(did, did.name), **found[did]} for did in files if did in found]
+    return [{**view.named(did), **as_keys(paths.get(did, [did.name])), **found[did]} for did in files if did in found]
 
 
 def _file(

@@ -228,3 +228,9 @@ def test_get_refuses_names_that_the_system_cannot_hold(bed, fs, tmp_path, monkey
     monkeypatch.setattr(local_names, "sys", SimpleNamespace(platform=platform))
     with pytest.raises(OSError, match=said):
         fs.get(ROOT, str(tmp_path / "copy"), recursive=True)
+
+
+def test_the_tree_of_a_release_names_the_parts_that_it_leaves_out(bed, fs):
+    bed.publish("s:release", {}, document={"relations": [{"type": "isParentOf", "recid": "8"}]})
+    with pytest.warns(UserWarning, match=r"has 1 part \(s:record-8\)"):
+        assert fs.ls("tree/s:release") == []

@@ -152,7 +152,7 @@ def _stream_url(record: Mapping[str, Any], file: Mapping[str, Any], rows: list[d
     """Returns the URL of a file in the tree of its record. A file's own page gives its DID."""
     if record["did_type"] == "FILE":
         return f"nsync://{file['scope']}:{file['name']}"
-    tree = tree_paths.FileTree({f"{row['scope']}:{row['name']}": row["path"] for row in rows})
+    tree = tree_paths.FileTree((f"{row['scope']}:{row['name']}", row["path"]) for row in rows)
     (path,) = (path for path, did in tree.dids.items() if did == f"{file['scope']}:{file['name']}")
     return tree_paths.url_of(f"{record['scope']}:{record['name']}", path)
 
