@@ -31,8 +31,7 @@ from nsync.store.peers import peer_table, running_nodes
 from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import READERS, GuestName, OverLimit
-from nsync.web.public import access, records
-from nsync.web.public.pages import addresses
+from nsync.web.public import access, addresses, records
 from nsync.web.public.recent_pages import RecentPages
 from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart

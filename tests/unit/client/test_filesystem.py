@@ -33,6 +33,7 @@ DIDS = sorted(f"atlas.open:{name}" for name in CONTENTS)
 def bed(members: MadeUpFederation, monkeypatch: pytest.MonkeyPatch) -> Iterator[MadeUpFederation]:  # noqa: F811
     members.publish(D1, CONTENTS, doi="10.5072/open/d1", record_id=7)
     monkeypatch.setenv("NSYNC_FROM", members.ska.url)
+    fsspec.get_filesystem_class("simplecache").clear_instance_cache()  # it keeps the members of an earlier test
     yield members
     NsyncFileSystem.clear_instance_cache()
 

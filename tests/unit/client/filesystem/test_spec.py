@@ -24,6 +24,7 @@ CONTENTS = {"README": b"read me", "mc/a.root": b"a", "mc/2012/b.root": b"b"}
 def bed(members, monkeypatch):  # noqa: F811
     monkeypatch.setenv("NSYNC_FROM", members.ska.url)
     members.ska.page = 1000
+    fsspec.get_filesystem_class("simplecache").clear_instance_cache()  # it keeps the members of an earlier test
     yield members
     NsyncFileSystem.clear_instance_cache()
 
