@@ -96,7 +96,8 @@ def test_what_is_not_searched_for_is_named():
     ignored = {"the muon": "the", "(mu | e)": "( | )", "mu OR": "OR", "mu OR -e": "OR", "*muon - pt>20": "* - >"}
     for text, named in ignored.items():
         assert search_text.parse(text).notes == (f"not searched for: {named}",)
-    assert [text for text in TYPED if search_text.parse(text).notes] == []
+    notes = [note for text in TYPED for note in search_text.parse(text).notes]
+    assert notes == [f"not searched for: {label}" for label in ("sqrt(s)=", "√s =", "energy:")]
 
 
 def test_each_count_of_a_facet_is_the_number_of_hits_with_its_value(connection, monkeypatch):

@@ -6,8 +6,9 @@ What users do is done by the functions of Rucio's core, with an explicit `sessio
 from __future__ import annotations
 
 import shutil
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -128,13 +129,34 @@ class Instance:
 
     def work(self) -> int:
         """Does all work of the bridge. Returns how many changesets took effect."""
-        done = 0
+        done, waits_left = 0, 100
         while True:
             self.now_ms += 1000
             worked = self.bridge.work(self.now_ms)
             if worked.idle:
-                return done
+                if not (waits_left and self._waits_for_autovacuum()):
+                    return done
+                waits_left -= 1
+                self.now_ms -= 1000
+                time.sleep(0.05)
             done += len(worked.applied)
+
+    def _waits_for_autovacuum(self) -> bool:
+        """Tells whether an audit waits, and not for a transaction of the test. It asks past
+        SQLAlchemy, whose statements some tests count."""
+        if self.engine.dialect.name != "postgresql":
+            return False
+        with closing(self.engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
+            cursor.execute("SELECT oid::regclass::text FROM pg_class WHERE relname = 'nsync_audit'")
+            (table,) = cursor.fetchone()
+            cursor.execute(f"SELECT 1 FROM {table} WHERE place::json ->> 2 IS NOT NULL")
+            if not cursor.fetchall():
+                return False
+            cursor.execute(
+                "SELECT 1 FROM pg_stat_activity WHERE backend_xid IS NOT NULL AND usename IS NOT NULL"
+                " UNION ALL SELECT 1 FROM pg_prepared_xacts"
+            )
+            return not cursor.fetchall()
 
     def fetch(self, other: Instance) -> tuple[Refusal, ...]:
         """Stores everything that `other` has and this instance lacks. Returns what was refused."""
