@@ -6,6 +6,7 @@ import hashlib
 import subprocess
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Optional
 
@@ -95,7 +96,11 @@ def on_disk(instance: RucioInstance, release: Release) -> list[Path]:
 
 def stored(instance: RucioInstance, release: Release) -> dict[str, str]:
     """Returns the SHA-256 of the files of `release` in the storage of `instance`, by name."""
-    return digests(on_disk(instance, release))
+    found: dict[str, str] = {}
+    for path in on_disk(instance, release):
+        with suppress(FileNotFoundError):  # a transfer deletes its destination first
+            found.update(digests([path]))
+    return found
 
 
 def digests(paths: Iterable[Path]) -> dict[str, str]:
