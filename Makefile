@@ -36,8 +36,8 @@ test-random: .venv/dev.stamp  ## new random examples; add each one that fails as
 	NSYNC_RANDOM=1 $(PYTEST) -m hypothesis $(TESTS)
 
 check: .venv/dev.stamp  ## the checks that every commit passes
-	$(BIN)/ruff check src tests benchmarks examples
-	$(BIN)/ruff format --check src tests benchmarks examples
+	$(BIN)/ruff check src tests benchmarks examples tools
+	$(BIN)/ruff format --check src tests benchmarks examples tools
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 

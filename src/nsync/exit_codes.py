@@ -1,15 +1,16 @@
 """Names the exit codes of all commands. Scripts rely on them (docs/operator/reference.md)."""
 
 OK = 0
+"""The command succeeded, or found nothing wrong."""
 FAILED = 1
-"""Tells that the command failed. Its text says why, and what to do."""
+"""The command failed. The message says why, and what to do."""
 USAGE = 2
-"""Tells that the command was called in a wrong way. Click ends with it."""
+"""The arguments or options are wrong."""
 UNFINISHED = 3
-"""Tells that work remains: the node is behind, or the command must be run again."""
+"""Work remains: the node is still catching up, or the command must be run again."""
 ATTENTION = 4
-"""Tells that an operator must decide or fix something, or that the answer is no."""
+"""An operator must decide or fix something, or the answer is no."""
 UNREACHABLE = 5
-"""Tells that a peer or an instance does not answer."""
+"""The exchange with another instance failed, or a storage system is down."""
 INTERRUPTED = 130
-"""Tells that Ctrl-C ended the command."""
+"""Ctrl-C interrupted the command."""

@@ -15,27 +15,27 @@ from prometheus_client.registry import Collector
 
 from nsync.errors import ConfigError
 
-LIMITS = (
-    "header_time",
-    "source_rate",
-    "source_connections",
-    "connections",
-    "member_connections",
-    "requests_ahead",
-    "write_time",
-    "malformed",
-    "requests",
-    "signatures",
-    "cpu_ms",
-    "body_bytes",
-    "places",
-    "encoding",
-    "body_size",
-    "body_rate",
-    "bytes",
-    "segments",
-)
-"""The limits that are counted. docs/operator/monitoring.md says what each one means."""
+LIMITS = {
+    "connections": "There are too many connections in total.",
+    "source_connections": "One address has too many connections.",
+    "source_rate": "One address opens new connections too quickly.",
+    "member_connections": "One member has too many connections.",
+    "header_time": "A client sends its headers too slowly.",
+    "write_time": "A client reads the response too slowly.",
+    "requests_ahead": "A client pipelines too many requests.",
+    "malformed": "A client sends invalid HTTP.",
+    "requests": "A member exceeds its rate of requests.",
+    "signatures": "A member exceeds its rate of signatures to verify.",
+    "cpu_ms": "A member exceeds its share of CPU time.",
+    "body_bytes": "A member exceeds its rate of bytes.",
+    "places": "Too many requests are in progress.",
+    "bytes": "Too many bytes are being processed at the same time.",
+    "segments": "Too many segments are being processed at the same time.",
+    "body_size": "A request body is too long.",
+    "body_rate": "A request body arrives too slowly.",
+    "encoding": "A request body uses HTTP compression.",
+}
+"""The limits that are counted, and when each is reached."""
 
 REFUSED_SEGMENTS = Counter("nsync_refused_segments", "Segments that were refused", ["sender"])
 LIMIT_HITS = Counter("nsync_limit_hits", "Connections and requests that were refused because of a limit", ["limit"])
@@ -70,13 +70,13 @@ class FoundByChecks(Collector):
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         problems, notes = ({(code,): count for code, count in its.items()} for its in (self.problems, self.notes))
-        yield _gauge("nsync_problems", "Things that need attention, as in 'nsync status'", ["code"], problems)
-        yield _gauge("nsync_notes", "Things that 'nsync status' notes, and that need no attention", ["code"], notes)
+        yield _gauge("nsync_problems", "Problems that 'nsync status' reports", ["code"], problems)
+        yield _gauge("nsync_notes", "Notes of 'nsync status', which need no attention", ["code"], notes)
         what = "Public collections, by the result of their comparison with what their home holds"
         yield _gauge("nsync_public_collections", what, ["state", "cause"], self.collections)
         what = "Public datasets, by their home and the number of organisations that hold all their files"
         yield _gauge("nsync_public_datasets", what, ["home", "copies"], self.datasets)
-        what = "Copies of the first own datasets that have fewer than [nsync] copies_min"
+        what = "Copies of this organisation's 5 rarest datasets that have fewer than [nsync] copies_min"
         yield _gauge("nsync_dataset_copies", what, ["did"], self.rarest)
         what = "Age of the oldest data of each imported Rucio, once all were read"
         yield _gauge("nsync_source_age_seconds", what, ["source"], self.source_ages)

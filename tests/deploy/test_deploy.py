@@ -23,6 +23,7 @@ from nsync.cli.main import cli
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import files_of
 from nsync.instance import systemd
+from nsync.instance.option_table import OPTIONS
 from nsync.monitoring.checks.table import CHECKS, Cost
 from nsync.rucio_bridge.host import database_metrics
 from tests.deploy.programs import ROOT, output, rendered, run
@@ -207,11 +208,10 @@ def test_the_chart_installs_this_release() -> None:
 
 
 def test_options_exist() -> None:
-    text = (ROOT / "docs/operator/configuration.md").read_text(encoding="utf-8")
-    table = re.findall(r"^\| (`.*?`) \|", text, re.MULTILINE)
-    options = {name for cell in table for name in re.findall(r"`(\w+)`", cell)}
     chart = yaml.safe_load((ROOT / "deploy/helm/nsync/values.yaml").read_text(encoding="utf-8"))
-    assert {name.lower() for name in named(r"RUCIO_CFG_NSYNC_(\w+)")} | chart["config"]["nsync"].keys() <= options
+    assert {name.lower() for name in named(r"RUCIO_CFG_NSYNC_(\w+)")} | chart["config"][
+        "nsync"
+    ].keys() <= OPTIONS.keys()
 
 
 def test_commands_exist() -> None:

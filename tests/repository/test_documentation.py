@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from functools import cache
@@ -19,7 +21,7 @@ PROSE_COLUMNS_MAX = 100
 RULE = re.compile(r"\bR\d+\.\d+\b|\b(?:DESIGN|STYLE) \d+")
 """Also finds chapters of texts that are not in this repository, so that the test reports them."""
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
-PATH = re.compile(r"`((?:src|tests|examples|docs|benchmarks)/[\w./-]+)(?:::\w+)?`")
+PATH = re.compile(r"`((?:src|tests|examples|docs|benchmarks|tools)/[\w./-]+)(?:::\w+)?`")
 
 each_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
 
@@ -87,9 +89,16 @@ def test_every_file_and_test_that_is_named_exists(document: Path) -> None:
 @each_document
 def test_prose_fits_a_window(document: Path) -> None:
     """Tables, code and long links may be wider."""
-    lines = [line for line in prose(document).splitlines() if not re.match(r"\s*(?:\||\[[^\]]+\]: )", line)]
+    lines = [line for line in prose(document).splitlines() if not re.match(r"\s*(?:\||<!--|\[[^\]]+\]: )", line)]
     plain = [re.sub(r"\]\([^)]*\)|`[^`]*`", "", line) for line in lines]
     assert [line for line in plain if len(line) > PROSE_COLUMNS_MAX] == []
+
+
+def test_generated_sections_are_up_to_date() -> None:
+    """Runs in a process of its own, because other tests register metrics and change the config."""
+    command = [sys.executable, "-m", "tools.reference", "--check"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
 
 
 def test_every_rule_that_is_cited_has_its_text() -> None:

@@ -11,26 +11,9 @@ import pytest
 
 import nsync
 from nsync import client, daemon
-from nsync.monitoring.checks.table import CHECKS, Cost
 from tests.compatibility import declared
 from tests.support import json_page
 from tests.support.documentation import ROOT
-
-
-def test_the_page_on_troubleshooting_has_each_check() -> None:
-    problems, notes = (ROOT / "docs/operator/troubleshooting.md").read_text(encoding="utf-8").split("\n*Notes*")
-    for is_note, part in ((False, problems), (True, notes)):
-        assert re.findall(r"^\| `([a-z-]+)`( †)? \| (.*?) \|", part, re.MULTILINE) == [
-            (code, " †" * (check.cost == Cost.SLOW), check.doctor or code)
-            for code, check in CHECKS.items()
-            if check.is_note == is_note
-        ]
-
-
-def test_the_page_on_monitoring_has_each_reason_not_to_be_ready() -> None:
-    (row,) = re.findall(r"`GET /health/ready`.*", (ROOT / "docs/operator/monitoring.md").read_text(encoding="utf-8"))
-    probes = {name for one in CHECKS.values() if one.cost == Cost.PROBE for name in (one.code, one.ready or one.code)}
-    assert set(re.findall(r"`([a-z-]+)`", row)) == {*probes, "node"}
 
 
 def test_the_page_on_python_has_each_public_name_and_method() -> None:

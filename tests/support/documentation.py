@@ -89,6 +89,6 @@ def _commands_in(line: str) -> Iterator[list[str]]:
     """Yields the commands of one line of a shell, also those in $(…) and after &&."""
     for inner in _INSERTED.findall(line):
         yield from _commands_in(inner)
-    for part in re.split(r"&&|;|\||\(|\)", _INSERTED.sub("X", line)):
+    for part in re.split(r" > |&&|;|\||\(|\)", _INSERTED.sub("X", line)):
         if program := _PROGRAM.match(part.strip()):
             yield shlex.split(part.strip()[program.end() :], comments=True)

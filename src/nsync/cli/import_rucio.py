@@ -123,7 +123,8 @@ def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
     replicas at --rse. Something is removed only if the source says that it is gone.
 
     Exit codes: 0 all is imported, 1 failed, 2 wrong usage, 3 some could not be read: run it again,
-    4 something is refused or lacking, or removals wait for consent, 5 the source does not answer.
+    4 something is refused or lacking, or removals wait for consent, 5 the source does not answer,
+    130 interrupted.
     """
     _check_usage(given, print_unit)
     options = _options(given)

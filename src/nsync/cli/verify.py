@@ -115,7 +115,7 @@ def verify(
     run goes on when it is started again. Runs with the same data, --rse and --read share the work.
 
     Exit codes: 0 all is checked and right, 1 failed, 3 files were not checked, 4 files are bad, 5 a
-    storage is down.
+    storage is down, 130 interrupted.
     """
     if (every is not None or print_unit) and not continuous:
         raise click.UsageError("--every and --print-unit need --continuous")

@@ -21,17 +21,15 @@ from sqlalchemy import Connection, inspect, text
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError
 from nsync.instance import mirrors_option, options, saved_charter, server_limits
+from nsync.instance.option_table import BULK, POLLED_AUDIT_INTERVAL
 from nsync.instance.options import PORT_MAX, SECTION
 from nsync.net import DIRECT, EgressProxy, read_proxy
 from nsync.rucio_bridge.capture.polling import PollingSettings
-from nsync.rucio_bridge.storage.settings import DISTANCE, HEARD_WITHIN_S, StorageSettings
+from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.signing import SigningKey
 from nsync.store import documents, migrations
 from nsync.transport.http import tls
 
-BULK = 8192
-"""Limits the rows that an audit reads in one transaction by default. More rows make it no
-faster, and keep Rucio's writers waiting."""
 DISTANCE_MAX = 1_000_000
 HEARD_WITHIN_S_MAX = 366 * 86_400
 COPIES_MAX = 1000
@@ -165,46 +163,48 @@ def tls_context(me: Instance) -> Optional[ssl.SSLContext]:
 def _options(charter: Charter, me: Instance) -> dict[str, Any]:
     """Returns the fields of `Settings` that need no file but rucio.cfg."""
     host, port = options.address("listen", options.text("listen"))
-    polling = PollingSettings(options.seconds("poll_interval", "10"), options.seconds("poll_overlap", "120"))
-    metrics = options.text("metrics", "")
-    distance = options.whole_number("distance", DISTANCE, range(1, DISTANCE_MAX + 1))
+    polling = PollingSettings(options.seconds("poll_interval"), options.seconds("poll_overlap"))
+    metrics = options.text("metrics")
+    distance = options.whole_number("distance", range(1, DISTANCE_MAX + 1))
     server_limits.read()  # Rucio's server reads them, where a mistake would show only in its log
     is_public()
     return {
         "host": host,
         "port": port,
-        "source_address": _source_address(options.text("source_address", "")),
+        "source_address": _source_address(options.text("source_address")),
         "shared_scopes": options.words("shared_scopes"),
         "scope_map": _scope_map(charter, me),
         "rse_expression": rse_expression(),
         "polling": polling if is_polled() else None,
-        "audit_interval_s": options.seconds("audit_interval", "3600" if is_polled() else "0", zero=True),
-        "sleep_time_s": options.seconds("sleep_time", "0.5"),
-        "gossip_interval_s": options.seconds("gossip_interval", "5.0"),
+        "audit_interval_s": options.seconds(
+            "audit_interval", POLLED_AUDIT_INTERVAL if is_polled() else None, zero=True
+        ),
+        "sleep_time_s": options.seconds("sleep_time"),
+        "gossip_interval_s": options.seconds("gossip_interval"),
         "metrics": options.address("metrics", metrics) if metrics else None,
         "is_new": options.flag("is_new"),
         "private_metadata": _private_metadata(),
-        "bulk": options.rows("bulk", str(BULK)),
+        "bulk": options.rows("bulk"),
         "storage": StorageSettings(
             _fts(),
             distance,
             _allowed_storage(),
-            options.whole_number("heard_within", HEARD_WITHIN_S, range(1, HEARD_WITHIN_S_MAX + 1)),
+            options.whole_number("heard_within", range(1, HEARD_WITHIN_S_MAX + 1)),
         ),
         "egress": egress_proxy(),
         "mirrors": mirrors_option.read(charter, me),
-        "copies_min": options.whole_number("copies_min", 0, range(COPIES_MAX + 1)),
+        "copies_min": options.whole_number("copies_min", range(COPIES_MAX + 1)),
     }
 
 
 def egress_proxy() -> EgressProxy:
     """Returns the proxy through which other instances are called. It needs no other option. Raises
     ConfigError."""
-    return read_proxy(lambda name: options.text(name, ""))
+    return read_proxy(options.text)
 
 
 def _fts() -> Optional[str]:
-    value = options.text("fts", "")
+    value = options.text("fts")
     if value and (len(value) > ATTRIBUTE_CHARS_MAX or not all(map(_FTS_URL.fullmatch, value.split(",")))):
         raise ConfigError(
             f"[nsync] fts = {value}: it should be the URL of an FTS server, as https://fts.example.org:8446, or several"
@@ -261,7 +261,7 @@ def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
 
 def _private_metadata() -> tuple[str, ...]:
     """Reads keys that are separated by commas or line breaks. A key that is misread would leave."""
-    keys = tuple(filter(None, (pattern.strip() for pattern in re.split("[,\n]", options.text("private_metadata", "")))))
+    keys = tuple(filter(None, (pattern.strip() for pattern in re.split("[,\n]", options.text("private_metadata")))))
     for key in keys:
         if re.search(r"""[\s"';#\[\]]""", key):
             raise ConfigError(
@@ -288,7 +288,7 @@ def listing_expression() -> Optional[str]:
 def is_polled() -> bool:
     """Tells whether changes are captured by polling, without triggers. 'nsync doctor' needs
     only this option. Raises ConfigError."""
-    value = options.text("capture", "triggers")
+    value = options.text("capture")
     if value not in ("triggers", "poll"):
         raise ConfigError(f"[nsync] capture = {value}: it should be triggers or poll")
     return value == "poll"
@@ -356,11 +356,6 @@ def _source_address(value: str) -> Optional[str]:
         ) from error
 
 
-def unknown_options() -> list[str]:
-    """Returns the options in [nsync] that nothing reads. Call it after `read_public`."""
-    return [name for name in options.unknown() if name not in server_limits.OPTIONS]
-
-
 # ---- Reads the options by which the node itself answers readers.
 
 
@@ -378,7 +373,7 @@ class ReadersPort(NamedTuple):
 def read_readers_port() -> Optional[ReadersPort]:
     """Returns the port with its TLS files loaded; None if there is none. Raises ConfigError."""
     listen, certificate, key = (
-        options.text(READERS_LISTEN, ""),
+        options.text(READERS_LISTEN),
         options.path(READERS_CERTIFICATE),
         options.path(READERS_KEY),
     )

@@ -1,4 +1,4 @@
-"""Reads single options of `[nsync]` by their kind, and remembers which ones were looked for.
+"""Reads single options of `[nsync]` by their kind. `option_table` has their defaults.
 
 Each function raises a ConfigError that names the option, its value, and what it should be.
 """
@@ -14,6 +14,7 @@ from typing import Optional
 from rucio.common.config import Config, config_get, config_get_list, get_config
 
 from nsync.errors import ConfigError
+from nsync.instance.option_table import OPTIONS
 from nsync.rucio_bridge.host.server_file import not_set
 
 SECTION = "nsync"
@@ -22,9 +23,6 @@ BULK_MAX = 100_000
 SECONDS_MAX = 86_400
 """The greatest interval of all options: one day. Anything longer would mean that nsync is
 switched off."""
-
-_ASKED = {"key", "readers_listen", "readers_tls_cert", "readers_tls_key", "sidecar", "tls_cert", "tls_key"}
-"""The options that are read only on some hosts, and all others that were looked for."""
 
 
 def address(name: str, value: str) -> tuple[str, int]:
@@ -37,7 +35,7 @@ def address(name: str, value: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-def seconds(name: str, default: str, zero: bool = False) -> float:
+def seconds(name: str, default: Optional[str] = None, zero: bool = False) -> float:
     """Reads an interval. With `zero` it may be 0."""
     value = text(name, default)
     try:
@@ -52,25 +50,25 @@ def seconds(name: str, default: str, zero: bool = False) -> float:
     return found
 
 
-def rows(name: str, default: str) -> int:
+def rows(name: str) -> int:
     """Reads a number of rows."""
-    value = text(name, default)
+    value = text(name)
     if not (value.isdecimal() and len(value) <= len(str(BULK_MAX)) and 1 <= int(value) <= BULK_MAX):
         raise ConfigError(f"[nsync] {name} = {value}: it should be a number of rows, from 1 to {BULK_MAX}")
     return int(value)
 
 
-def whole_number(name: str, default: int, allowed: range) -> int:
+def whole_number(name: str, allowed: range) -> int:
     """Reads a whole number."""
-    value = text(name, str(default))
+    value = text(name)
     if not (value.isdecimal() and len(value) <= len(str(allowed[-1])) and int(value) in allowed):
         raise ConfigError(f"[nsync] {name} = {value}: it should be a whole number from {allowed[0]} to {allowed[-1]}")
     return int(value)
 
 
 def flag(name: str) -> bool:
-    """Reads true or false, which is the default."""
-    value = text(name, "false")
+    """Reads true or false."""
+    value = text(name)
     if value.lower() not in ("true", "false"):
         raise ConfigError(f"[nsync] {name} = {value}: it should be true or false")
     return value.lower() == "true"
@@ -78,19 +76,21 @@ def flag(name: str) -> bool:
 
 def path(name: str) -> Optional[Path]:
     """Reads the path of a file; None if it is not set."""
-    value = text(name, "")
+    value = text(name)
     return Path(value) if value else None
 
 
 def unknown() -> list[str]:
     """Returns the options in [nsync] that nothing reads."""
     present = get_config().options(SECTION) if get_config().has_section(SECTION) else []
-    return sorted(set(present) - set(get_config().defaults()) - _ASKED)
+    return sorted(set(present) - set(get_config().defaults()) - set(OPTIONS))
 
 
 def text(name: str, default: Optional[str] = None) -> str:
-    """Reads an option. Without a default it must be set."""
-    _ASKED.add(name)
+    """Reads an option. `default` replaces the default of the table."""
+    _assert_listed(name)
+    if default is None:
+        default = OPTIONS[name].default
     value = config_get(SECTION, name, raise_exception=False, default=default, check_config_table=False)
     if value is None:
         raise not_set(f"[nsync] {name}")
@@ -99,9 +99,13 @@ def text(name: str, default: Optional[str] = None) -> str:
 
 def words(name: str) -> tuple[str, ...]:
     """Reads a list that is separated by commas."""
-    _ASKED.add(name)
+    _assert_listed(name)
     parts = config_get_list(SECTION, name, raise_exception=False, default=[], check_config_table=False)
     return tuple(part for part in (str(part).strip() for part in parts) if part)
+
+
+def _assert_listed(name: str) -> None:
+    assert name in OPTIONS, f"add {name} to src/nsync/instance/option_table.py"
 
 
 @contextmanager

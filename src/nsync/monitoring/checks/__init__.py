@@ -12,5 +12,5 @@
 A capability has its own checks in its `checks.py`. `instance.checks` has the types.
 
 To add a check, write a function that takes a `Subject` and yields a `Fault` for each thing that is
-wrong. Give it a row in the table, and one in docs/operator/troubleshooting.md.
+wrong. Give it a row in the table, and run `python -m tools.reference` to update the manual.
 """

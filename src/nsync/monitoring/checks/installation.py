@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from rucio.common.config import config_get_list
 
 from nsync.errors import ConfigError, NsyncError, some_of
-from nsync.instance import config
+from nsync.instance import config, options
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_bridge.capture import partitions, triggers
@@ -86,7 +86,7 @@ def wrong_options(subject: Subject) -> Iterator[Fault]:
     """Finds an option of [nsync] with a wrong value, and options that nothing reads."""
     if subject.settings_problem:
         yield Fault(subject.settings_problem)
-    elif unknown := config.unknown_options():
+    elif unknown := options.unknown():
         yield Fault(
             f"[nsync] has unknown options: {', '.join(unknown)}; docs/operator/configuration.md lists those that exist"
         )

@@ -1,0 +1,148 @@
+"""Lists the options of `[nsync]` with their defaults. `nsync doctor` reports any other option.
+
+`python -m tools.reference` writes this table into docs/operator/configuration.md.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Optional
+
+from nsync.instance.server_limits import REQUESTS_PER_S, THREADS
+from nsync.rucio_bridge.storage.settings import DISTANCE, HEARD_WITHIN_S
+
+BULK = 8192
+"""Limits the rows that an audit reads in one transaction by default. More rows make it no
+faster, and keep Rucio's writers waiting."""
+POLLED_AUDIT_INTERVAL = "3600"
+
+
+class ConfigOption(NamedTuple):
+    """Describes one option."""
+
+    meaning: str
+    """Markdown, with links relative to docs/operator/configuration.md."""
+    default: Optional[str] = ""
+    """The value if rucio.cfg has none; None if the option is required."""
+    default_text: str = ""
+    """How the manual describes a default that is not one fixed value."""
+
+
+OPTIONS = {
+    "instance": ConfigOption("The name of this instance in its [manifest](members.md).", default=None),
+    "key": ConfigOption("The file with the private key of this instance. It must have mode 600.", default=None),
+    "listen": ConfigOption("The `ADDRESS:PORT` at which the node answers peers.", default=None),
+    "tls_cert": ConfigOption("The PEM file with the node's certificate for [TLS](#tls)."),
+    "tls_key": ConfigOption("The PEM file with the key of `tls_cert`. It must have mode 600 and no passphrase."),
+    "source_address": ConfigOption("The IP address from which the node connects to peers.", default_text="any"),
+    "egress_proxy": ConfigOption(
+        "`http://[USER:PASSWORD@]HOST:PORT` of a proxy through which the node, the commands and Rucio's server"
+        " connect to other instances. TLS is end-to-end. nsync ignores `HTTPS_PROXY`. Set this option before `nsync"
+        " join`."
+    ),
+    "egress_direct": ConfigOption("Hosts and domains that bypass `egress_proxy`."),
+    "shared_scopes": ConfigOption(
+        "Full names of scopes that are [shared](#what-is-shared) as a whole. This instance must be allowed to write"
+        " in them."
+    ),
+    "rse_expression": ConfigOption(
+        "Selects the [shared RSEs](storage.md), for example `OpenData=True&tier=1`. A malformed expression is logged"
+        " and changes nothing.",
+        default=None,
+        default_text="`[opendata] rse_expression`, else `OpenData=True`",
+    ),
+    "fts": ConfigOption("The FTS servers for [transfers](storage.md#transfers) from foreign RSEs."),
+    "distance": ConfigOption(
+        "Rucio's distance for transfers from foreign RSEs, from 1 to 1000000.", default=str(DISTANCE)
+    ),
+    "allow_storage": ConfigOption(
+        "URLs in [your own storage](storage.md#foreign-rses-at-your-own-storage) that foreign RSEs may use."
+    ),
+    "private_metadata": ConfigOption(
+        "Metadata keys that are [never shared](#what-is-shared), for example `internal_note, review_*`. Keys are"
+        " case-sensitive. `*` matches any text, and `?` one character."
+    ),
+    "mirrors": ConfigOption(
+        "Who may [mirror](grants.md#who-may-mirror) the public data of your organisation: `all`, `none`, or names of"
+        " organisations and instances.",
+        default_text="not set",
+    ),
+    "heard_within": ConfigOption(
+        "A member's [copies count](copies.md#what-counts-as-a-copy) for this many seconds after it was last heard"
+        " from. The maximum is 366 days.",
+        default=str(HEARD_WITHIN_S),
+    ),
+    "copies_min": ConfigOption(
+        "If this is 1 or more, `nsync status` reports your public datasets that have [fewer"
+        " copies](copies.md#asking-for-a-number-of-copies).",
+        default="0",
+    ),
+    "public": ConfigOption(
+        "With `true`, Rucio's server shows PUBLIC data to [readers](readers.md) without an account. The server reads"
+        " this option when it starts.",
+        default="false",
+    ),
+    "sidecar": ConfigOption(
+        "The id of a [sidecar](sidecar.md), which is also stored in its database. nsync writes this option; never"
+        " change it."
+    ),
+    "readers_listen": ConfigOption(
+        "With `public`: the `ADDRESS:PORT` at which the node of a sidecar [answers readers](sidecar.md#readers)."
+    ),
+    "readers_tls_cert": ConfigOption("The PEM file with the TLS certificate for `readers_listen`."),
+    "readers_tls_key": ConfigOption(
+        "The PEM file with the key of `readers_tls_cert`. It must have mode 600 and no passphrase."
+    ),
+    "is_new": ConfigOption(
+        "With `true`, local subscriptions also match foreign datasets and containers.", default="false"
+    ),
+    "scope_map": ConfigOption(
+        "`FOREIGN:LOCAL` shows a foreign scope under [another name](#another-name-for-a-foreign-scope)."
+    ),
+    "capture": ConfigOption(
+        "How the node detects changes in Rucio: `triggers` or [`poll`](#capture-without-triggers). After changing it,"
+        " run `nsync bridge install` and restart the node.",
+        default="triggers",
+    ),
+    "metrics": ConfigOption("The `ADDRESS:PORT` at which the node serves [Prometheus metrics](monitoring.md#metrics)."),
+    "sleep_time": ConfigOption(
+        "Seconds after which an idle node looks for scheduled work. The node notices changes in Rucio within 0.15 s"
+        " regardless.",
+        default="0.5",
+    ),
+    "gossip_interval": ConfigOption(
+        "Seconds between two comparisons of the logs with 3 peers. New changesets are sent immediately.", default="5.0"
+    ),
+    "bulk": ConfigOption(
+        "Rows that an audit reads in one transaction, from 1 to 100000. On SQLite, the transaction blocks Rucio's"
+        " writers.",
+        default=str(BULK),
+    ),
+    "audit_interval": ConfigOption(
+        "Seconds between two audits. With `0`, an audit runs only when it is needed or requested.",
+        default="0",
+        default_text=f"`0`; with `poll`, `{POLLED_AUDIT_INTERVAL}`",
+    ),
+    "poll_interval": ConfigOption("With `poll`: seconds between two searches for changed rows.", default="10"),
+    "poll_overlap": ConfigOption(
+        "With `poll`: how many seconds each search looks back. It must exceed Rucio's slowest transaction, and the"
+        " clock skew between Rucio's servers.",
+        default="120",
+    ),
+    "server_threads": ConfigOption(
+        "The threads of one process of Rucio's server. Set it if you use another server than mod_wsgi.",
+        default_text=f"as in mod_wsgi, else `{THREADS}`",
+    ),
+    "guest_requests_per_s": ConfigOption(
+        "The [rate limit](guests.md#limits) for one guest, per server process.", default=str(REQUESTS_PER_S)
+    ),
+    "guest_requests_at_once": ConfigOption(
+        "Concurrent requests of one instance's guests, per server process.", default_text="half of the threads"
+    ),
+    "public_requests_per_s": ConfigOption(
+        "The [rate limit](readers.md#limits) for readers at one IP address, per server process.",
+        default=str(REQUESTS_PER_S),
+    ),
+    "public_requests_at_once": ConfigOption(
+        "Concurrent requests of all readers, per server process.", default_text="half of the threads"
+    ),
+}

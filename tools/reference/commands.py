@@ -1,0 +1,104 @@
+"""Describes each command from its click definition."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+
+from nsync.cli.main import GROUPS, cli
+from tools.reference.markdown import fenced, inline, paragraphs, table
+
+
+def visible(group: click.Group = cli, prefix: str = "") -> Iterator[tuple[str, click.Command]]:
+    """Yields each command with its name after `nsync`. A group precedes its subcommands."""
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        if command is None or command.hidden:
+            continue
+        yield prefix + name, command
+        if isinstance(command, click.Group):
+            yield from visible(command, f"{prefix}{name} ")
+
+
+def anchor(name: str) -> str:
+    return "#nsync-" + name.replace(" ", "-")
+
+
+def exit_codes_of(command: click.Command) -> list[int]:
+    """Returns the exit codes that the help of a command names."""
+    text = (command.help or "").partition("Exit codes")[2]
+    return [int(code) for code in re.findall(r"[:,;]\s+(\d+)\s", text)]
+
+
+def has_json(command: click.Command) -> bool:
+    return any("--json" in parameter.opts for parameter in command.params)
+
+
+def reference() -> str:
+    blocks = paragraphs(cli.help or "")
+    for heading, group in GROUPS.items():
+        rows = [(f"[`nsync {name}`]({anchor(name)})", inline(entry.help)) for name, entry in group.items()]
+        blocks += [f"**{heading}**", table(["command", "purpose"], rows)]
+    for name, command in visible():
+        blocks += _section(name, command)
+    return "\n\n".join(blocks)
+
+
+def _section(name: str, command: click.Command) -> Iterator[str]:
+    yield f"### nsync {name}" if " " in name else f"## nsync {name}"
+    yield fenced(f"Usage: nsync {name} {_usage(command)}".rstrip())
+    yield from paragraphs(command.help or "")
+    if options := _options(command):
+        yield table(["option", "meaning"], [(_spelling(option), _meaning(option)) for option in options])
+    if command.epilog:
+        heading, _, examples = command.epilog.removeprefix("\b\n").partition("\n")
+        yield heading
+        yield fenced(textwrap.dedent(examples), "sh")
+
+
+def _options(command: click.Command) -> list[click.Option]:
+    return [option for option in command.params if isinstance(option, click.Option) and not option.hidden]
+
+
+def _usage(command: click.Command) -> str:
+    words = ["[OPTIONS]"] if _options(command) else []
+    words += [_placeholder(argument) for argument in command.params if isinstance(argument, click.Argument)]
+    if isinstance(command, click.Group):
+        words.append("COMMAND")
+    return " ".join(words)
+
+
+def _placeholder(argument: click.Argument) -> str:
+    if argument.metavar:
+        return argument.metavar
+    word = argument.human_readable_name
+    if isinstance(argument.type, click.Choice):
+        word = "{" + "|".join(argument.type.choices) + "}"
+    if not argument.required:
+        word = f"[{word}]"
+    return word if argument.nargs == 1 else f"{word}..."
+
+
+def _spelling(option: click.Option) -> str:
+    value = ""
+    if not option.is_flag and not option.count:
+        value = " " + (option.metavar or option.type.name.removesuffix(" range").upper())
+    return ", ".join(f"`{name}{value}`" for name in [*option.opts, *option.secondary_opts])
+
+
+def _meaning(option: click.Option) -> str:
+    sentences = [inline(option.help or "")]
+    if isinstance(option.type, click.Choice):
+        sentences.append("One of " + ", ".join(f"`{choice}`" for choice in option.type.choices) + ".")
+    if isinstance(option.show_default, str):
+        sentences.append(f"Default: {option.show_default}.")
+    elif option.show_default and isinstance(option.default, (str, int, float, Path)):
+        sentences.append(f"Default: `{option.default}`.")
+    if option.required:
+        sentences.append("Required.")
+    return " ".join(sentences)
