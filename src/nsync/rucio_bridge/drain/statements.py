@@ -15,6 +15,7 @@ from sqlalchemy import select
 from nsync.core.catalogue import identity
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import SlotReader, close_key
+from nsync.core.charter import verbs
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
@@ -22,7 +23,7 @@ from nsync.crdt import Slot
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture.outbox_facts import can_leave
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.drain import withholding
+from nsync.rucio_bridge.drain import granted_removals, withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.tables import metadata, replica_marks
@@ -338,6 +339,7 @@ class StatementMaker:
         reader = SlotReader(self.catalogue.rulings)
         retracted = {s.key for s in allowed if isinstance(s, Retract)}
         cleared = {key for key in retracted if isinstance(key, Attribute) and key.fact not in retracted}
+        removable = self._removable(retracted, slots)
         found = []
         for statement in allowed:
             about = slots.get(statement.key, ())
@@ -351,14 +353,36 @@ class StatementMaker:
             elif fact in never_written or (held is not None and held.retract):
                 is_known = True  # nobody removed a row that never was here; or the retract waits for the home already
             else:
-                is_home = self.charter.deciding_organisation(statement.key) in (None, self.me.organisation)
-                is_known = not any(
-                    is_home or reader.name(slot.dot.author) == self.me.name
-                    for slot in reader.standing(statement.key, about)
-                )
+                is_known = statement.key not in removable
             if not is_known:
                 found.append(statement)
         return found
+
+    def _removable(self, missing: Collection[Key], slots: Mapping[Key, Sequence[Slot]]) -> set[Key]:
+        """Returns those of the `missing` keys that this instance retracts (R3.4). A grantee cancels
+        the statements of others only with the verb `remove`, and only for its users."""
+        reader = SlotReader(self.catalogue.rulings)
+        found, for_users_only = set[Key](), set[Key]()
+        for key in missing:
+            standing = reader.standing(key, slots.get(key, ()))
+            if not standing:
+                continue
+            if self.charter.deciding_organisation(key) in (None, self.me.organisation):
+                found.add(key)
+                continue
+            authors = {reader.name(slot.dot.author) for slot in standing}
+            if authors != {self.me.name} and self._may_remove(key):
+                for_users_only.add(key)
+            elif self.me.name in authors:
+                found.add(key)
+        by_users = granted_removals.made_by_users(self.tx, for_users_only)
+        # A DID that stays in the namespace keeps the fields that this instance has given it.
+        staying = for_users_only - by_users
+        return by_users | {key for key in found if keys.fact_of(key) not in staying}
+
+    def _may_remove(self, key: Key) -> bool:
+        scope, name = keys.scope_of(key), verbs.name_for_prefix(key)
+        return scope is not None and self.catalogue.rulings.may(self.me, scope, name, verbs.REMOVE).effective
 
     def _waiting_for_home(self, wanted: Collection[Key]) -> dict[Key, Slot]:
         """Returns this instance's last statements about `wanted`, where they wait for the home."""

@@ -20,6 +20,7 @@ from rucio.core.rse_counter import decrease
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDReEvaluation, OpenDataDIDState, ReplicaState
 
+from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child_of, did_of, ends_of
 from nsync.crdt import Slot
 from nsync.rucio_bridge.capture import withdrawal_parts
@@ -98,8 +99,8 @@ class Removal:
 
     def own_links(self, gone: Collection[Fact], is_captured: bool) -> set[Fact]:
         """Returns the attachments or constituents in own scopes whose rows stay: those that users
-        made here and have not taken back, whatever others publish. If a grantee has deleted what it
-        had made in an own scope, its links go with it, as in Rucio.
+        made here and have not taken back, unless a grantee has detached them. If a grantee has
+        deleted what it had made in an own scope, its links go with it, as in Rucio.
 
         `is_captured`: those of a DID that this instance is taking out of the namespace stay
         too (R7.10).
@@ -116,7 +117,27 @@ class Removal:
         own = {child for link in stated if is_home(self.charter, self.instance, child := child_of(link))}
         deleted = self.removable(own - self.catalogue.entries(own).keys())
         stated = {link for link in stated if child_of(link) not in deleted}
+        stated -= self._detached_by_grantees(stated)
         return {link for link in here if link in stated or not left.isdisjoint(ends[link])}
+
+    def _detached_by_grantees(self, links: Collection[Key]) -> set[Key]:
+        """Returns the attachments of this instance that another organisation has removed under a
+        grant of `remove`, and whose ends are both still shared."""
+        attachments = [link for link in links if isinstance(link, Attachment)]
+        if not attachments:
+            return set()
+        found: set[Key] = set()
+        reader, slots = SlotReader(self.catalogue.rulings), self.catalogue.slots(attachments)
+        shown = self.catalogue.entries({end for link in attachments for end in ends_of(link)})
+        for link in attachments:
+            if link.parent not in shown or link.child not in shown:
+                continue
+            about, home = slots.get(link, ()), reader.home(link.parent.scope)
+            own = [slot for slot in about if reader.name(slot.dot.author) == self.instance]
+            retracts = [slot for slot in about if slot.retract and reader.organisation(slot.dot.author) != home]
+            if reader.standing(link, own) and not reader.standing(link, [*own, *retracts]):
+                found.add(link)
+        return found
 
     def retracted(self, facts: Collection[Fact]) -> set[Key]:
         """Returns those of `facts` about which the last word of this instance is a removal."""
