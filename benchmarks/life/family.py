@@ -203,9 +203,8 @@ def _in_turn(lab: Lab, old: Federation, change: Change) -> tuple[Cost, list[Work
 
 
 def _beside_release(name: str, ours: list[Work], theirs: list[Work]) -> Iterator[Row]:
-    now, then = (statistics.median(work.statements for work in works) for works in (ours, theirs))
-    what = f"SQL statements at both sides for {SINGLE[name].title}; release 0.2.0: {then:.0f}"
-    yield Row(f"life_{name}_statements", now, what)
+    statements = statistics.median(work.statements for work in ours)
+    yield Row(f"life_{name}_statements", statements, f"SQL statements at both sides for {SINGLE[name].title}")
     ratios = [one.cpu_s / other.cpu_s for one, other in zip(ours, theirs)]
     now, then = (statistics.median(work.cpu_s for work in works) * 1000 for works in (ours, theirs))
     spread = f"{number(min(ratios))} to {number(max(ratios))} in {len(ratios)} rounds"

@@ -9,7 +9,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Optional
 
-from benchmarks.life.family import times_logical, whole_us
+from benchmarks.life.family import times_logical
 from benchmarks.life.workloads import BULK
 from benchmarks.report.recorded import Result
 from benchmarks.results import Row
@@ -47,63 +47,36 @@ def _about(*values: float) -> str:
 
 
 def readme(results: Results) -> Iterator[str]:
-    machines = " and ".join(sorted({result.run.machine for result in results.values()}))
-    yield from fill(f"Everything ran on one machine, without a network: {machines}." if machines else "")
-    yield ""
-    for text in _headlines(_by_name(results)):
+    rows = _by_name(results)
+    texts = _life(rows) if "life" in results else [f"The speed from Rucio to Rucio is {NOT_MEASURED}."]
+    if "live" in results:
+        texts.append(
+            f"**Delay:** a small dataset is visible at an idle peer {_about(rows['commit_to_visible_ms'].value)} ms"
+            f" after its commit. This grows to at most {_about(rows['eight_members_lag_s'].value)} s when eight members"
+            " share the machine and all write continuously."
+        )
+    if "triggers" in results:
+        percent = _about(rows["capture_trigger_share_pg"].value * 100)
+        texts.append(f"**Cost to Rucio:** nsync's triggers take {percent}% of the time of registering files.")
+    for text in texts:
         yield from fill(text, "- ")
 
 
-def _headlines(rows: Mapping[str, Row]) -> Iterator[str]:
-    def about(*names: str) -> str:
-        return _about(*(rows[name].value for name in names))
-
-    yield from _life(rows) if "life_release" in rows else [f"The speed from Rucio to Rucio is {NOT_MEASURED}."]
-    if "commit_to_visible_ms" in rows:
-        yield f"A small public dataset is visible at a peer {about('commit_to_visible_ms')} ms after its COMMIT."
-    if "eight_members_lag_s" in rows:
-        yield (
-            "While eight members on that one machine each commit 20 small changes a second, a change takes up to"
-            f" {about('eight_members_lag_s')} s to show at all of them."
-        )
-    if "release_vs_client" in rows:
-        yield f"New files arrive {about('release_vs_client')} times as fast as by a copy script with the stock client."
-    if "capture_trigger_share_pg" in rows:
-        yield f"nsync's triggers take {_about(rows['capture_trigger_share_pg'].value * 100)} % of the time of Rucio's own writes."
-    if "download_vs_rucio_reader" in rows:
-        small, large = (about(f"download_vs_{it}_reader", f"download_vs_{it}_account") for it in ("rucio", "curl"))
-        yield f"`nsync download` fetches files of 1 MB {small} times as fast as `rucio download`, and a large file at {large} of curl's rate."
-    if search := rows.get("search_first_page_ms"):
-        yield f"A search among {search.figures['records']:,.0f} records takes {_about(search.value)} ms."
-    if "copies_growth" in rows:
-        yield (
-            f"With ten times the files, `nsync copies` and `nsync status` take {about('copies_growth', 'status_growth')} times as long."
-            f" Verifying reads large files at {about('verify_vs_download_large')} of a plain download's rate, and small ones at"
-            f" {about('verify_vs_download_small')}."
-        )
-    if "import_records_vs_client" in rows:
-        yield f"`nsync import records` is {about('import_records_vs_client')} times as fast as the stock client."
-
-
-def _life(rows: Mapping[str, Row]) -> Iterator[str]:
+def _life(rows: Mapping[str, Row]) -> list[str]:
     def times(*workloads: str) -> str:
         return _about(*(times_logical(rows[f"life_{name}"].figures) for name in workloads))
 
-    release = rows["life_release"]
-    rate = 1e6 / whole_us(release.figures)
-    yield (
-        f"A release of {release.figures['units']:,.0f} new files goes from one Rucio database to another at {_about(rate)} files"
-        " a CPU second. That includes the triggers, and comparing and counting at both sides."
-    )
-    yield (
-        f"PostgreSQL's logical replication signs, checks and merges nothing. nsync takes {times('release')} times its CPU for new"
-        f" files, {times(*CHANGES)} times for a change of each file, {times('datasets_public', 'datasets_shared')} times for many"
-        f" small datasets, and {times('one_file', 'one_dataset')} times for a single small change, the last without comparing and counting."
-    )
-    yield (
-        f"nsync's tables take {_about(rows['life_disk_bytes'].value)} bytes for a new file. After four changes of each file"
-        f" they take {_about(rows['life_disk_vs_rucio'].value)} times the room of Rucio's rows."
-    )
+    release = rows["life_release"].figures
+    return [
+        f"**New files:** sharing a large release takes {times('release')} times the CPU of PostgreSQL's logical"
+        " replication, which signs and merges nothing. This includes the triggers, both nodes and their databases,"
+        " comparing the result and counting copies, but not HTTP, TLS or compression.",
+        f"**Other bulk changes** take {times(*CHANGES, 'datasets_public', 'datasets_shared')} times its CPU, measured"
+        f" in the same way. A single small change takes {times('one_file', 'one_dataset')} times, before comparing"
+        " and counting.",
+        f"**Disk:** a new file takes {_about(release['nsync_bytes'] + release['rucio_bytes'])} bytes at every member,"
+        " including Rucio's own rows and all indexes.",
+    ]
 
 
 # ---- capacity

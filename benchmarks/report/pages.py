@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
-from benchmarks.families import FAMILIES, verdict
+from benchmarks.families import FAMILIES
 from benchmarks.life.family import times_logical
 from benchmarks.life.workloads import WORKLOADS
 from benchmarks.report import headlines, picture, recorded
@@ -44,8 +44,7 @@ def _workload_rows(results: Results) -> dict[str, Row]:
 
 
 def _line(name: str, row: Row) -> picture.Line:
-    title, _, goal = WORKLOADS[name]
-    return picture.Line(title, row.value, row.figures["logical"] / row.figures["floor"], goal)
+    return picture.Line(WORKLOADS[name].title, row.value, row.figures["logical"] / row.figures["floor"])
 
 
 def _workloads(results: Results) -> Iterator[str]:
@@ -58,9 +57,8 @@ def _workloads(results: Results) -> Iterator[str]:
         "workload",
         "all, × logical replication",
         "transfer, × bare rows",
-        "its goal",
         "triggers",
-        "checks",
+        "comparing",
     )
     yield from table(heads, [_ratios(name, row) for name, row in rows.items()])
     yield from ("", "The same in CPU microseconds for each file, dataset or changeset:", "")
@@ -75,7 +73,6 @@ def _ratios(name: str, row: Row) -> tuple[str, ...]:
         WORKLOADS[name].title,
         f"**{number(times_logical(us))}**",
         number(row.value),
-        verdict(row),
         *beside,
     )
 
@@ -87,12 +84,22 @@ def _microseconds(name: str, row: Row) -> tuple[str, ...]:
 
 
 def _rows(results: Results) -> Iterator[str]:
-    lines, shown = [], {f"life_{name}" for name in WORKLOADS}
+    lines = []
     for family in FAMILIES:
-        rows = [row for row in results[family].rows if row.name not in shown] if family in results else []
-        cells = [(f"**{number(row.value)}** {row.what}", verdict(row)) for row in rows] or [("not yet measured", "")]
-        lines += [("" if at else f"`{family}`", *its) for at, its in enumerate(cells)]
-    yield from table(("family", "result", "goal"), lines)
+        if family not in results:
+            lines.append((f"`{family}`", headlines.NOT_MEASURED))
+            continue
+        label = f"`{family}`"
+        for row in filter(_is_listed, results[family].rows):
+            lines.append((label, f"**{number(row.value)}** {row.what}"))
+            label = ""
+    yield from table(("family", "result"), lines)
+
+
+def _is_listed(row: Row) -> bool:
+    """Leaves out the workloads, which have their own tables, and comparisons with past releases."""
+    is_workload = row.name in {f"life_{name}" for name in WORKLOADS}
+    return not is_workload and "_vs_released" not in row.name
 
 
 def _run(results: Results) -> Iterator[str]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from html import escape
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from benchmarks.results import number
 
@@ -20,11 +20,11 @@ NSYNC_X, LOGICAL_X = 750, 800
 _STYLE = """<style>
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 .back { fill: #ffffff } .grid { stroke: #d8dee4 } .bare { stroke: #59636e } .gap { stroke: #afb8c1; stroke-width: 2 }
-.nsync { fill: #0969da } .logical { fill: #bc4c00 } .goal { stroke: #1f2328; stroke-width: 2 }
+.nsync { fill: #0969da } .logical { fill: #bc4c00 }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3 }
   .back { fill: #0d1117 } .grid { stroke: #2a313c } .bare { stroke: #9198a1 } .gap { stroke: #59636e }
-  .nsync { fill: #58a6ff } .logical { fill: #f0883e } .goal { stroke: #e6edf3 }
+  .nsync { fill: #58a6ff } .logical { fill: #f0883e }
 }
 </style>"""
 
@@ -35,7 +35,6 @@ class Line(NamedTuple):
     title: str
     nsync: float
     logical: float
-    goal: Optional[float]
 
 
 class _Axis(NamedTuple):
@@ -49,7 +48,7 @@ class _Axis(NamedTuple):
 
 
 def draw(lines: Sequence[Line]) -> str:
-    powers = [math.log10(value) for line in lines for value in (line.nsync, line.logical, line.goal or 1)]
+    powers = [math.log10(value) for line in lines for value in (line.nsync, line.logical, 1)]
     axis = _Axis(math.floor(min(0, *powers)), math.ceil(max(powers)))
     bottom = TOP + ROW * len(lines)
     size = f'width="{WIDTH}" height="{bottom + BOTTOM}"'
@@ -66,10 +65,9 @@ def draw(lines: Sequence[Line]) -> str:
 
 def _legend() -> Iterator[str]:
     yield from (_circle(24, 26), _text(36, 26, "nsync", "start"))
-    yield from (_goal(106, 26), _text(116, 26, "its goal", "start"))
     yield from (
-        _square(196, 26),
-        _text(208, 26, "logical replication, which signs, checks and merges nothing", "start"),
+        _square(106, 26),
+        _text(118, 26, "logical replication, which signs, verifies and merges nothing", "start"),
     )
 
 
@@ -89,8 +87,6 @@ def _line(line: Line, axis: _Axis, y: int) -> Iterator[str]:
     ours, theirs = axis.x(line.nsync), axis.x(line.logical)
     yield _text(LEFT - 14, y, line.title, "end")
     yield f'<path class="gap" d="M{theirs} {y}H{ours}"/>'
-    if line.goal is not None:
-        yield _goal(axis.x(line.goal), y)
     yield from (_square(theirs, y), _circle(ours, y))
     yield _text(NSYNC_X, y, _rounded(line.nsync), "end", "nsync")
     yield _text(LOGICAL_X, y, _rounded(line.logical), "end", "logical")
@@ -106,10 +102,6 @@ def _circle(x: float, y: int) -> str:
 
 def _square(x: float, y: int) -> str:
     return f'<rect class="logical" x="{x - 5:.1f}" y="{y - 5}" width="10" height="10"/>'
-
-
-def _goal(x: float, y: int) -> str:
-    return f'<path class="goal" d="M{x} {y - 10}v20"/>'
 
 
 def _text(x: float, y: int, text: str, anchor: str, kind: str = "label") -> str:

@@ -88,13 +88,13 @@ def test_a_run_changes_nothing_unless_it_is_recorded(checkout: Checkout) -> None
     assert checkout.git("status", "--porcelain") == ""
 
 
-def test_a_whole_run_gives_one_commit_all_goals_and_the_picture(checkout: Checkout) -> None:
+def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Checkout) -> None:
     assert checkout.run("--record") == (0, list(FAMILIES))
     assert f"from one run of commit {checkout.code}" in checkout.text()
-    assert "| a release of new files | **5.71** | 7 | ≤ 2: **missed** | 1 | 1 |" in checkout.text()
-    assert "| one column of each file changed | **5.71** | 7 | ≤ 10: met | 1 | 1 |" in checkout.text()
+    assert "| a release of new files | **5.71** | 7 | 1 | 1 |" in checkout.text()
+    assert "| one column of each file changed | **5.71** | 7 | 1 | 1 |" in checkout.text()
     assert "not yet measured" not in checkout.text() + checkout.text("README.md")
-    assert "nsync takes 5.7 times its CPU for new files" in checkout.text("README.md")
+    assert "a large release takes 5.7 times the CPU" in checkout.text("README.md")
     assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
     labels = set(ElementTree.parse(checkout.root / pages.PICTURE).getroot().itertext())
     assert {workload.title for workload in WORKLOADS.values()} <= labels
