@@ -52,8 +52,8 @@ def readme(results: Results) -> Iterator[str]:
     if "live" in results:
         texts.append(
             f"**Delay:** a small dataset is visible at an idle peer {_about(rows['commit_to_visible_ms'].value)} ms"
-            f" after its commit. This grows to at most {_about(rows['eight_members_lag_s'].value)} s when eight members"
-            " share the machine and all write continuously."
+            f" after its commit. The delay reached {_about(rows['eight_members_lag_s'].value)} s when eight members"
+            " shared the machine and all wrote continuously."
         )
     if "triggers" in results:
         percent = _about(rows["capture_trigger_share_pg"].value * 100)
