@@ -17,9 +17,12 @@ from pathlib import Path
 import pytest
 
 from nsync.core.charter import amendments
+from nsync.core.charter import roots as root_rules
+from nsync.core.charter.charter import author_id
 from nsync.core.charter.documents import CHARTER, Document, charter_body, key_entry
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.lines import Anchor, CharterLines
+from nsync.errors import ConfigError
 from nsync.instance import saved_charter
 from nsync.signing import SigningKey
 from tests.support.charters import after, founded, key, listed, naming, valid_keys
@@ -201,3 +204,54 @@ def test_the_histories_need_each_rule(
     monkeypatch.setattr(owner, rule, without)
     with pytest.raises(AssertionError, match="forged"):
         play(tmp_path)
+
+
+class RootsHistory:
+    """Lets one member add, drop and take back root keys, and rotate its keys with any of them."""
+
+    def __init__(self, seed):
+        self.rng, self.numbers = random.Random(seed), count(1)
+        self.pool = [key("m0"), *(key(f"root {number}") for number in range(7))]
+        self.node = Node("m0", KnownDocuments().with_documents([FIRST], lambda *_: True)[0])
+        self.node.learn([naming(FIRST, "m0", key("first"), key("m0"))])
+
+    def present(self):
+        return [root for root in self.pool if root.public in self.node.known.member("m0").roots]
+
+    def sign(self, document):
+        self.node.learn([document.with_signature(self.rng.choice(self.present()))])
+
+    def rotate(self):
+        entry = amendments.instance_entry(self.node.known, "m0", "m0")
+        amendments.close_keys(entry, {author_id(bytes.fromhex(entry["keys"][-1]["key"])): []})
+        entry["keys"].append(key_entry(self.node.known.federation, "m0", key(str(next(self.numbers)))))
+        self.sign(amendments.manifest_with(self.node.known, "m0", entry))
+        return "rotated"
+
+    def replace(self):
+        known, old = self.node.known, self.present()
+        new = {*self.rng.sample(self.pool, 1), *self.rng.sample(old, self.rng.randint(0, len(old)))}
+        entry = root_rules.entry_with_roots(known, "m0", [root.public for root in new], None)
+        version = amendments.charter_with(known, [entry])
+        try:
+            root_rules.require_same_manifest(known, charter_body(version).organisation("m0"))
+        except ConfigError:
+            return "refused"
+        self.sign(version)
+        if root_rules.needs_manifest(self.node.known, "m0"):
+            assert self.node.known.charter().instances == known.charter().instances
+            self.sign(amendments.manifest_with(self.node.known, "m0"))
+        assert set(self.node.known.charter().by_name("m0").keys) == set(known.charter().by_name("m0").keys)
+        for root in (root for root in old if root not in new):
+            self.node.learn([naming(FIRST, "m0-x", key(str(next(self.numbers))), root, 9999)])
+        assert valid_keys(self.node.known.charter()) == valid_keys(known.charter())
+        return "replaced"
+
+
+def test_replacing_root_keys_changes_no_key_and_ends_the_power_of_the_old_ones() -> None:
+    seen = set()
+    for seed in range(times(20, 300)):
+        print("seed", seed)
+        history = RootsHistory(seed)
+        seen.update(step() for step in history.rng.choices((history.rotate, history.replace), k=12))
+    assert seen == {"rotated", "replaced", "refused"}

@@ -41,6 +41,12 @@ class Sidecar(NewMember):
     def described(self) -> list[str]:
         return ["--sidecar", self.database, "--listen", f"{LOOPBACK}:{self.port}", *super().described]
 
+    @property
+    def as_heir(self) -> list[str]:
+        """Returns the options with which it joins as one more instance of an organisation."""
+        address = ["--url", self.url, "--listen", f"{LOOPBACK}:{self.port}"]
+        return ["--sidecar", self.database, *address, "--name", self.name, "--mirrors", "all"]
+
     def environment(self, failpoint: str = "") -> dict[str, str]:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("RUCIO_", "XDG_"))}
         return {**inherited, "HOME": str(self.home), "NSYNC_FAILPOINT": failpoint, "COLUMNS": "200"}

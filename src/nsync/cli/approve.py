@@ -1,4 +1,5 @@
-"""`nsync approve`: signs what other organisations ask for: to join, to leave, or other prefixes."""
+"""`nsync approve`: signs what other organisations ask for: to join, to leave, or to change their
+entry."""
 
 from __future__ import annotations
 
@@ -32,7 +33,7 @@ def approve(
     organisations: Sequence[str], proposal: Optional[str], signing: Signing, terminal: Terminal, json_: bool
 ) -> None:
     """Approve the requests of ORGANISATIONS: to join the federation, to leave it, or to get other
-    prefixes.
+    prefixes or root keys.
 
     Shows what you sign, and asks. More than half of the members must approve. Without a name, it
     lists the pending requests.

@@ -1,4 +1,4 @@
-"""`nsync charter`: shows who is in the federation, signs offline, and expels an organisation
+"""`nsync charter`: shows who is in the federation, manages root keys, and ends memberships
 (docs/operator/members.md).
 
 `keygen` and `sign` need no Rucio, for a machine that has root keys and no network.
@@ -9,24 +9,25 @@ from __future__ import annotations
 from collections.abc import Sequence
 from copy import copy
 from pathlib import Path
-from typing import Any
+from typing import Any, Optional
 
 import click
 
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import FILE, Terminal, as_json
-from nsync.cli.signing import print_states, signs_charter
+from nsync.cli.signing import print_states, signs, signs_charter
 from nsync.core.charter import amendments
-from nsync.core.charter.charter import Charter, Instance, Organisation, Place
+from nsync.core.charter.charter import Charter, Instance, Organisation
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.roots import heir_of
 from nsync.federation.signing import Signing, sign_file
 from nsync.signing import SigningKey
 
 
 @click.group(epilog=examples("nsync charter show"))
 def charter() -> None:
-    """Show who is in the federation, sign with offline root keys, and expel a member.
+    """Show the members, manage root keys, retire an instance, and expel a member.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
@@ -55,6 +56,62 @@ def sign(path: Path, roots: Sequence[Path], yes: bool) -> None:
     """
     sign_file(path, roots, Terminal(yes))
     click.echo(f"{path} is signed; run the command that exported it again, with --import")
+
+
+@charter.command(
+    "roots",
+    epilog=examples("nsync charter roots ska --root new.key", "nsync charter roots ska --root new.key --stolen"),
+)
+@click.argument("organisation", type=param_types.NAME)
+@click.option("--stolen", is_flag=True, help="An old root key was stolen: undo the manifests that the thief signed.")
+@click.option(
+    "--trust",
+    "trusted",
+    type=param_types.NAME,
+    metavar="ID",
+    help="With --stolen: the last manifest that is right. Without this option the command lists them.",
+)
+@signs_charter
+def replace_roots(
+    organisation: str, stolen: bool, trusted: Optional[str], signing: Signing, terminal: Terminal, json_: bool
+) -> None:
+    """Replace the root keys of ORGANISATION: after a loss or a theft, to add a spare, or as its
+    heir.
+
+    Give each key that it shall have as --root, also those that stay. The first run proposes the
+    change, and votes for it with your root.key. More than half of the members must approve, with
+    'nsync approve ORGANISATION'. Then run the same command again to finish.
+
+    Exit codes: 0 done or proposed, 1 failed.
+    """
+    if not signing.roots:
+        raise click.UsageError("give each root key with --root; 'nsync charter keygen FILE' makes a new one")
+    if trusted is not None and not stolen:
+        raise click.UsageError("--trust needs --stolen")
+    print_states(library.root_keys.replace(organisation, signing, terminal, stolen, trusted), json_)
+
+
+@charter.command(epilog=examples("nsync charter retire babar --root babar.key --storage-gone --curator cms"))
+@click.argument("instance", type=param_types.NAME)
+@click.option("--storage-gone", is_flag=True, help="Its storage is gone too: remove its RSEs at all members.")
+@click.option(
+    "--curator",
+    type=param_types.NAME,
+    metavar="INSTANCE",
+    help="Grant this instance 'write publish remove' in all scopes, so that its users can curate the data.",
+)
+@signs
+def retire(
+    instance: str, storage_gone: bool, curator: Optional[str], signing: Signing, terminal: Terminal, json_: bool
+) -> None:
+    """Revoke the keys of INSTANCE, another instance of your organisation that has stopped for good.
+
+    What it has published stays valid. Your node must run, and the command waits until it has all
+    that the peers have of INSTANCE. You can run it again, also to add an option.
+
+    Exit codes: 0 done, 1 failed.
+    """
+    print_states(library.retirement.retire(instance, signing, terminal, storage_gone, curator), json_)
 
 
 @charter.command(epilog=examples("nsync charter expel dune"))
@@ -89,23 +146,20 @@ def show_charter(json_: bool) -> None:
         if known.member(organisation.name) is None:
             click.echo(f"{organisation.name}: admitted only on another line of the charter; its keys do not count here")
         else:
-            _print_member(organisation)
+            _print_member(organisation, heir_of(known, organisation.name))
     for proposal in waiting:
         click.echo(f"{amendments.title(proposal.document)} waits for signatures: {'; '.join(proposal.missing)}")
 
 
-def _print_member(member: Organisation) -> None:
+def _print_member(member: Organisation, heir: Optional[str]) -> None:
     left = ", has left" if member.has_left else ""
     click.echo(f"{member.name}: scopes {', '.join(member.scopes)}; DOIs {', '.join(member.dois) or 'none'}{left}")
+    holder = "" if heir is None else f", held by its heir {heir}"
+    click.echo(f"  root keys{holder}: {', '.join(sorted(root.hex() for root in member.roots))}")
     for instance in member.instances:
         click.echo(f"  {instance.name} at {instance.url}{f', Rucio at {instance.rucio}' if instance.rucio else ''}")
         for key in instance.keys:
-            click.echo(f"    {key.key.hex()} {'signs' if key.ends is None else _revoked(key.ends)}")
-
-
-def _revoked(ends: Sequence[Place]) -> str:
-    positions = ", ".join(end.text() for end in ends)
-    return f"revoked, valid up to {positions}" if ends else "revoked, and nothing that it signed is valid"
+            click.echo(f"    {key.key.hex()} {key.state_text()}")
 
 
 def _content(current: Charter, known: KnownDocuments) -> dict[str, Any]:

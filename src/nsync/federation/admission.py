@@ -129,6 +129,7 @@ def member_of(known: KnownDocuments, entry: dict[str, Any]) -> Optional[Organisa
     if member is not None and member.roots.isdisjoint(map(bytes.fromhex, entry["roots"])):
         raise ConfigError(
             f"the federation has a member {entry['name']!r} with other root keys. If it is yours, give its root key"
-            " with --root; if not, choose another name"
+            " with --root. If you are its heir, wait until the members have approved your key. Otherwise choose"
+            " another name"
         )
     return member

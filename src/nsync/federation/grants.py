@@ -7,6 +7,8 @@ from datetime import datetime
 from operator import attrgetter
 from typing import NamedTuple, Optional
 
+from sqlalchemy import select
+
 from nsync.clocks import wall_ms
 from nsync.core.charter.permissions import RecordedGrant, Ruling
 from nsync.core.charter.verbs import VERB_SETS
@@ -15,13 +17,17 @@ from nsync.errors import ConfigError
 from nsync.instance import config, mirrors_option, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
+from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.store import schema
 from nsync.store.transaction import Transaction
 from nsync.wording import choices, hint, slip_of
+
+CURATING = ("write", "publish", "remove")
 
 
 class ListedGrant(NamedTuple):
@@ -46,11 +52,8 @@ def add(
 ) -> RecordedGrant:
     """Publishes a grant. `rights` are verbs, or names of sets of verbs. `new_scope` says that the
     scope does not exist yet, and is not mistyped. Raises ConfigError."""
-    if is_sidecar() and set(rights) != {"replica"}:
-        raise ConfigError(
-            "a sidecar grants only 'replica', for mirrors: its data are written at their source, and it has no server"
-            " at which guests could read"
-        )
+    if is_sidecar():
+        _check_on_sidecar(scope, rights)
     settings = config.read()
     bridge, charter, me = bridge_of(settings), settings.charter, settings.me
     with bridge.engine.connect() as connection:
@@ -73,7 +76,7 @@ def add(
         )
     if to.is_closed:
         dialogue.warn(f"the key of {instance} is revoked, so nothing that it writes is valid; see 'nsync charter show'")
-    verbs = tuple(sorted({verb for word in rights for verb in VERB_SETS.get(word, (word,))}))
+    verbs = _verbs(rights)
     end_ms = None if until is None else int(until.timestamp() * 1000)
     changeset, *_ = bridge.publish_ops([encode_grant(Grant(instance, scope, prefix, verbs, end_ms))], wall_ms()).applied
     (recorded,) = [
@@ -82,6 +85,41 @@ def add(
         if (grant.dot.author, grant.dot.seq) == (changeset.author, changeset.first)
     ]
     return recorded
+
+
+def _verbs(rights: Collection[str]) -> tuple[str, ...]:
+    return tuple(sorted({verb for word in rights for verb in VERB_SETS.get(word, (word,))}))
+
+
+def _check_on_sidecar(scope: str, rights: Collection[str]) -> None:
+    """Raises ConfigError for a grant that a sidecar cannot honour."""
+    if set(_verbs(rights)) & set(VERB_SETS["read"]):
+        raise ConfigError("a sidecar cannot grant 'read': it has no server at which guests could log in")
+    if set(rights) != {"replica"} and _is_imported(scope):
+        raise ConfigError(f"a sidecar grants only 'replica' in {scope}: imported data are changed at their source")
+
+
+def _is_imported(scope: str) -> bool:
+    query = select(schema.imported.c.id).where(schema.imported.c.scope == scope).limit(1)
+    with get_engine().connect() as connection:
+        return connection.execute(query).first() is not None
+
+
+def appoint_curator(bridge: Bridge, instance: str, dialogue: Dialogue) -> None:
+    """Grants `instance` the CURATING rights in each scope of this organisation that has shared
+    data, unless it has them already."""
+    with bridge.database.quick_read() as tx:
+        scopes = [scope for scope in tx.catalogue.names.scopes() if tx.charter.is_home(bridge.me, scope)]
+        in_force = {given.grant for given in tx.grants_of(bridge.me.organisation) if not given.revocations}
+    wanted = []
+    for scope in scopes:
+        if is_sidecar() and _is_imported(scope):
+            dialogue.warn(f"{instance} gets no grant in {scope}: imported data are changed at their source")
+        else:
+            wanted.append(Grant(instance, scope, "", _verbs(CURATING), None))
+    if ops := [encode_grant(grant) for grant in wanted if grant not in in_force]:
+        bridge.publish_ops(ops, wall_ms())
+    dialogue.note(f"{instance} may curate in {', '.join(grant.scope for grant in wanted) or 'no scope'}.")
 
 
 def revoke(name: str, dialogue: Dialogue) -> RecordedGrant:

@@ -21,7 +21,7 @@ from nsync.failpoints import failpoint
 from nsync.federation import instance_files, readers_setup
 from nsync.federation.instance_files import InstanceFiles, files_of
 from nsync.federation.readers_setup import ReadersWish
-from nsync.federation.signing import Signing, is_public_key
+from nsync.federation.signing import Signing
 from nsync.files import behind_links, take_place
 from nsync.instance import config, mirrors_option, names, options, saved_charter
 from nsync.instance import systemd as services
@@ -280,7 +280,7 @@ class InstanceSetup:
         """Returns the organisation's public root keys. Makes one if none is given."""
         if not signing.roots:
             return [self.files.make_root().public.hex()]
-        return [root if is_public_key(root) else SigningKey.load(Path(root)).public.hex() for root in signing.roots]
+        return [root.hex() for root in signing.public_keys()]
 
     def organisation(self, signing: Signing) -> dict[str, Any]:
         """Returns the entry of the organisation for the charter."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple, Optional
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments, documents, prefixes, splits
+from nsync.core.charter import amendments, documents, prefixes, roots, splits
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.invitation import SECRET_BYTES, Invitation
 from nsync.core.charter.known_documents import KnownDocuments
@@ -103,6 +103,9 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     stored.require_present(theirs, site.wanted.organisation)
     if is_again:
         _confirm_line(mine, theirs, dialogue)
+    elif site.wanted.name == site.wanted.organisation and roots.heir_of(theirs, site.wanted.name):
+        # Under the old name, the replicas at the old storage would be taken for this Rucio's own.
+        raise ConfigError(f"the instance of an heir needs a name of its own; add --name {site.wanted.name}-heir")
     entry = _entry(own, site, signing) if is_again else site.organisation(signing)
     amended = _other_prefixes(theirs, site.wanted) if member_of(theirs, entry) else []
     made = [*amended, *_manifest(own, site, [])]

@@ -7,7 +7,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
 
-from nsync.core.charter import amendments, prefixes
+from nsync.core.charter import amendments, prefixes, roots
 from nsync.core.charter.charter import author_id, organisation_of
 from nsync.core.charter.documents import CHARTER, Document, charter_body
 from nsync.core.charter.known_documents import KnownDocuments
@@ -28,7 +28,7 @@ class Asked(NamedTuple):
     entry: ListedEntry
     """The entry of the organisation after it."""
     prefixes: str = ""
-    """How it changes the prefixes of a member; empty if somebody joins or leaves."""
+    """How it changes the prefixes or root keys of a member; empty if somebody joins or leaves."""
     proposal: Optional[str] = None
     """Names a proposal that has it; None for a request to join."""
     url: Optional[str] = None
@@ -39,6 +39,8 @@ class Asked(NamedTuple):
     def __str__(self) -> str:
         if "left" in self.entry and self.entry["name"] not in self.signers:
             return f"{self.entry['name']} is to be EXPELLED, as {' and '.join(self.signers) or 'a member'} proposed"
+        if self.prefixes and self.entry["name"] not in self.signers:
+            return f"{' and '.join(self.signers) or 'a member'} proposed for {self.entry['name']} to {self.prefixes}"
         what = "leave" if "left" in self.entry else f"join, with the scopes {', '.join(self.entry['scopes'])}"
         return f"{self.entry['name']} wants to {self.prefixes or what}"
 
@@ -61,8 +63,9 @@ def waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list[
 
 
 def review(connection: Connection, known: KnownDocuments, charter: Document, dialogue: Dialogue) -> None:
-    """Warns if a charter also replaces root keys. Raises ConfigError if it ends a log at an unknown
-    position: the key would stay valid, and no later charter can take a position back."""
+    """Warns if a charter replaces root keys. Raises ConfigError if the new ones are unfit, or if it
+    ends a log at an unknown position: the key would stay valid, and no later charter can take a
+    position back."""
     branches, body = Branches(connection, known.charter()), charter_body(charter)
     before = known.lines.versions[known.charter_chain()[-1]].closed
     for key, ends in body.closed.items():
@@ -72,7 +75,7 @@ def review(connection: Connection, known: KnownDocuments, charter: Document, dia
                 f"this proposal ends the log of {name} at {missing[0].text()}, which is not applied here. Let the"
                 f" node catch up. If it never comes, run 'nsync charter expel {organisation_of(name)}' instead"
             )
-    for listed in body.organisations:
-        member = known.member(listed.name)
-        if member is not None and (member.roots, member.threshold) != (listed.roots, listed.threshold):
-            dialogue.warn(f"this also CHANGES THE ROOT KEYS of {member.name}; whoever has the new ones acts as it")
+    for member, replaced in roots.replacements(known, charter):
+        dialogue.warn(roots.in_words(known, charter, member, replaced))
+        roots.require_usable(known, charter, replaced)
+        roots.require_same_manifest(known, replaced)

@@ -15,6 +15,7 @@ from nsync import files
 from nsync.core.charter import amendments, splits
 from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.quorum import roots_of
 from nsync.errors import ConfigError, NsyncError
 from nsync.instance.dialogue import Dialogue
 from nsync.signing import SigningKey, verify
@@ -48,6 +49,12 @@ class Signing(NamedTuple):
             )
         return [SigningKey.load(path) for path in paths]
 
+    def public_keys(self) -> list[bytes]:
+        """Returns the public keys of all `roots`. Raises ConfigError."""
+        return [
+            bytes.fromhex(root) if is_public_key(root) else SigningKey.load(Path(root)).public for root in self.roots
+        ]
+
 
 def is_public_key(text: str) -> bool:
     """Tells whether a root is a public key in hex, not the name of a file."""
@@ -78,7 +85,23 @@ def sign(
             f"{signing.export} is written. Where the root key is, run 'nsync charter sign {signing.export.name}"
             " --root ROOT_KEY', and then this command with --import in place of --export"
         )
-    return _by_present_roots(known, _sign_here(known, made, signing.keys(default), dialogue))
+    keys = signing.keys(default)
+    for document in made:
+        _require_listed(known, document, keys)
+    return _by_present_roots(known, _sign_here(known, made, keys, dialogue))
+
+
+def _require_listed(known: KnownDocuments, document: Document, keys: Sequence[SigningKey]) -> None:
+    """Raises ConfigError if nodes would drop the signatures of `keys` from a charter, as they do
+    with a root key that was replaced."""
+    if document.kind != CHARTER or not len(known):
+        return
+    listed = roots_of([*known.charter().organisations, *charter_body(document).organisations])
+    if listed.isdisjoint(key.public for key in keys):
+        raise ConfigError(
+            f"nothing is signed: {keys[0].public.hex()} is no root key of a member, and may have been replaced."
+            " 'nsync charter show' lists the root keys; name the file of yours with --root"
+        )
 
 
 def check_competing(

@@ -85,6 +85,8 @@ ELSEWHERE = (
     "mirror-rules",
     "mirror-stored",
     "rebuild-derived",
+    "retire-listed",
+    "retire-retracted",
     "setup-files",
     "setup-keys",
     "setup-tables",

@@ -32,13 +32,14 @@ def play(world: World, seed: int, choices: int) -> None:
 
 
 @pytest.mark.postgres
-def test_no_count_is_too_high_and_no_last_copy_goes_with_all_features_together() -> None:
-    with three_instances("postgresql") as world:  # of its own, since atlas leaves
+@pytest.mark.parametrize("end", ["leave", pytest.param("inherit", marks=pytest.mark.long)])
+def test_no_count_is_too_high_and_no_last_copy_goes_with_all_features_together(end: str) -> None:
+    with three_instances("postgresql") as world:  # of its own, since atlas ends
         world.configure("heard_within", "5")
         history = History(world, 9)
-        done = history.play(EACH_ACT)
+        done = history.play([*EACH_ACT, end])
         print(*history.steps, sep="\n")
-    assert set(done) == set(EACH_ACT)
+    assert set(done) == {*EACH_ACT, end}
 
 
 @pytest.mark.long

@@ -199,8 +199,7 @@ def test_readers_get_tls_after_a_reload_and_nothing_listens_after_a_kill(atlas, 
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("grant add cms atlas.open write", "a sidecar grants only 'replica'"),
-        ("grant add cms atlas.open replica read", "a sidecar grants only 'replica'"),
+        ("grant add cms atlas.open replica read", "a sidecar cannot grant 'read'"),
         ("mirror add --organisation cms --rse ANY --yes", "mirrors nobody"),
         ("init --rucio https://rucio.example.org", "a sidecar has no Rucio server"),
         ("init --readers-listen 127.0.0.1:8441", "add --readers"),
@@ -210,6 +209,11 @@ def test_readers_get_tls_after_a_reload_and_nothing_listens_after_a_kill(atlas, 
 )
 def test_what_a_sidecar_cannot_do_is_refused(atlas, line, said):
     assert said in atlas.says(*line.replace("PORT", str(atlas.port)).split(), code=1)
+
+
+def test_imported_data_are_curated_only_at_their_source(atlas):
+    atlas.imports({"recid": "4711", "title": "A draft"}, publish=False)
+    assert "a sidecar grants only 'replica'" in atlas.says("grant", "add", "cms", "atlas.open", "write", code=1)
 
 
 def test_only_an_empty_database_is_taken(atlas, postgres_url, tmp_path):

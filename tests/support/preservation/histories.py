@@ -21,8 +21,10 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, Optional
 
+from nsync.testbed import federation
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
+from tests.support.preservation.heirs import heir_of_atlas
 from tests.support.preservation.world import Dataset, World
 from tests.support.testbeds import operate
 from tests.support.waiting import TimedOut
@@ -304,6 +306,36 @@ class History:
             self.world.wait(lambda at=at: '"not_counted": "left"' in self.world.type(at, "copies", "--json").stdout)
         return self._without(self.world.atlas)
 
+    def replace_root(self) -> str:
+        """Gives belle2 a new root key, which must change no entry of any catalogue."""
+        world, root = self.world, federation.files(self.world.belle2).root
+        self.rest()
+        before = self._entries()
+        operate(world.belle2, "charter", "keygen", str(root.with_name("new.key")))
+        command = ("charter", "roots", "belle2", "--root", str(root.with_name("new.key")), "--yes")
+        operate(world.belle2, *command)
+        world.wait(lambda: "belle2 wants" in operate(world.cms, "approve"))
+        operate(world.cms, "approve", "belle2", "--yes")
+        world.wait(lambda: "of belle2 is in effect" in operate(world.belle2, *command))
+        root.with_name("new.key").replace(root)
+        in_effect = "SELECT value FROM nsync_kept WHERE name = 'charter hashes'"
+        world.wait(lambda: len({row for at in self.members for row in world.query(at, in_effect)}) == 1)
+        assert all(entries <= later for entries, later in zip(before, self._entries()))
+        return "belle2"
+
+    def _entries(self) -> list[set[tuple[object, ...]]]:
+        shown = "SELECT scope, name, type FROM nsync_did WHERE type IS NOT NULL"
+        return [set(self.world.query(at, shown)) for at in self.members]
+
+    def inherit(self) -> str:
+        """Kills atlas for good. cms takes over, and all try to end their mirrors. No step can
+        follow."""
+        self.rest()
+        self.world.kill(self.world.atlas, "node", "storage")
+        self.absent.add(self.world.atlas)
+        with heir_of_atlas(self.world):
+            return f"{self._remove(sorted(self._mirrors_at(self.members)))}; {self.count()}"
+
     def _without(self, gone: RucioInstance) -> str:
         self.world.kill(gone, "node", "storage")
         self.absent.add(gone)
@@ -425,15 +457,15 @@ CHOICES = (
     *[("publish",), ("grow",), ("unmirror",), ("check", "unmirror")],
     *[("import_",), ("suspend",), ("withdraw",), ("withdraw", "obey"), ("bring_back", "count")],
     *[("back_up",), ("restore", "count"), ("silence",)],
-    *[("import_", "correct"), ("correct",), ("import_again",)],
+    *[("import_", "correct"), ("correct",), ("import_again",), ("replace_root",)],
 )
 
 EACH_ACT = (
-    *("publish", "import_", "mirror_everywhere", "correct", "back_up"),
+    *("publish", "import_", "mirror_everywhere", "correct", "back_up", "replace_root"),
     *("withdraw", "suspend", "import_again", "obey", "bring_back", "count", "restore", "count"),
-    *("damage", "check", "silence", "leave"),
+    *("damage", "check", "silence"),
 )
-"""A history with each feature once."""
+"""A history with each feature once. `leave` or `inherit` can end it."""
 
 
 def choose(seed: int, count: int) -> list[str]:

@@ -114,8 +114,8 @@ class World:
     """Holds a running testbed, and the datasets that were published there."""
 
     def __init__(self, bed: Layout) -> None:
-        self.bed, self.instances = bed, bed.instances
-        self.atlas, self.cms, self.belle2 = bed.instances
+        self.bed, self.instances = bed, bed.instances[:3]
+        self.atlas, self.cms, self.belle2 = self.instances
         self.datasets: list[Dataset] = []
         self.killed: set[tuple[RucioInstance, str]] = set()
         self._numbers = count(1)
@@ -289,7 +289,7 @@ class World:
         self._postgresql("pg_dump", "--format=custom", "--file", str(self.bed.directory / f"{at.name}.dump"), at.name)
 
     def restore(self, at: RucioInstance) -> None:
-        self.kill(at, "node", "daemons", "server")
+        self.kill(at, *(role for role in ("node", "daemons", "server") if (at, role) not in self.killed))
         self._engines[at].dispose()
         self._postgresql("dropdb", "--force", at.name)
         self._postgresql("pg_restore", "--create", "--dbname=postgres", str(self.bed.directory / f"{at.name}.dump"))

@@ -123,8 +123,8 @@ def title(document: Document) -> str:
 
 
 def changed_in(document: Document, known: KnownDocuments) -> set[str]:
-    """Returns the organisations that a charter admits, lets leave, or gives other prefixes, beyond
-    the one in effect; none for a manifest."""
+    """Returns the organisations that a charter admits, lets leave, or gives other prefixes or root
+    keys, beyond the one in effect; none for a manifest."""
     members = {entry["name"]: known.member(entry["name"]) for entry in document.body.get("organisations", ())}
     leaving_ = {entry["name"] for entry in document.body.get("organisations", ()) if "left" in entry}
     moving = {

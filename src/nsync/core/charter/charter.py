@@ -62,6 +62,14 @@ class InstanceKey(NamedTuple):
     """The last valid positions of a revoked key; None while the key is valid. What does not
     lead to one of them is void."""
 
+    def state_text(self) -> str:
+        """Says whether the key is revoked, and where."""
+        if self.ends is None:
+            return "signs"
+        if not self.ends:
+            return "revoked, and nothing that it signed is valid"
+        return f"revoked, valid up to {', '.join(end.text() for end in self.ends)}"
+
 
 @dataclass(frozen=True)
 class Instance:

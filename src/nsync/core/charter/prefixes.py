@@ -21,6 +21,12 @@ from nsync.errors import ConfigError
 ListedEntry = Mapping[str, Any]
 """What a charter says about an organisation, or a manifest about an instance."""
 
+_CHANGEABLE = (
+    ("scopes", "scope prefix", "scope prefixes"),
+    ("dois", "DOI prefix", "DOI prefixes"),
+    ("roots", "root key", "root keys"),
+)
+
 
 def meant_prefixes(text: str) -> list[str]:
     """Returns the prefixes that somebody means who types a list or a pattern. For a well-formed
@@ -36,7 +42,7 @@ def entry_with(
 ) -> Optional[ListedEntry]:
     """Returns the entry of a member with more prefixes, and without `removed_dois`; None if that
     changes nothing. A prefix that lies within one of its own is not added. Raises ConfigError."""
-    before = _entries(known.document(known.charter_chain()[-1])).get(organisation)
+    before = entries_of(known.document(known.charter_chain()[-1])).get(organisation)
     if before is None:
         raise ConfigError(f"the charter has no member {organisation!r}; 'nsync charter show' lists them")
     had_dois = before.get("dois", [])
@@ -57,26 +63,28 @@ def entry_with(
 
 
 def proposed_changes(document: Document, known: KnownDocuments) -> dict[str, str]:
-    """Returns the members whose prefixes a proposal would change, each with the change in words.
+    """Returns the members whose prefixes or root keys a proposal would change, each with the change
+    in words.
 
     A change is overtaken as soon as a version in effect has changed the member's entry, in this way
     or another. So a mistyped proposal ends when the right one takes effect.
     """
     if document.kind != CHARTER or document.body["version"] == 1:
         return {}
-    before = _entries(known.document(bytes.fromhex(document.body["previous"])))
-    since = [_entries(known.document(digest)) for digest in known.charter_chain()[document.body["version"] - 2 :]]
+    before = entries_of(known.document(bytes.fromhex(document.body["previous"])))
+    since = [entries_of(known.document(digest)) for digest in known.charter_chain()[document.body["version"] - 2 :]]
     return {
         name: _in_words(before[name], entry)
-        for name, entry in _entries(document).items()
+        for name, entry in entries_of(document).items()
         if name in before
         and "left" not in entry
-        and _prefixes(entry) != _prefixes(before[name])
+        and _in_words(before[name], entry)
         and all(entries.get(name) == before[name] for entries in since)
     }
 
 
-def _entries(charter: Document) -> dict[str, ListedEntry]:
+def entries_of(charter: Document) -> dict[str, ListedEntry]:
+    """Returns the entries of a charter by the names of the organisations."""
     return {entry["name"]: entry for entry in charter.body["organisations"]}
 
 
@@ -93,9 +101,10 @@ def _extended(prefixes: Iterable[str], more: Iterable[str], compared: Callable[[
 
 
 def _in_words(before: ListedEntry, after: ListedEntry) -> str:
-    return " and ".join(
-        f"{verb} the {what} {'prefixes' if len(those) > 1 else 'prefix'} {', '.join(sorted(those))}"
-        for what, old, new in zip(("scope", "DOI"), _prefixes(before), _prefixes(after))
-        for verb, those in (("add", new - old), ("remove", old - new))
-        if those
-    )
+    changes = []
+    for field, singular, plural in _CHANGEABLE:
+        old, new = set(before.get(field, ())), set(after.get(field, ()))
+        for verb, values in (("add", new - old), ("remove", old - new)):
+            if values:
+                changes.append(f"{verb} the {plural if len(values) > 1 else singular} {', '.join(sorted(values))}")
+    return " and ".join(changes)

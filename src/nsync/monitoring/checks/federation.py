@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from nsync.core.charter.amendments import changed_in, open_proposals, title
 from nsync.core.charter.documents import CharterBody
 from nsync.core.charter.listed_keys import unlisted_keys
+from nsync.core.charter.roots import heir_of, needs_manifest
 from nsync.core.charter.splits import member_changes, unsettled_lines
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
@@ -83,6 +84,9 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
     if member is not None and not member.has_left and me.key in unlisted_keys(known, member.name):
         text = f"nothing is published: the newest root keys of {member.name} have not listed the key of this instance"
         yield Fault(text, f"nsync key relist {me.key.hex()}")
+    elif subject.has_left and member is not None and not member.has_left and (heir := heir_of(known, member.name)):
+        text = f"{me.name} is retired, and {heir} carries {member.name} on as its heir; stop this node"
+        yield Fault(text, "nsync bridge remove --tables")
     elif subject.has_left:
         text = (
             f"{me.name} has left the federation, or was expelled; stop its node. 'nsync charter show' has the details"
@@ -97,6 +101,17 @@ def old_keys(subject: Subject) -> Iterator[Fault]:
     me = subject.settings.me
     if old := [key.key.hex()[:12] for key in me.keys if key.ends is None and key.key != me.key]:
         yield Fault(f"the old key {', '.join(old)} of {me.name} is not revoked yet")
+
+
+def old_roots(subject: Subject) -> Iterator[Fault]:
+    """Finds the members whose new root keys have not signed a manifest yet."""
+    known = documents.known(subject.connection)
+    for member in subject.settings.charter.organisations:
+        if needs_manifest(known, member.name):
+            text = f"the replaced root keys of {member.name} can list keys for it until a new one signs a manifest"
+            who = heir_of(known, member.name) or member.name
+            is_own = subject.settings.me.organisation in (who, member.name)
+            yield Fault(text, f"nsync charter roots {member.name} --root KEY", who="" if is_own else who)
 
 
 def other_lines(subject: Subject) -> Iterator[Fault]:

@@ -1,0 +1,163 @@
+"""Changes the root keys of a member in the charter (R5.1, ADR 44).
+
+A lost key, a stolen key, a spare key and an heir all need the same two steps. First a majority
+signs a charter with other `roots`. Then a new root key signs a manifest, and from then on nothing
+counts that only the replaced keys have signed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any, Optional
+
+from nsync.core.charter.charter import Organisation
+from nsync.core.charter.documents import INSTANCES_MAX, KEYS_MAX, Document, charter_body, manifest_body, new_manifest
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.prefixes import ListedEntry, entries_of
+from nsync.core.charter.quorum import has_signed
+from nsync.errors import ConfigError
+
+HEIR = "heir"
+"""The field of a member's entry that names the member which holds its root keys."""
+
+
+def entry_with_roots(
+    known: KnownDocuments, organisation: str, roots: Collection[bytes], heir: Optional[str]
+) -> ListedEntry:
+    """Returns the entry of a member with exactly these root keys."""
+    entry = {**_entry_in_effect(known, organisation), "roots": sorted(root.hex() for root in roots)}
+    if heir is not None:
+        entry[HEIR] = heir
+    return entry
+
+
+def heir_of(known: KnownDocuments, organisation: str) -> Optional[str]:
+    """Returns the member that has taken over `organisation`, or None."""
+    return _heir(_entry_in_effect(known, organisation))
+
+
+def _entry_in_effect(known: KnownDocuments, organisation: str) -> ListedEntry:
+    return entries_of(known.document(known.charter_chain()[-1])).get(organisation, {})
+
+
+def _heir(entry: ListedEntry) -> Optional[str]:
+    name = entry.get(HEIR)
+    return name if isinstance(name, str) and name.isalnum() else None
+
+
+def needs_manifest(known: KnownDocuments, organisation: str) -> bool:
+    """Tells whether replaced root keys still decide which keys speak for a member."""
+    member, manifest = known.member(organisation), known.manifest(organisation)
+    if member is None or member.has_left or manifest is None:
+        return False
+    return not has_signed(manifest, member)
+
+
+# ---- before a vote
+
+
+def replacements(known: KnownDocuments, charter: Document) -> Iterator[tuple[Organisation, Organisation]]:
+    """Yields each member whose root keys `charter` changes, before and after."""
+    for after in charter_body(charter).organisations:
+        before = known.member(after.name)
+        if before is not None and (before.roots, before.threshold) != (after.roots, after.threshold):
+            yield before, after
+
+
+def in_words(known: KnownDocuments, charter: Document, before: Organisation, after: Organisation) -> str:
+    """Tells a voter what one of the `replacements` means."""
+    name, used = before.name, _used_keys(known, charter)
+    lines = [f"this CHANGES THE ROOT KEYS of {name}. Compare them with their holder by another channel."]
+    for root in sorted(after.roots - before.roots):
+        lines.append(f"added: {root.hex()}{'' if root in used else ' (has signed nothing yet)'}")
+    lines += [f"removed: {root.hex()}" for root in sorted(before.roots - after.roots)]
+    if after.threshold != before.threshold:
+        lines.append(f"{after.threshold} of the keys must sign from now on, instead of {before.threshold}.")
+    if has_signed(charter, before):
+        lines.append(f"A present root key of {name} has signed this.")
+    else:
+        lines.append(f"No present root key of {name} has signed this so far.")
+    if after.roots - before.roots:
+        lines.append(_gained_vote(charter, name))
+    return "\n  ".join(lines)
+
+
+def _gained_vote(charter: Document, name: str) -> str:
+    present = {member: entry for member, entry in entries_of(charter).items() if "left" not in entry}
+    heir = _heir(present.get(name, {}))
+    if heir is None:
+        return f"Whoever holds an added key gains the vote of {name}, and can change or withdraw all its data."
+    voters = {heir}
+    while inherited := {member for member, entry in present.items() if _heir(entry) in voters} - voters:
+        voters |= inherited
+    votes = len(voters & present.keys())
+    majority = ", which is A MAJORITY ON ITS OWN" if 2 * votes > len(present) else ""
+    return (
+        f"{heir} is the heir: it gains the vote of {name}, and can change or withdraw all its data."
+        f" It then has {votes} of {len(present)} votes{majority}."
+    )
+
+
+def require_usable(known: KnownDocuments, charter: Document, after: Organisation) -> None:
+    """Raises ConfigError unless signatures show that somebody holds the new root keys. With a
+    mistyped key the member would lose its vote."""
+    if len(after.roots & _used_keys(known, charter)) < after.threshold:
+        raise ConfigError(
+            f"nothing is signed: no new root key of {after.name} has signed yet, so it may be mistyped. Its holder"
+            f" first runs 'nsync charter roots {after.name}' with the same keys, and with the key's file as --root"
+        )
+
+
+def _used_keys(known: KnownDocuments, charter: Document) -> set[bytes]:
+    return {root for document in (charter, *known) for root in document.signatures}
+
+
+def require_same_manifest(known: KnownDocuments, after: Organisation) -> None:
+    """Raises ConfigError if the vote would bring an older manifest back. That would undo
+    revocations, and void what newer keys have signed."""
+    staying = [manifest for manifest in known.manifests(after.name) if has_signed(manifest, after)]
+    counted = known.counted_manifests(after.name)
+    if not staying:
+        return
+    newest = min(staying, key=lambda manifest: (-manifest.body["number"], manifest.hash))
+    if counted and newest.hash == counted[-1].hash and _authors(staying) == _authors(counted):
+        return
+    roots = ", ".join(sorted(root.hex() for root in after.roots & newest.signatures.keys()))
+    raise ConfigError(
+        f"nothing is signed: with these root keys, older manifests of {after.name} would take effect again."
+        f" Use a new key in place of {roots}"
+    )
+
+
+def _authors(manifests: Collection[Document]) -> set[bytes]:
+    return {author for manifest in manifests for author in manifest_body(manifest).authors}
+
+
+# ---- after a theft
+
+
+def manifest_after_theft(known: KnownDocuments, member: Organisation, trusted: Document) -> Document:
+    """Returns the next manifest, without signatures, with the addresses, keys and revocations of
+    `trusted`.
+
+    It also revokes each other key from its start, because nodes without an anchor accept a key
+    until it is revoked by name. Keys beyond the limits of a manifest are left out.
+    """
+    instances: dict[str, dict[str, Any]] = {
+        entry["name"]: {**entry, "keys": list(entry["keys"])} for entry in trusted.body["instances"]
+    }
+    listed = {bytes.fromhex(key["key"]) for entry in instances.values() for key in entry["keys"]}
+    manifests = known.manifests(member.name)
+    for other in (entry for manifest in manifests for entry in manifest.body["instances"]):
+        name = other["name"]
+        for key in other["keys"]:
+            public = bytes.fromhex(key["key"])
+            has_room = len(listed) < KEYS_MAX and (name in instances or len(instances) < INSTANCES_MAX)
+            if public not in listed and has_room:
+                listed.add(public)
+                entry = instances.setdefault(name, {"name": name, "url": "https://revoked.invalid", "keys": []})
+                entry["keys"].insert(0, {"key": public.hex(), "signature": key["signature"], "ends": []})
+    # The thief's numbers are ignored, since they may have reached the limit.
+    own = [trusted, *(manifest for manifest in manifests if has_signed(manifest, member))]
+    number = 1 + max(manifest.body["number"] for manifest in own)
+    return new_manifest(known.federation, member.name, number, instances.values())

@@ -1,0 +1,216 @@
+"""Replaces the root keys of a member (`nsync charter roots`). Each run does the step that is due.
+
+what is found                                   what is signed
+the charter lists other root keys               a proposal, or the one that is open already
+no new root key has signed a manifest           the manifest in effect, once more
+the same, and an old root key was stolen        the last manifest that the operator trusts
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from functools import partial
+from pathlib import Path
+from typing import Optional
+
+from nsync.core.charter import amendments, roots
+from nsync.core.charter.charter import Instance, Organisation
+from nsync.core.charter.documents import Document, charter_body, manifest_body
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.prefixes import ListedEntry
+from nsync.core.charter.quorum import Quorum, roots_of
+from nsync.errors import ConfigError, NsyncError
+from nsync.federation import stored
+from nsync.federation.admission import ask
+from nsync.federation.signing import Signing, check_competing, is_public_key, sign
+from nsync.federation.stored import DocumentState
+from nsync.instance import config, names
+from nsync.instance.config import Settings, egress_proxy
+from nsync.instance.dialogue import Dialogue
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.signing import SigningKey, verify
+from nsync.store.peer_log import PeerLog
+from nsync.transport.http.client import fetch_documents
+
+
+def replace(
+    organisation: str, signing: Signing, dialogue: Dialogue, stolen: bool = False, trusted: Optional[str] = None
+) -> list[DocumentState]:
+    """Makes `signing.roots` the root keys of `organisation`. `trusted` is the id of the last
+    manifest before a theft. Raises ConfigError."""
+    settings = config.read()
+    if stolen:  # the thief may have cut this node off, by revoking its key or changing its address
+        _fetch_from_peers(settings, dialogue)
+    known = stored.known(get_engine())
+    wanted = set(signing.public_keys())
+    states = []
+    if _member(known, organisation).roots != wanted:
+        proposal = _sign_proposal(settings, known, organisation, signing, dialogue)
+        known = stored.save(get_engine(), [proposal], settings.key_file, checked=known)
+        states += stored.states(known, [proposal])
+    member = _member(known, organisation)
+    if member.roots != wanted:
+        dialogue.note(_after_proposal(settings, organisation, signing))
+    elif states and signing.imported is not None and roots.needs_manifest(known, organisation):
+        dialogue.note("A new root key must still sign a manifest: run this command again, with --export.")
+    else:
+        made = _after_theft(settings, known, member, trusted, dialogue) if stolen else _same_manifest(known, member)
+        signed = sign(known, made, signing, settings.root_key, dialogue)
+        known = stored.save(get_engine(), signed, settings.key_file)
+        states += stored.states(known, made)
+        _report_end(settings, member, stolen, dialogue)
+    if stolen:
+        stored.send(known, _peers(settings))
+    return states
+
+
+def _member(known: KnownDocuments, organisation: str) -> Organisation:
+    member = known.member(organisation)
+    if member is None:
+        unknown = names.no_member(known.charter(), organisation)
+        raise ConfigError(unknown or f"{organisation} is admitted only on another line of the charter")
+    if member.has_left:
+        raise ConfigError(f"{organisation} has left the federation, or was expelled, so nobody can take it over")
+    return member
+
+
+# ---- the vote
+
+
+def _sign_proposal(
+    settings: Settings, known: KnownDocuments, organisation: str, signing: Signing, dialogue: Dialogue
+) -> Document:
+    """Returns the next charter, signed by the new keys that are here and by the own root key."""
+    wanted, proposer = set(signing.public_keys()), settings.me.organisation
+    present = known.lines.versions[known.charter_chain()[-1]].present
+    for other in present:
+        if other.name != organisation and other.roots & wanted:
+            raise ConfigError(f"--root names a root key of {other.name}; make a new one: 'nsync charter keygen FILE'")
+    heir = proposer if _takes_over(settings, organisation, signing) else None
+    entry = roots.entry_with_roots(known, organisation, wanted, heir)
+    charter = _open_proposal(known, entry) or amendments.charter_with(known, [entry])
+    voting = signing
+    if _default_root(settings) in roots_of(present):
+        voting = signing._replace(roots=(*signing.roots, str(settings.root_key)))
+    if signing.export is None and signing.imported is None:
+        files = [root for root in voting.roots if not is_public_key(root)]
+        _require_vote(organisation, wanted, roots_of(present), charter, files)
+    ((before, after),) = roots.replacements(known, charter)
+    roots.require_same_manifest(known, after)
+    dialogue.warn(roots.in_words(known, charter, before, after))
+    check_competing(known, [charter], proposer, signing, dialogue)
+    (signed,) = sign(known, [charter], voting, settings.root_key, dialogue)
+    if Quorum.of_charter(charter_body(signed), known.lines.versions).is_reached(signed):
+        roots.require_usable(known, signed, after)
+    return signed
+
+
+def _takes_over(settings: Settings, organisation: str, signing: Signing) -> bool:
+    """Tells whether this operator holds a new root key of another organisation."""
+    return organisation != settings.me.organisation and not all(map(is_public_key, signing.roots))
+
+
+def _default_root(settings: Settings) -> Optional[bytes]:
+    return SigningKey.load(settings.root_key).public if settings.root_key.exists() else None
+
+
+def _open_proposal(known: KnownDocuments, entry: ListedEntry) -> Optional[Document]:
+    """Returns the stored proposal that makes just this change, with any heir or with none."""
+    open_ones = {proposal.document.hash: proposal.document for proposal in known.proposals}
+    without_heir = {field: value for field, value in entry.items() if field != roots.HEIR}
+    with_heirs = [{**entry, roots.HEIR: member.name} for member in known.charter().organisations]
+    for candidate in (entry, without_heir, *with_heirs):
+        if found := open_ones.get(amendments.charter_with(known, [candidate]).hash):
+            return found
+    return None
+
+
+def _require_vote(
+    organisation: str, wanted: Collection[bytes], deciding: frozenset[bytes], charter: Document, files: Collection[str]
+) -> None:
+    """Raises ConfigError if no member would have signed. Nodes do not store such a proposal."""
+    signers = {*charter.signatures, *(SigningKey.load(Path(file)).public for file in files)}
+    if deciding.isdisjoint(signers):
+        options = " ".join(f"--root {root.hex()}" for root in sorted(wanted))
+        raise ConfigError(
+            "a proposal needs the present root key of a member, and there is none here. If yours is offline, add"
+            " --export FILE. If it is lost, ask another member to run the line below, and then run your command"
+            f" again:\n  nsync charter roots {organisation} {options}"
+        )
+
+
+def _after_proposal(settings: Settings, organisation: str, signing: Signing) -> str:
+    vote = f"The other members vote with 'nsync approve {organisation}'."
+    if _takes_over(settings, organisation, signing):
+        return (
+            f"{vote} Then get an invitation with 'nsync invite', and start an instance of {organisation}"
+            " (docs/operator/ending.md):\n  nsync join INVITATION --sidecar DATABASE --url URL --name"
+            f" {organisation}-heir --root {signing.roots[0]} --mirrors all --serve"
+        )
+    if organisation != settings.me.organisation:
+        return f"The holder of the new key now runs the same command, with the key's file as --root. {vote}"
+    return f"{vote} Then run this command again to finish."
+
+
+# ---- the first manifest of the new keys
+
+
+def _same_manifest(known: KnownDocuments, member: Organisation) -> list[Document]:
+    return [amendments.manifest_with(known, member.name)] if roots.needs_manifest(known, member.name) else []
+
+
+def _after_theft(
+    settings: Settings, known: KnownDocuments, member: Organisation, trusted: Optional[str], dialogue: Dialogue
+) -> list[Document]:
+    """Returns the manifest that undoes all that the thief has listed; none if it is in effect."""
+    # The id is the whole hash, since the thief could make a manifest with the same beginning.
+    by_id = {manifest.hash.hex(): manifest for manifest in known.manifests(member.name)}
+    if trusted is None or trusted not in by_id:
+        for manifest in by_id.values():
+            dialogue.note(_described(manifest))
+        raise ConfigError(
+            f"the thief may have signed some of these manifests of {member.name}. Find the last one that is right,"
+            " and run this command again with --trust ID"
+        )
+    if member.name == settings.me.organisation and settings.me.author not in manifest_body(by_id[trusted]).authors:
+        raise ConfigError(
+            f"--trust {trusted}: that manifest lacks the key of this instance, so all that the key has signed would"
+            " become void. Choose a later one"
+        )
+    made, in_effect = roots.manifest_after_theft(known, member, by_id[trusted]), known.manifest(member.name)
+    is_same = in_effect is not None and in_effect.body["instances"] == made.body["instances"]
+    return [] if is_same and not roots.needs_manifest(known, member.name) else [made]
+
+
+def _described(manifest: Document) -> str:
+    lines = [f"ID {manifest.hash.hex()}: {amendments.title(manifest)}"]
+    for instance in manifest_body(manifest).instances:
+        lines.append(f"  {instance.name} at {instance.url!r}, Rucio at {instance.rucio or 'no address'}")
+        lines += [f"    TLS pin {pin.hex()}" for pin in instance.tls]
+        lines += [f"    key {key.key.hex()} {key.state_text()}" for key in instance.keys]
+    return "\n".join(lines)
+
+
+def _report_end(settings: Settings, member: Organisation, stolen: bool, dialogue: Dialogue) -> None:
+    dialogue.note(f"The root keys of {member.name} are {', '.join(sorted(root.hex() for root in member.roots))}.")
+    if member.name != settings.me.organisation:
+        return
+    if _default_root(settings) not in member.roots:
+        dialogue.note(f"Give the new key as --root to each command that signs, or move it to {settings.root_key}.")
+    if stolen:
+        dialogue.note(f"If the thief could read {settings.key_file} too, run 'nsync key rotate --stolen' now.")
+
+
+def _peers(settings: Settings) -> list[Instance]:
+    others = (instance for instance in settings.charter.instances if instance.organisation != settings.me.organisation)
+    return [instance for instance in others if not instance.is_closed]
+
+
+def _fetch_from_peers(settings: Settings, dialogue: Dialogue) -> None:
+    peer_log = PeerLog(get_engine(), settings.charter, verify)
+    for peer in _peers(settings):
+        try:
+            peer_log.learn(asyncio.run(ask(partial(fetch_documents, peer.url, peer.tls, egress_proxy()))))
+        except NsyncError as error:
+            dialogue.warn(f"{peer.name} may have newer manifests, and does not answer: {error}")
