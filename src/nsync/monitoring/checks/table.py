@@ -149,6 +149,11 @@ _ROWS = (
                 advice="Everything that a revoked key has signed is [still"
                        " valid](security.md#a-revocation-that-is-not-in-effect). The key's organisation must run the"
                        " command in the message."),
+    HealthCheck("old-root", QUICK, federation.old_roots,
+                "a replacement of root keys is not finished",
+                fix="nsync charter show", doctor="keys",
+                advice="A member has new [root keys](root_keys.md), and none has signed a manifest yet. Their holder"
+                       " runs `nsync charter roots` again."),
     HealthCheck("old-key", SLOW, federation.old_keys,
                 "an old key is not revoked yet",
                 fix="nsync key rotate", doctor="keys",
