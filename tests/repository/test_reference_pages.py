@@ -1,36 +1,33 @@
-"""Tests that the pages on problem codes, the Python API and the JSON outputs leave nothing out.
+"""Tests that the page on JSON outputs leaves nothing out.
 
 tests/compatibility/test_surface.py also compares what commands print now with the page.
 """
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
+from tools.reference import commands
 
-import nsync
-from nsync import client, daemon
-from tests.compatibility import declared
+from tests.compatibility.observed import json_lines
 from tests.support import json_page
 from tests.support.documentation import ROOT
 
 
-def test_the_page_on_python_has_each_public_name_and_method() -> None:
-    page = (ROOT / "docs/reference/python.md").read_text(encoding="utf-8")
-    written = {"daemon" if "## nsync.daemon" in page else "", *re.findall(r"`(\w+)[`(]", page)}
-    methods = [name for kind in (nsync.Namespace, client.NsyncClient) for name in vars(kind) if name[0] != "_"]
-    assert {*nsync.__all__, *client.__all__, *daemon.__all__, *methods} - written == set()
-
-
 def test_the_page_on_json_has_each_command_that_prints_some() -> None:
-    commands = {
-        name.removeprefix("nsync ")
-        for name, command in declared.commands()
-        if not command.hidden and any("--json" in one.opts for one in command.params)
-    }
-    shapes = json_page.shapes(json_page.PAGE.read_text(encoding="utf-8"))
-    assert {name for name, its in shapes.items() if its and not name.startswith("GET ")} == commands
+    printing = {name for name, command in commands.visible() if commands.has_json(command)}
+    documented = {name for name in json_page.sections() if name.islower()}
+    assert documented == printing, "each command with --json needs a heading in docs/reference/json.md"
+
+
+def test_each_command_has_an_example_that_fits_its_table() -> None:
+    for name, section in json_page.sections().items():
+        examples = re.findall(r"```json\n(.*?)```", section, re.DOTALL)
+        assert examples or not name.islower(), f"add an example of {name} to docs/reference/json.md"
+        for example in examples:
+            assert json_page.undocumented(json_lines(name, json.loads(example))) == []
 
 
 def test_the_page_on_json_has_each_released_key_with_its_type() -> None:
@@ -50,4 +47,4 @@ def test_the_page_on_json_has_each_released_key_with_its_type() -> None:
     ],
 )
 def test_what_the_page_on_json_lacks_is_found(line: str) -> None:
-    assert json_page.undocumented([line]) == [line]
+    assert json_page.undocumented([line]) == [f"add a row to docs/reference/json.md for {line}"]

@@ -1,0 +1,144 @@
+"""Describes the public Python names from their signatures and docstrings.
+
+Signatures are read from the source, because their run-time form depends on the version of Python.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any, Optional, Union, get_args, get_origin
+
+from tools.reference import source
+from tools.reference.markdown import fenced, inline, paragraphs, table, wrapped
+
+MODULES = ("nsync", "nsync.client", "nsync.daemon", "nsync.crdt")
+SIGNATURE_COLUMNS_MAX = 84
+"""Longer signatures get one parameter per line, so that they fit the page."""
+
+Function = Union[ast.FunctionDef, ast.AsyncFunctionDef]
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+def reference() -> str:
+    blocks = []
+    for module in map(import_module, MODULES):
+        blocks.append(f"## {module.__name__}")
+        for name in module.__all__:
+            value = getattr(module, name)
+            if not inspect.ismodule(value):
+                blocks += [f"### `{name}`", *_describe(name, value)]
+    return "\n\n".join(blocks)
+
+
+def _describe(name: str, value: object) -> Iterator[str]:
+    if name == "__version__":
+        yield "The release of nsync, as a string."
+    elif get_origin(value) is Union:
+        yield wrapped("One of " + ", ".join(f"`{kind.__name__}`" for kind in get_args(value)) + ".")
+    elif inspect.isclass(value):
+        yield from _class(value)
+    else:
+        yield from _function(_definition(value))
+
+
+def _definition(value: Any) -> Any:
+    by_name = {getattr(node, "name", None): node for node in source.statements(value.__module__)}
+    return by_name[value.__name__]
+
+
+def _docstring(node: Union[Function, ast.ClassDef]) -> list[str]:
+    text = ast.get_docstring(node)
+    if not text:
+        sys.exit(f"{node.name} is public, so it needs a docstring")
+    return paragraphs(text)
+
+
+def _class(kind: type) -> Iterator[str]:
+    own_classes = [base for base in reversed(kind.__mro__) if base.__module__.startswith("nsync")]
+    body = [node for base in own_classes for node in _definition(base).body]
+    methods = {node.name: node for node in body if isinstance(node, _FUNCTIONS)}
+    constructor = methods.get("__init__") or methods.get("__new__")
+    if issubclass(kind, Exception):
+        yield fenced(f"class {kind.__name__}({', '.join(base.__name__ for base in kind.__bases__)})", "python")
+    elif constructor:
+        yield fenced(_call(kind.__name__, constructor), "python")
+    yield from _docstring(_definition(kind))
+    if attributes := [*_fields(body), *_instance_attributes(constructor), *_properties(methods)]:
+        yield table(["attribute", "type", "meaning"], attributes)
+    for name, method in methods.items():
+        if not name.startswith("_") and not _is_property(method):
+            yield f"#### `{kind.__name__}.{name}`"
+            yield from _function(method)
+
+
+def _fields(body: list[ast.stmt]) -> Iterator[tuple[str, str, str]]:
+    meanings = source.attribute_docstrings(body)
+    for node in body:
+        if isinstance(node, ast.AnnAssign):
+            name, annotation = ast.unparse(node.target), ast.unparse(node.annotation)
+            if not name.startswith("_") and not annotation.startswith("ClassVar"):
+                yield f"`{name}`", f"`{annotation}`", inline(meanings.get(name, ""))
+
+
+def _instance_attributes(constructor: Optional[Function]) -> Iterator[tuple[str, str, str]]:
+    """Yields the attributes that the constructor sets and documents."""
+    if constructor is None:
+        return
+    for target, meaning in source.attribute_docstrings(constructor.body).items():
+        name = target.removeprefix("self.")
+        if name.isidentifier() and not name.startswith("_"):
+            yield f"`{name}`", "", inline(meaning)
+
+
+def _properties(methods: dict[str, Function]) -> Iterator[tuple[str, str, str]]:
+    for name, method in methods.items():
+        if not name.startswith("_") and _is_property(method):
+            yield f"`{name}`", f"`{ast.unparse(method.returns)}`", inline(ast.get_docstring(method) or "")
+
+
+def _decorators(function: Function) -> list[str]:
+    return [ast.unparse(decorator) for decorator in function.decorator_list]
+
+
+def _is_property(function: Function) -> bool:
+    return any(name.endswith(("property", ".setter")) for name in _decorators(function))
+
+
+def _function(function: Function) -> Iterator[str]:
+    keyword = "async def" if isinstance(function, ast.AsyncFunctionDef) else "def"
+    signature = _call(f"{keyword} {function.name}", function, f" -> {ast.unparse(function.returns)}")
+    if "classmethod" in _decorators(function):
+        signature = f"@classmethod\n{signature}"
+    yield fenced(signature, "python")
+    yield from _docstring(function)
+
+
+def _call(name: str, function: Function, result: str = "") -> str:
+    parameters = [text for text in _parameters(function.args) if text not in ("self", "cls")]
+    line = f"{name}({', '.join(parameters)}){result}"
+    if len(line) <= SIGNATURE_COLUMNS_MAX:
+        return line
+    return "\n".join([f"{name}(", *(f"    {text}," for text in parameters), f"){result}"])
+
+
+def _parameters(arguments: ast.arguments) -> Iterator[str]:
+    positional = [*arguments.posonlyargs, *arguments.args]
+    required = len(positional) - len(arguments.defaults)
+    yield from map(_parameter, positional, [None] * required + arguments.defaults)
+    if arguments.vararg:
+        yield f"*{ast.unparse(arguments.vararg)}"
+    elif arguments.kwonlyargs:
+        yield "*"
+    yield from map(_parameter, arguments.kwonlyargs, arguments.kw_defaults)
+    if arguments.kwarg:
+        yield f"**{ast.unparse(arguments.kwarg)}"
+
+
+def _parameter(argument: ast.arg, default: Optional[ast.expr]) -> str:
+    if default is None:
+        return ast.unparse(argument)
+    return f"{ast.unparse(argument)} = {'...' if isinstance(default, ast.Lambda) else ast.unparse(default)}"
