@@ -11,7 +11,7 @@ TESTS = $(addprefix tests/,$(PART))
 # The tests start hundreds of processes. Each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-system test-oldest test-long test-installation test-random check bench bench-quick constraints clean
+.PHONY: demo test test-system test-oldest test-long test-installation test-random check docs bench bench-quick constraints clean
 
 demo: .venv/testbed.stamp  ## three Rucio instances that share open data, start to end
 	$(BIN)/nsync demo
@@ -41,6 +41,11 @@ check: .venv/dev.stamp  ## the checks that every commit passes
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
+docs: .venv/docs.stamp  ## the manual as a site with search, in site/; any warning is an error
+	$(BIN)/python -m tools.reference $(if $(CI),--check)
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build  # pyproject.toml excludes MkDocs 2
+	@echo "To read it at http://127.0.0.1:8000, run: python3 -m http.server --bind 127.0.0.1 --directory site"
+
 bench-quick: .venv/dev.stamp  ## every measurement at a hundredth of its size
 	$(BIN)/python -m benchmarks --quick
 
@@ -52,7 +57,7 @@ constraints: .venv/dev.stamp  ## the newest versions of everything, for each Pyt
 	$(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.9 --no-annotate --upgrade --quiet --output-file constraints.txt
 
 clean:  ## what the other targets made; testbeds stay
-	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
+	rm -rf site .venv .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
 
 # A stamp is renewed when one of these two files changes; the package is installed editable, so a change of a source needs nothing.
 .venv/%.stamp: pyproject.toml constraints.txt
@@ -62,6 +67,7 @@ clean:  ## what the other targets made; testbeds stay
 	touch $@
 
 .venv/testbed.stamp: EXTRAS = testbed
+.venv/docs.stamp: EXTRAS = testbed,docs
 .venv/dev.stamp: EXTRAS = testbed,dev
 
 $(OLDEST)/stamp: pyproject.toml constraints.txt

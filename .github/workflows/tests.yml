@@ -66,6 +66,17 @@ jobs:
           tests/unit/client/storage/test_patience.py tests/unit/cli/test_files.py
         env: {NSYNC_PATIENCE: "0"}
 
+  docs:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.11"}
+      - run: make docs
+      - uses: actions/upload-artifact@v4
+        with: {name: site, path: site}
+
   wheel:
     runs-on: ubuntu-24.04
     steps:

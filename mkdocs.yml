@@ -1,0 +1,109 @@
+# The site of the manual: `make docs` builds it into site/. It loads nothing from other hosts.
+site_name: nsync
+site_description: One shared OpenData namespace over independent Rucio instances
+strict: true
+use_directory_urls: false  # any web server can serve it, below any path
+hooks: [tools/site_hooks.py]
+extra_css: [site.css]
+not_in_nav: /repository/
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false  # the default fonts come from Google
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate}
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.sections
+    - navigation.tabs
+    - search.highlight
+    - toc.follow
+
+plugins: [search]
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc: {permalink: true, toc_depth: 4}
+
+# A pattern stands for the matching pages that are not listed by name.
+nav:
+  - Start:
+      - Overview: README.md
+      - started/concepts.md
+      - started/try_it.md
+      - started/*.md
+      - reference/limits.md
+  - Reader:
+      - started/reader.md
+      - user/public_page.md
+      - user/finding_data.md
+      - user/downloading.md
+      - user/streaming.md
+      - user/*.md
+  - Curator:
+      - started/curator.md
+      - Publish:
+          - user/uploading.md
+          - operator/grants.md
+          - operator/completeness.md
+          - operator/taking_back.md
+          - user/what_happens_when.md
+      - Import:
+          - operator/importing_records.md
+          - operator/importing_rucio.md
+          - operator/imported_data.md
+  - Operator:
+      - started/operator.md
+      - Set up:
+          - operator/installing.md
+          - operator/configuration.md
+          - operator/storage.md
+          - operator/readers.md
+          - operator/guests.md
+          - operator/sidecar.md
+          - repository/deploy/README.md
+      - Run:
+          - operator/running.md
+          - operator/monitoring.md
+          - operator/troubleshooting.md
+          - operator/shared_data.md
+          - operator/conflicts.md
+          - operator/databases.md
+          - operator/capacity.md
+      - Preserve:
+          - operator/copies.md
+          - operator/mirrors.md
+          - operator/verifying.md
+          - operator/kept.md
+      - Federation:
+          - operator/members.md
+          - operator/security.md
+          - operator/*.md
+  - Programmer:
+      - started/programmer.md
+      - reference/python.md
+      - reference/crdt.md
+      - reference/api.md
+      - reference/json.md
+      - REST API: repository/docs/developer/openapi.yaml.md
+  - Reference:
+      - reference/commands.md
+      - operator/reference.md
+      - reference/*.md
+      - started/glossary.md
+      - compatibility.md
+      - repository/CHANGELOG.md
+  - Development:
+      - repository/CONTRIBUTING.md
+      - developer/*.md
+      - Decisions:
+          - developer/adr/*.md
