@@ -13,7 +13,7 @@ from typing import Optional, TypeVar
 from nsync.core.catalogue.entries import Entry
 from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
-from nsync.core.namespace.ops import ACKNOWLEDGE
+from nsync.core.namespace.ops import ACKNOWLEDGE, encode_op
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge.capture import audit, polling, shared_rses, withdrawal_parts
@@ -30,6 +30,7 @@ from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.tables import private_values
 from nsync.store import withheld
+from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied
@@ -296,9 +297,22 @@ class Publisher:
             polling.capture_again(tx.connection, part.collections, tx.me.name)
             mine += self.publish(tx, now_ms, plan=PartPlan(public_again=part.collections))
         withdrawal_parts.finish(tx.connection, part)  # only now, since the drain reads the marks
+        mine += self.finish_withdrawals(tx, now_ms)
         if len(part.links) >= REST_LINKS_MIN:
             self._rests_until_s = time.monotonic() + REST_TIMES * (time.monotonic() - began_s)
         return True
+
+    def finish_withdrawals(self, tx: RucioTransaction, now_ms: int) -> list[Applied]:
+        """States that the large withdrawals of this instance are finished, once no part waits.
+        Until then, no holder can tell what will remain with it."""
+        if withdrawal_parts.remaining(tx.connection):
+            return []
+        ops = [
+            encode_op([withdrawals.statement(stated.did, stated.reason, is_finished=True)])
+            for stated in sorted(withdrawals.in_effect(tx.catalogue).values())
+            if stated.instance == tx.me.name and not stated.is_finished
+        ]
+        return self._publish(tx, ops, now_ms, is_captured=True)
 
     def rest_s(self) -> float:
         """Returns how long the next part should wait."""

@@ -8,6 +8,7 @@ from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.capture import polling, triggers
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import rows_release
+from nsync.rucio_bridge.keeping import own_withdrawals
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.parked import Batch
 from nsync.store.parked_codes import BatchKind, Reason
@@ -63,6 +64,8 @@ class RowWriter:
                 LOG.exception("changeset %s cannot be written here", batch)
                 self._failed[batch] = failures.reason_for(error)
                 raise StaleSnapshot(f"changeset {batch} is parked by the next transaction") from error
+            # After the rows, or a suspension would look like an unpublished change of a user.
+            own_withdrawals.follow_logs(tx)
         # Not before: on SQLite, `not_captured` deletes all that came into the outbox meanwhile.
         polling.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
         self._clashed.discard(batch)

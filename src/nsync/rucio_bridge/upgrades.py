@@ -60,7 +60,7 @@ UPGRADES = (
         "newer rules",
         UpgradeMoment.AFTER_PUBLISHING,
         is_needed=lambda connection: rules_version.is_outdated(connection) or record_index.is_behind(connection),
-        list_changes=lambda tx, _: tx.upgrade() > 0,
+        list_changes=lambda tx, _: tx.upgrade() > 0 or bool(tx.catalogue.changed_withdrawals),
     ),
     Upgrade(
         released_rows.BATCH,

@@ -41,6 +41,8 @@ class ReasonCode(Enum):
     """The schema of this Rucio does not allow the name of the DID."""
     OWN_STORAGE = "own-storage"
     """A foreign RSE could reach the storage of this site."""
+    WITHDRAWN = "withdrawn"
+    """Its home has withdrawn it, and its row stays here."""
 
 
 class ReasonPolicy(NamedTuple):
@@ -56,6 +58,7 @@ POLICIES = {
     ReasonCode.LOCAL: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
     ReasonCode.WAITS: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
     ReasonCode.HIDDEN: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
+    ReasonCode.WITHDRAWN: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
     ReasonCode.ERROR: ReasonPolicy(is_public=True, operator_acts=True, author_acts=False),
     ReasonCode.BAD_VALUE: ReasonPolicy(is_public=True, operator_acts=False, author_acts=True),
     ReasonCode.BAD_NAME: ReasonPolicy(is_public=True, operator_acts=True, author_acts=True),

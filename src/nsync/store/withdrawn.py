@@ -38,6 +38,12 @@ def listing(connection: Connection) -> Iterator[tuple[Did, int]]:
         yield Did(scope, name), since_ms
 
 
+def since_ms(connection: Connection, did: Did) -> int:
+    """Returns since when a DID on the list is withdrawn."""
+    query = select(_ROW.since_ms).where(_ROW.scope == did.scope, _ROW.name == did.name)
+    return int(connection.execute(query).scalar_one())
+
+
 def add(connection: Connection, did: Did, now_ms: int) -> None:
     """Withdraws a DID that is not withdrawn yet."""
     connection.execute(insert(schema.withdrawn).values(scope=did.scope, name=did.name, since_ms=now_ms))

@@ -11,10 +11,10 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.tables.visibility import Audience, Visibility
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
+from tests.support.bridge.taking_back import audited, change, publish, withdraw
 from tests.support.databases.instances import settle
 
 SCOPE = "atlas.private"
@@ -31,36 +31,9 @@ def published(either):
     return either[:2]
 
 
-def change(at, did, attach=(), detach=()):
-    at.set_open(*did[1:], True)
-    if attach:
-        at.attach(*did[1:], [one[1:] for one in attach])
-    if detach:
-        at.detach(*did[1:], [one[1:] for one in detach])
-    at.set_open(*did[1:], False)
-
-
-def publish(at, did, children, did_type=DIDType.DATASET):
-    at.add_did(*did[1:], did_type)
-    at.attach(*did[1:], [one[1:] for one in children])
-    at.set_open(*did[1:], False)
-    at.add_open_data(*did[1:])
-    at.set_open_data(*did[1:], state=OpenDataDIDState.PUBLIC)
-
-
-def withdraw(at, did, undo=False):
-    return (withdrawing.undo if undo else withdrawing.withdraw)(at.bridge.database, at.bridge.publisher, did, at.now_ms)
-
-
 def own_rows(at):
     tables = ("dids", "contents", "replicas", "dids_opendata", "dids_opendata_doi", "did_meta")
     return [sorted(at.query(f"SELECT * FROM {table} WHERE scope LIKE 'atlas%'"), key=repr) for table in tables]
-
-
-def audited(pair):
-    with pair[0].bridge.database.writing() as tx:
-        audit.request(tx.connection, "a test")
-    settle_and_compare(pair)
 
 
 def differences(at):

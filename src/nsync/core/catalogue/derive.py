@@ -43,13 +43,17 @@ from nsync.core.namespace.keys import (
 )
 from nsync.core.namespace.storage import shown_storage
 
-VERSION = 4
+VERSION = 5
 """The version of the rules. A catalogue that was derived by other rules must be derived
 again."""
 
 _OF_RSES = (fields.STORAGE, fields.PROTOCOLS, fields.ATTRIBUTES)
 
-UNREAD_FIELDS = {2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES), 3: _OF_RSES}
+UNREAD_FIELDS = {
+    2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES, fields.WITHDRAWN),
+    3: (*_OF_RSES, fields.WITHDRAWN),
+    4: (fields.WITHDRAWN,),
+}
 """The earlier versions of the rules that differ from this one only by fields that they did
 not read, or read otherwise, with the beginnings of these fields. Only facts with such fields must
 be derived again."""

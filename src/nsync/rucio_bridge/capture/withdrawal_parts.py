@@ -24,6 +24,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
+from nsync.core.namespace.ops import Statement
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.store import schema
 from nsync.store.sql import query_cache
@@ -72,6 +73,8 @@ class PartPlan(NamedTuple):
     public_again: Collection[Did] = ()
     """The collections whose content has returned."""
     returns_content: bool = False
+    statements: Sequence[Statement] = ()
+    """What the changeset states beside the rows: the withdrawal itself, or its end."""
 
 
 WHOLE = PartPlan()

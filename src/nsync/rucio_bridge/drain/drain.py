@@ -111,7 +111,7 @@ class Drain:
         # Only now is it known which collections this changeset changes.
         self._restated.add_above(new_files.holders | runs.restated)
         context = self._maker.context([*new_files.samples, *runs.samples.values()])
-        for statement in (*context, *self._outdated_inventories()):
+        for statement in (*context, *self._outdated_inventories(), *self._plan.statements):
             others[statement.key] = statement
         self._due.add_above(new_files.holders | new_files.compared_in | runs.holders | runs.restated)
 

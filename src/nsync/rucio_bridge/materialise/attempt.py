@@ -34,7 +34,7 @@ from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.materialise.parking import Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from nsync.rucio_bridge.materialise.removals import Removal, made_here
+from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
@@ -162,7 +162,8 @@ class Attempt:
                 dataset_replicas.remove(self.tx, dids)
             leaving = self.removal.removable(dids) - self.removal.retracted(dids if self.is_captured else ())
             metadata.delete_json(self.session, self.catalogue.about, leaving)
-            own = {} if self.is_captured else made_here(self._read(set(dids) - leaving))
+            own = {} if self.is_captured else self.removal.made_here(self._read(set(dids) - leaving))
+            self.removal.suspend_restored(_of(Did, own))
             still_needed = self.removal.dids(leaving)
             self.parking.keep({**still_needed, **own}, dids)
 
@@ -264,7 +265,7 @@ class Attempt:
     def _leaving(self, gone: Collection[Fact]) -> list[Fact]:
         """Returns the attachments or constituents whose rows go. The others are listed."""
         staying = self.removal.own_links(gone, self.is_captured)
-        self.parking.keep({} if self.is_captured else made_here(staying), gone)
+        self.parking.keep({} if self.is_captured else self.removal.made_here(staying), gone)
         return [link for link in gone if link not in staying]
 
     def _write_constituents(

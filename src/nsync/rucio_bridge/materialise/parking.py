@@ -27,7 +27,7 @@ from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.tables import opendata
 from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue.changes import ChangedEntries
-from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
+from nsync.store.parked_codes import BatchKind, Reason
 
 LOG = logging.getLogger(__name__)
 
@@ -141,13 +141,12 @@ class Parking:
             self._dependants.add(fact)
             self.refuse({fact: parked.waits_for(missing, "is not in this Rucio")})
 
-    def keep(self, kept: Mapping[Any, str], gone: Collection[Fact]) -> None:
+    def keep(self, kept: Mapping[Any, Reason], gone: Collection[Fact]) -> None:
         """Records which of the facts that left the namespace stay here."""
         self.release([fact for fact in gone if fact not in kept])
         if kept:
             self._has_kept = True
-            reasons = {fact: Reason(ReasonCode.LOCAL, text) for fact, text in kept.items()}
-            self._park(kept, reasons, self.batch.as_kind(BatchKind.KEPT), kept)
+            self._park(kept, kept, self.batch.as_kind(BatchKind.KEPT), kept)
 
     def leave_out(self) -> bool:
         """Tells whether all refused facts may wait alone. If so, the next try leaves them out."""

@@ -6,13 +6,13 @@ own scopes, stay.
 
 What local rules, locks, replicas, attachments or users hold stays too, and such DIDs are suspended.
 Each of them gets a reason that names the holder, for the operator. `capture` never publishes them
-again by itself.
+again by itself. If their home has withdrawn them, the reason says so, and the document is deleted.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from rucio.common.types import InternalAccount
@@ -21,17 +21,22 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDReEvaluation, OpenDataDIDState, ReplicaState
 
 from nsync.core.catalogue.readings import SlotReader
+from nsync.core.namespace.fields import PUBLIC
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child_of, did_of, ends_of
 from nsync.crdt import Slot
+from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
+from nsync.rucio_bridge.tables import opendata
 from nsync.rucio_bridge.tables.accounts import account_of
 from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
 from nsync.rucio_bridge.tables.staging import Stage
+from nsync.store.catalogue import withdrawals
+from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql.queries import using_indexes
 
@@ -67,7 +72,7 @@ class Removal:
             self.stage.reevaluated.update((*parent, DIDReEvaluation.DETACH.value) for parent in parents)
             self.removed["attachments"] += _DETACH.run(connection, rows)
 
-    def replicas(self, replicas: Collection[Replica]) -> dict[Replica, str]:
+    def replicas(self, replicas: Collection[Replica]) -> dict[Replica, Reason]:
         """Deletes rows of foreign replicas that no local rule locks, and that no transfer reads.
         Returns the others with their reasons. No new reader gets one that only a transfer holds."""
         named = {}
@@ -86,7 +91,10 @@ class Removal:
         self.delete_replicas([replica for replica in named if replica not in held])
         stays = "left the shared namespace and stays here, unshared, since"
         return {
-            named[replica]: f"{named[replica]} {stays} {'local rules lock it' if locks else 'a transfer reads it'}"
+            named[replica]: Reason(
+                ReasonCode.LOCAL,
+                f"{named[replica]} {stays} {'local rules lock it' if locks else 'a transfer reads it'}",
+            )
             for replica, locks in held.items()
         }
 
@@ -118,7 +126,45 @@ class Removal:
         deleted = self.removable(own - self.catalogue.entries(own).keys())
         stated = {link for link in stated if child_of(link) not in deleted}
         stated -= self._detached_by_grantees(stated)
-        return {link for link in here if link in stated or not left.isdisjoint(ends[link])}
+        staying = {link for link in here if link in stated or not left.isdisjoint(ends[link])}
+        return staying if is_captured else self._after_withdrawals(here, staying)
+
+    def _after_withdrawals(self, links: Collection[Fact], staying: set[Fact]) -> set[Fact]:
+        """Corrects which own links stay when a withdrawal comes from a log, as after a restore.
+
+        An own withdrawn DID is detached, since Rucio lists all content of a PUBLIC collection. A
+        withdrawn collection that was made here does not lose its content, so an undo is whole.
+        """
+        own = {child for child in map(child_of, staying) if is_home(self.charter, self.instance, child)}
+        withdrawn = withdrawals.of(self.catalogue, own)
+        parents = set(withdrawals.covering(self.catalogue, set(map(did_of, links))))
+        parents -= self.removable(parents)
+        content = {link for link in links if did_of(link) in parents}
+        return content | {link for link in staying if child_of(link) not in withdrawn}
+
+    def made_here(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
+        """Returns the reason for each row that stays because it was made here."""
+        covering = withdrawals.covering(self.catalogue, set(map(did_of, facts)))
+        reasons = {}
+        for fact in facts:
+            text = f"{fact} left the shared namespace and stays here, unshared, since it was made here"
+            if withdrawal := covering.get(did_of(fact)):
+                reasons[fact] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawal}")
+            else:
+                reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; 'nsync conflict publish' shares it again")
+        return reasons
+
+    def suspend_restored(self, dids: Collection[Did]) -> None:
+        """Suspends the PUBLIC rows whose retraction has just come back in the log of this instance.
+        Earlier releases have stated nothing else about a withdrawal."""
+        if not dids:
+            return
+        public = {did for did, row in self.rows.read_states(dids).items() if row.opendata == PUBLIC}
+        slots = self.catalogue.slots(public - parked.among(self.session, public))
+        for did in public:
+            authors = {self.charter.name_of(slot.dot.author) for slot in slots.get(did, ()) if slot.retract}
+            if self.instance in authors:
+                opendata.suspend(self.session, [did])
 
     def _detached_by_grantees(self, links: Collection[Key]) -> set[Key]:
         """Returns the attachments of this instance that another organisation has removed under a
@@ -164,7 +210,7 @@ class Removal:
         written = {Did(external(scope), name) for scope, name, account in rows if account in self._foreign}
         return {fact for fact, ends in named.items() if ends and written.issuperset(ends)}
 
-    def dids(self, dids: Collection[Did]) -> dict[Did, str]:
+    def dids(self, dids: Collection[Did]) -> dict[Did, Reason]:
         """Deletes those of the `removable` DIDs on which nothing local depends. Suspends the
         others, and returns them with their reasons."""
         held = {did: holders[0] for did, holders in self._holders(dids).items()}
@@ -172,10 +218,18 @@ class Removal:
         _SUSPEND.run(connection, list(map(names_of, held)))
         _DELETE_DATASET_REPLICAS.run(connection, free)
         self.removed["dids"] += _DELETE_DIDS.run(connection, free)
-        return {
-            did: f"{did} left the shared namespace and stays here, suspended and unshared, since local {holder} hold it"
-            for did, holder in held.items()
-        }
+        covering = withdrawals.covering(self.catalogue, held)
+        opendata.delete_documents(self.session, covering)
+        reasons = {}
+        for did, holder in held.items():
+            text = (
+                f"{did} left the shared namespace and stays here, suspended and unshared, since local {holder} hold it"
+            )
+            if did in covering:
+                reasons[did] = Reason(ReasonCode.WITHDRAWN, f"{text}; {covering[did]}")
+            else:
+                reasons[did] = Reason(ReasonCode.LOCAL, text)
+        return reasons
 
     def foreign_replicas(self, dids: Collection[Did]) -> set[Replica]:
         """Returns the replicas of `dids` at the RSEs of other instances."""
@@ -197,15 +251,6 @@ class Removal:
             for row in _HELD.rows(self.session.connection(), named)
             if any(row[2:])
         }
-
-
-def made_here(facts: Iterable[Fact]) -> dict[Fact, str]:
-    """Returns the reason for each row that stays because it was made here."""
-    why = (
-        "left the shared namespace and stays here, unshared, since it was made here; 'nsync conflict publish' shares it"
-        " again"
-    )
-    return {fact: f"{fact} {why}" for fact in facts}
 
 
 _DID = ("scope", "name")

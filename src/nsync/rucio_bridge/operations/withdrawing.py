@@ -9,8 +9,10 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import text
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Did, did_of
+from nsync.core.namespace.ops import Retract, Statement
 from nsync.errors import ConfigError
+from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import polling, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
@@ -19,6 +21,9 @@ from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.tables.lookup import names_of
 from nsync.store import withdrawn
+from nsync.store.catalogue import withdrawals
+from nsync.store.parked_codes import ReasonCode
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retry_conflicts
 from nsync.wording import counted
 
@@ -43,16 +48,25 @@ class Withdrawn(NamedTuple):
     """Tells whether something that it holds is shared."""
 
 
-def withdraw(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:
-    """Publishes that `did` leaves, and keeps it out. Raises ConfigError."""
+def withdraw(
+    database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info, reason: str = ""
+) -> Withdrawn:
+    """Publishes that `did` is withdrawn, and keeps it out. It may have left the shared namespace
+    before. Raises ConfigError."""
+    if not withdrawals.is_reason(reason):
+        raise ConfigError(f"a reason must be one line of at most {withdrawals.REASON_CHARS_MAX} printable characters")
 
     def begin(tx: RucioTransaction) -> None:
+        was_shared = bool(tx.catalogue.about([did])[did].claims)
         if not withdrawn.among(tx.connection, [did]):
-            if not tx.catalogue.entries([did]):
+            if not was_shared:
                 raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
             withdrawn.add(tx.connection, did, now_ms)
         _capture(tx, did)
-        publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max))
+        # A name that has never left this Rucio must not get into the logs.
+        statements = _new_statements(tx, did, reason, publisher.links_max) if was_shared else []
+        publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
+        publisher.finish_withdrawals(tx, now_ms)
 
     return _run(database, publisher, did, now_ms, begin, tell)
 
@@ -61,6 +75,10 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
     """Lets `did` be shared like any other DID again. Raises ConfigError."""
 
     def begin(tx: RucioTransaction) -> None:
+        statements = []
+        if withdrawals.of(tx.catalogue, [did]):
+            statements.append(Retract(withdrawals.key(did)))
+            _release_restored_rows(tx, did)
         if not withdrawn.remove(tx.connection, did):
             if did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.PUBLIC_AGAIN):
                 return  # an undo was interrupted, and this one goes on with it
@@ -70,17 +88,46 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         # Reopened open data return whole: their state must come before the late attachments (R6.5).
         if withdrawal_parts.is_large(tx.session, [did], publisher.links_max) and not tx.rows.reopened([did]):
             withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
-            publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did]))
+            publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did], statements=statements))
             publisher.request_content(tx, {did})
         else:
             _capture_content(tx, did)
-            publisher.publish(tx, now_ms)
+            publisher.publish(tx, now_ms, plan=PartPlan(statements=statements))
 
     with database.reading() as tx:
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
     if is_leaving:  # what is being emptied must have left before it can return
         _run(database, publisher, did, now_ms, lambda _: None, tell)
     return _run(database, publisher, did, now_ms, begin, tell)
+
+
+def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int) -> list[Statement]:
+    """Returns the statement of the withdrawal, unless the logs have it. An earlier reason stays if
+    no new one is given."""
+    stated = withdrawals.of(tx.catalogue, [did]).get(did)
+    if stated is not None:
+        reason = reason or stated.reason
+        if stated.is_finished and reason == stated.reason:
+            return []
+    is_large = withdrawal_parts.is_large(tx.session, [did], links_max)
+    return [withdrawals.statement(did, reason, is_finished=not is_large)]
+
+
+def _release_restored_rows(tx: RucioTransaction, did: Did) -> None:
+    """Lets the rows be shared again that were parked when this withdrawal came from a log. What had
+    left the namespace before it stays out."""
+    if not withdrawn.among(tx.connection, [did]):
+        return
+    since_ms = withdrawn.since_ms(tx.connection, did)
+    for facts in chunks([row.fact for row in parked.kept(tx.session) if row.code is ReasonCode.WITHDRAWN]):
+        covering, slots = withdrawals.covering(tx.catalogue, set(map(did_of, facts))), tx.catalogue.slots(facts)
+        released = []
+        for fact in facts:
+            withdrawal = covering.get(did_of(fact))
+            has_left_with_it = fact == did or any(slot.stamp.ms >= since_ms for slot in slots.get(fact, ()))
+            if withdrawal is not None and withdrawal.did == did and has_left_with_it:
+                released.append(fact)
+        parked.release(tx.session, released)
 
 
 def _capture(tx: RucioTransaction, did: Did) -> None:

@@ -130,8 +130,12 @@ def _put_documents(session: Session, moved: Collection[tuple[Did, DidEntry, Opti
     for some in chunks(changed, DOCUMENTS_MAX):
         kept = {did: entry.opendata_meta for did, entry in some if entry.opendata_meta is not None}
         _put(session, DOCUMENTS.name, "meta", kept)
-    gone = [names_of(did) for did, entry in changed if entry.opendata_meta is None]
-    _deleting(DOCUMENTS.name).run(session.connection(), gone)
+    delete_documents(session, [did for did, entry in changed if entry.opendata_meta is None])
+
+
+def delete_documents(session: Session, dids: Collection[Did]) -> None:
+    """Deletes the open-data documents of some DIDs."""
+    _deleting(DOCUMENTS.name).run(session.connection(), list(map(names_of, dids)))
 
 
 def _put(session: Session, table: str, column: str, values: Mapping[Did, Any], replaces: bool = True) -> None:

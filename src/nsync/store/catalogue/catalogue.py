@@ -46,6 +46,8 @@ class Catalogue:
         self.branches = branches
         self.rulings = Rulings(branches.charter, branches)
         """The rulings on statements, as the logs and the charter are now."""
+        self.changed_withdrawals: set[Did] = set()
+        """The DIDs whose withdrawal may have begun or ended. No entry shows that."""
 
     def renew_rulings(self) -> None:
         """Judges all statements anew, because the logs or the charter have changed."""

@@ -19,7 +19,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica, anchor_of, fact_of, key_of
 from nsync.crdt import Slot
 from nsync.store import due
-from nsync.store.catalogue import rules_version
+from nsync.store.catalogue import rules_version, withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.catalogue.entries import ChangedFact
@@ -99,6 +99,7 @@ class Deriver:
     def _derive_changed(self, check: Optional[SheetCheck] = None) -> Iterator[list[ChangedFact]]:
         keys, self.changed_keys = set(map(key_of, self.changed_keys)), set()
         rules_version.note_large_values(self.catalogue.connection, keys)
+        withdrawals.note_changed(self.catalogue, keys)
         due.recount_checked(self.catalogue.connection, keys)
         for batch in list(key_batches(list(keys))):
             derived = derive(self, SlotReader(self.catalogue.rulings), batch)

@@ -1,0 +1,49 @@
+"""Lets each instance of a home learn from the logs what its organisation has withdrawn (R7.10).
+
+This matters to a restored database, to an heir, and to a second instance of the organisation.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables import opendata
+from nsync.store import withdrawn
+from nsync.store.catalogue import withdrawals
+
+LOG = logging.getLogger(__name__)
+
+
+def follow_logs(tx: RucioTransaction) -> None:
+    """Updates the local list of withdrawn DIDs, and suspends the open data that are new on it."""
+    changed = {did for did in tx.catalogue.changed_withdrawals if tx.charter.is_home(tx.me, did.scope)}
+    tx.catalogue.changed_withdrawals.clear()
+    if not changed:
+        return
+    stated = withdrawals.of(tx.catalogue, changed)
+    listed = withdrawn.among(tx.connection, changed)
+
+    learnt = sorted(stated.keys() - listed)
+    for did in learnt:
+        withdrawn.add(tx.connection, did, stated[did].stated_ms)
+        LOG.warning("%s, so it is withdrawn at this instance too", stated[did])
+    rows = tx.rows.read_states(learnt)
+    opendata.suspend(tx.session, [did for did, row in rows.items() if row.opendata is not None])
+
+    for did in listed - stated.keys():
+        if _was_stated(tx, did):
+            withdrawn.remove(tx.connection, did)
+
+
+def _was_stated(tx: RucioTransaction, did: Did) -> bool:
+    """Tells whether the home has stated this entry of the list. No log can end any other entry."""
+    since_ms = withdrawn.since_ms(tx.connection, did)
+    for statement, _ in tx.catalogue.history(withdrawals.key(did)):
+        slot = statement.slot
+        author = tx.charter.by_author(slot.dot.author)
+        is_by_home = author is not None and author.organisation == tx.me.organisation
+        if is_by_home and not slot.retract and slot.stamp.ms >= since_ms:
+            return True
+    return False
