@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain, groupby, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Optional
+from typing import TYPE_CHECKING, Any, Optional
 
 import click
 
@@ -19,10 +19,14 @@ from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.crdt.clock import Stamp
 from nsync.curation.did_list import HERE, DidFilter
 from nsync.store.comparisons import INCOMPLETE
+from nsync.wording import counted
 
 if TYPE_CHECKING:
+    from nsync.curation.withdrawn_data import WithdrawalHolder, WithdrawalReport
     from nsync.rucio_bridge.keeping.kept_copies import KeptFile
     from nsync.rucio_bridge.operations.withdrawing import Withdrawn
+
+_STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or in other open data"
 
 
 @click.command(short_help="Take a foreign DID out of this Rucio.", epilog=examples("nsync did hide atlas.open:run1"))
@@ -67,17 +71,22 @@ def unhide(did: str, json_: bool) -> None:
 )
 @click.argument("did", type=param_types.DID)
 @click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
+@click.option(
+    "--reason", default="", help="One line for the other operators. It stays in the logs of all members for ever."
+)
 @json_option()
-def withdraw(did: str, undo: bool, json_: bool) -> None:
+def withdraw(did: str, undo: bool, reason: str, json_: bool) -> None:
     """Take DID (SCOPE:NAME) of this organisation out of the shared namespace, whoever holds it.
 
     It stays out until --undo, and nothing changes in this Rucio. What was shared only through it
     leaves too. Members that have a copy, or have attached it, keep their rows and are notified.
-    What was signed stays in the logs.
+    What was signed stays in the logs. 'nsync did withdrawn' shows who still holds the data.
 
     Exit codes: 0 done, 1 failed.
     """
-    result = library.decisions.withdraw(param_types.did_named(did), Terminal(), undo)
+    if undo and reason:
+        raise click.UsageError("--reason cannot be used with --undo")
+    result = library.decisions.withdraw(param_types.did_named(did), Terminal(), undo, reason)
     if json_:
         as_json({"did": did, "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))})
     elif undo:
@@ -89,8 +98,9 @@ def withdraw(did: str, undo: bool, json_: bool) -> None:
 
 def _print_withdrawn(did: str, result: Withdrawn) -> None:
     click.echo(f"{did} is withdrawn; the node notifies the peers. 'nsync did withdraw --undo {did}' shares it again")
+    click.echo("'nsync did withdrawn' shows which members still hold its rows or files")
     if result.holds_shared:
-        click.echo("some of its content stays shared: it is in a shared scope, or in other open data")
+        click.echo(_STAYS_SHARED)
     if did in map(str, result.open_here):
         click.echo(f"the open-data listing of this Rucio still shows it: make {did} SUSPENDED")
     if holders := ", ".join(open_did for open_did in map(str, result.open_here) if open_did != did):
@@ -100,15 +110,47 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
 @click.command(short_help="List the withdrawn DIDs.", epilog=examples("nsync did withdrawn"))
 @json_option()
 def withdrawn(json_: bool) -> None:
-    """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace.
+    """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace, with what each
+    other instance still holds of them. Also list what others have withdrawn and this Rucio holds.
 
     Exit codes: 0 done, 1 failed.
     """
-    instance, found = library.listings.instance_name(), library.listings.withdrawn_dids()
+    instance = library.listings.instance_name()
+    own, of_others = library.listings.withdrawn_dids()
     if json_:
-        as_json({"instance": instance, "withdrawn": [{"did": str(did), "since_ms": ms} for did, ms in found]})
-    else:
-        click.echo("\n".join(f"{did}  since {time_of(Stamp(ms, 0))}" for did, ms in found) or "nothing is withdrawn")
+        as_json({"instance": instance, "withdrawn": _withdrawals_json(own), "held_here": _withdrawals_json(of_others)})
+        return
+    if not own and not of_others:
+        click.echo("nothing is withdrawn")
+    _print_withdrawals(own)
+    if of_others:
+        click.echo("withdrawn by other organisations, and still in this Rucio (see 'nsync conflict list'):")
+        _print_withdrawals(of_others)
+
+
+def _withdrawals_json(reports: Iterable[WithdrawalReport]) -> list[dict[str, Any]]:
+    return [
+        {**report._asdict(), "did": str(report.did), "holders": [holder._asdict() for holder in report.holders]}
+        for report in reports
+    ]
+
+
+def _print_withdrawals(reports: Iterable[WithdrawalReport]) -> None:
+    for report in reports:
+        reason = f"  reason: {report.reason}" if report.reason else ""
+        click.echo(f"{report.did}  since {time_of(Stamp(report.since_ms, 0))}{reason}")
+        for holder in report.holders:
+            click.echo(f"  {holder.instance}  {_holding(holder)}")
+        if report.holds_shared:
+            click.echo(f"  {_STAYS_SHARED}; copies of that are not counted")
+
+
+def _holding(holder: WithdrawalHolder) -> str:
+    if holder.dids is None or holder.files is None:
+        return f"cannot tell: {holder.why}"
+    if not holder.dids:
+        return "holds nothing"
+    return f"holds the rows of {counted(holder.dids, 'DID')} and the bytes of {counted(holder.files, 'file')}"
 
 
 @click.command(
@@ -151,6 +193,8 @@ def _print_kept(found: Iterable[KeptFile]) -> None:
         for file in files:
             why = f"taken out of {file.taken_from} by changeset {file.changeset} at {time_of(Stamp(file.since_ms, 0))}"
             warning = "  MAY BE THE LAST COPY" if file.may_be_last else ""
+            if file.withdrawn:
+                warning = "  WITHDRAWN BY ITS HOME"
             click.echo(f"  {file.did}  at {', '.join(file.rses) or 'no RSE'}  {why}{warning}")
 
 

@@ -54,11 +54,14 @@ def unhide(did: Did, dialogue: Dialogue) -> None:
     _bridge_for(did, dialogue).unhide(did)
 
 
-def withdraw(did: Did, dialogue: Dialogue, undo: bool = False) -> Withdrawn:
+def withdraw(did: Did, dialogue: Dialogue, undo: bool = False, reason: str = "") -> Withdrawn:
     """Takes a DID of this organisation out of the shared namespace, or with `undo` ends that."""
     bridge = _bridge_for(did, dialogue)
-    change = withdrawing.undo if undo else withdrawing.withdraw
-    return change(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note)
+    if undo:
+        return withdrawing.undo(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note)
+    if reason:
+        dialogue.warn("the reason stays in the logs of all members for ever, also after --undo")
+    return withdrawing.withdraw(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note, reason)
 
 
 def _bridge_for(did: Did, dialogue: Dialogue) -> Bridge:

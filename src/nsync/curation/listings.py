@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Optional
 
+from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
-from nsync.curation import did_list, did_search
+from nsync.curation import did_list, did_search, withdrawn_data
 from nsync.curation.did_list import DidFilter, ListedDid, Verdicts
 from nsync.curation.did_search import SearchCursor, SearchPage
+from nsync.curation.withdrawn_data import WithdrawalReport
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.names import no_doi, with_doi
@@ -23,7 +25,7 @@ from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.rucio_bridge.keeping.kept_copies import KeptFile
-from nsync.store import withdrawn, withheld
+from nsync.store import withheld
 from nsync.store.sql.transactions import reading
 from nsync.store.withheld import Withheld
 
@@ -68,10 +70,10 @@ def withheld_values() -> Iterator[Withheld]:
         yield from withheld.listing(connection)
 
 
-def withdrawn_dids() -> list[tuple[Did, int]]:
-    """Returns the withdrawn DIDs, each with the time of its withdrawal in ms since 1970."""
-    with reading(get_engine()) as connection:
-        return list(withdrawn.listing(connection))
+def withdrawn_dids() -> tuple[list[WithdrawalReport], list[WithdrawalReport]]:
+    """Returns the withdrawals of this organisation, and those of others whose data are here."""
+    with snapshot() as tx:
+        return withdrawn_data.report(tx, wall_ms()), withdrawn_data.of_others(tx)
 
 
 def kept_files(did: Optional[Did], dialogue: Dialogue) -> Iterator[KeptFile]:

@@ -52,7 +52,7 @@ class PeerReport(NamedTuple):
         record, word = self.record, self.record.compared
         heads = None if record.heads is None else list(map(_head_json, record.heads))
         compared = word and {
-            **{name: value for name, value in word._asdict().items() if name != "parked_codes"},
+            **{name: value for name, value in word._asdict().items() if name not in ("parked_codes", "withdrawn")},
             "applied": word.applied.hex(),
             "examples": [{"did": did, "cause": cause} for did, cause in word.examples],
         }

@@ -19,6 +19,7 @@ from typing import Optional
 from sqlalchemy.exc import DBAPIError
 
 from nsync import metrics
+from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
 from nsync.instance import jobs
 from nsync.instance.config import Settings
@@ -85,6 +86,7 @@ class Node:
         self._working = Working(settings, self.bridge, self.gossip, self._threads, self._watch, self._observing)
         self._comparing = Comparing(self.bridge, self.gossip, self._threads, self._working)
         self._mirroring = Mirroring(self.bridge.database, self._threads)
+        self._withdrawn = withdrawn_data.WithdrawnCounter(self.bridge.database, self.gossip, self._threads)
         self._working.listeners.append(self._note_work)
 
     # ---- the jobs, and what wakes them
@@ -96,6 +98,7 @@ class Node:
             self._working.job(),  # publishes and applies changesets, and does the upkeep
             self._comparing.job(),  # compares public collections, and counts their copies
             self._mirroring.job(),  # makes the rules of mirrors
+            self._withdrawn.job(),  # tells peers which withdrawn data are still here
             runs.job(self.bridge.database, self._threads),  # removes the marks of replicas that are over
             self._observing.heartbeat_job(),  # shows Rucio that the node runs
             self._observing.record_job(),  # shows the same to `nsync status`
@@ -113,12 +116,14 @@ class Node:
     def _note_changed_tables(self) -> None:
         self._working.wake()
         self._comparing.note_change()
+        self._withdrawn.wake()  # a command may have signed a withdrawal
 
     def _note_work(self, worked: WorkReport) -> None:
         if worked.held_ms or worked.applied:
             self._comparing.wake()
         if worked.applied or worked.released:
             self._mirroring.wake()
+            self._withdrawn.wake()
 
     # ---- running until it is stopped
 

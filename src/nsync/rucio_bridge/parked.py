@@ -235,6 +235,15 @@ def kept(session: Session) -> Iterator[ParkedFact]:
     return _listing(session, _IS_KEPT)
 
 
+def dids_with_rows(session: Session) -> Iterator[list[Did]]:
+    """Yields the parked DIDs that had a row in this Rucio, in pages."""
+    query = select(_PARKED.key, _PARKED.whole).where(_PARKED.name.is_not(None), _PARKED.had_row).order_by(_PARKED.key)
+    after = b""
+    while rows := session.execute(query.where(_PARKED.key > after).limit(PART_FACTS)).all():
+        yield [fact for fact in map(_fact, rows) if isinstance(fact, Did)]
+        after = rows[-1].key
+
+
 def count_kept(connection: Connection) -> int:
     """Returns how many facts left the namespace and stay in this Rucio."""
     return connection.execute(select(func.count()).where(_IS_KEPT)).scalar_one()

@@ -35,7 +35,7 @@ from typing import Callable, NamedTuple, Optional
 
 from nsync.clocks import monotonic_ms, wait_for_event, wall_ms
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import Head, PeerWord
+from nsync.core.log.heads import Head, PeerWord, WithdrawnHoldings
 from nsync.errors import NsyncError
 from nsync.peer_record import PeerRecord
 from nsync.transport.exchange import Exchange, Peer
@@ -133,6 +133,8 @@ class Gossip:
         self.word: Optional[PeerWord] = None
         """What this instance reports of its comparisons in each answer to hello. The node sets
         it."""
+        self.withdrawn: Optional[WithdrawnHoldings] = None
+        """What it reports of withdrawn data in the same answer."""
         log.add_listener(self.received)
 
     async def run(self) -> None:

@@ -5,20 +5,31 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
+from rucio.core.rule import delete_rule
+from rucio.db.sqla.constants import DIDType
 
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.log.heads import PeerWord, WithdrawnHoldings
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Assert, Retract
+from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
+from nsync.peer_record import PeerRecord
+from nsync.preservation import unconfirmed
+from nsync.rucio_bridge.keeping import kept_copies
 from nsync.signing import verify
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
+from nsync.store.peers import peer_table, running_nodes
+from nsync.transport.protocol import headers
 from tests.support.bridge.curating import causes, signed
-from tests.support.bridge.kept_copies import deleted
+from tests.support.bridge.kept_copies import deleted, found, kept, mirror
+from tests.support.bridge.letting_go import InProcess
 from tests.support.bridge.restoring import NEXT_KEY, adopt
 from tests.support.bridge.restoring import machines as machines
-from tests.support.bridge.taking_back import audited, withdraw
+from tests.support.bridge.taking_back import audited, change, publish, withdraw
 from tests.support.databases.instances import Instance, settle
 from tests.support.fixed_keys import CHARTER, KEYS, charter_document, known, manifest
 
@@ -66,6 +77,8 @@ def test_a_restored_home_learns_its_withdrawals_and_can_undo_them(either, machin
     assert cms.names(SCOPE) == set()
     for did in (D, E):
         assert withdraw(again, did, undo=True).shared
+    unconfirmed.confirm(again.bridge.database, Dialogue(), outside=InProcess(again))
+    for did in (D, E):
         assert causes(pair, did) == ["", ""] and len(cms.children(*did.names)) == 3
     assert stated(cms) == {} and again.parked() == {}
 
@@ -157,3 +170,95 @@ def test_a_reason_is_safe_to_print_and_other_values_have_no_effect(federation):
     atlas.publish(*(Assert(withdrawals.key(did), value) for did, value in values.items()))
     settle([atlas, cms])
     assert stated(cms) == {D: "?"}
+
+
+# ---- the holders
+
+WORD = PeerWord(bytes(16), 0, 0, 0, ())
+
+
+def answer_of(peer, holdings=None):
+    word = WORD._replace(withdrawn=holdings or withdrawn_data.answer(peer.bridge.database))
+    return PeerRecord(peer.name, 1, 1, compared=headers.decode_word(headers.encode_word(word)))
+
+
+def holders(home, *answers):
+    """Returns what the home makes of some answers about its first withdrawal."""
+    peer_table.PeerTable(home.engine).save(answers)
+    running_nodes.write(home.engine, running_nodes.NodeRecord(running_nodes.this_process(), home.now_ms, False, ""))
+    with home.bridge.database.reading() as tx:
+        report = withdrawn_data.report(tx, home.now_ms)[0]
+    return {holder.instance: (holder.holds, holder.dids, holder.files) for holder in report.holders}
+
+
+def test_the_home_sees_a_mirror_until_its_bytes_and_rows_are_gone(either):
+    atlas, cms, belle2 = either
+    atlas.publish_dataset(*D.names)
+    settle(either)
+    rule = mirror(cms, D, locked=False)
+    withdraw(atlas, D, reason="consent is missing")
+    settle(either)
+    assert deleted(cms) == set()
+    assert holders(atlas, answer_of(cms), answer_of(belle2)) == {"cms": ("bytes", 4, 3), "belle2": ("nothing", 0, 0)}
+    said = found(cms, either)
+    assert "withdrawn-copy" in said and "last-copy" not in said and "consent is missing" in cms.parked()[F0]
+
+    with cms.bridge.database.writing() as tx:
+        kept_copies.release(tx.session, [str(D)])
+    assert len(deleted(cms)) == 3
+    cms.bridge.retry_parked(cms.now_ms)
+    assert holders(atlas, answer_of(cms))["cms"] == ("rows", 1, 0)
+    with cms.session() as session:
+        delete_rule(rule, session=session)
+    cms.bridge.retry_parked(cms.now_ms)
+    assert holders(atlas, answer_of(cms))["cms"] == ("nothing", 0, 0) and cms.names(SCOPE) == set()
+
+
+def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(federation):
+    pair = atlas, cms = federation[:2]
+    for did in (D, E):
+        atlas.publish_dataset(*did.names)
+    settle(pair)
+    before_any = answer_of(cms)
+    withdraw(atlas, E)
+    settle(pair)
+    before_this = answer_of(cms)
+    atlas.bridge.publisher.links_max = 1
+    withdraw(atlas, D)
+    cms.fetch(atlas)
+    with cms.bridge.database.writing_rucio() as tx:
+        cms.bridge._applier.apply_one(tx, cms.now_ms)
+    assert D in stated(cms)
+    halfway = answer_of(cms)
+    settle(pair)
+    current = answer_of(cms)
+    many = tuple((f"{number:016x}", 1, 1) for number in range(200))
+    cut = answer_of(cms, WithdrawnHoldings(current.compared.withdrawn.known, len(many), many))
+    assert 50 < len(cut.compared.withdrawn.held) < 200 and holders(atlas, current)["cms"] == ("nothing", 0, 0)
+    for answer in (before_any, before_this, halfway, current._replace(failures=1), cut):
+        assert set(holders(atlas, answer).values()) == {("cannot tell", None, None)}
+
+
+@pytest.mark.parametrize("value", ["1", "[]", '["x",0,[]]', f'["{"0" * 32}",1,[[1,2,3]]]', f'["{"0" * 32}",-1,[]]'])
+def test_a_malformed_answer_counts_as_none(value):
+    assert headers.decode_word(f'{headers.encode_word(WORD)[:-1]},"withdrawn":{value}}}') == WORD
+
+
+def test_a_loss_is_not_taken_for_a_withdrawal(federation):
+    pair = atlas, cms = federation[:2]
+    atlas.add_files(SCOPE, ["d.f0", "d.f1"])
+    atlas.add_did(*D.names)
+    atlas.attach(*D.names, [F0.names, F1.names])
+    publish(atlas, E, [F1])
+    publish(atlas, C, [D, E], DIDType.CONTAINER)
+    settle(pair)
+    mirror(cms, C)
+    withdraw(atlas, C)
+    change(atlas, E, detach=[F1])
+    settle(pair)
+    assert {did: file.withdrawn for did, file in kept(cms).items()} == {str(F0): True, str(F1): False}
+    assert {"withdrawn-copy", "last-copy"} <= found(cms, pair).keys()
+    withdraw(atlas, F1)
+    settle(pair)
+    cms.bridge.retry_parked(cms.now_ms)
+    assert "last-copy" not in found(cms, pair)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from nsync.testbed.instance import reader_environment, server_environment
+from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
 from tests.support.preservation.world import Dataset, World, three_instances
@@ -287,3 +287,43 @@ def test_an_organisation_that_leaves_is_not_counted_and_keeps_its_files(world: W
     assert verify(world, atlas, data.did) == {file: ("damaged", True)}
     world.wait_for_copies(data, atlas, cms, at=[atlas, cms])
     assert world.download(atlas, own, tmp_path) == own.files
+
+
+def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path: Path) -> None:
+    """Follows docs/operator/taking_back.md."""
+    atlas, cms, _ = world.instances
+    data = world.publish(atlas, 2)
+    file, documents = f"{data.scope}:{min(data.files)}", "SELECT name FROM dids_opendata_meta WHERE scope = :scope"
+    rucio(atlas, "opendata", "did", "update", data.did, "--meta", '{"contact": "somebody@example.org"}')
+    world.mirror(cms, data.name, data.did)
+    world.wait(lambda: data.is_whole(cms) and world.query(cms, documents, scope=data.scope))
+    world.rest()
+
+    def holders() -> dict[str, str]:
+        (report,) = (
+            found for found in world.ask(atlas, "did", "withdrawn")[1]["withdrawn"] if found["did"] == data.did
+        )
+        return {holder["instance"]: holder["holds"] for holder in report["holders"]}
+
+    def rule_at(at: RucioInstance) -> str:
+        ((rule,),) = world.query(at, "SELECT id FROM rules WHERE scope = :scope", scope=data.scope)
+        return str(rule).replace("-", "")
+
+    rule_of_mirror = rule_at(cms)
+    rucio(atlas, "opendata", "did", "update", "--state", "suspended", data.did)
+    assert "stays in the logs" in world.type(atlas, "did", "withdraw", data.did, "--reason", "no consent").stderr
+    rucio(atlas, "rule", "update", rule_at(atlas), "--lifetime", "1")
+    world.wait(lambda: holders() == {"cms": "bytes", "belle2": "nothing"}, holders)
+
+    assert "reason: no consent" in operate(cms, "did", "withdrawn")
+    assert world.query(cms, documents, scope=data.scope) == [] and data.is_whole(cms)
+    download = (client_environment(cms), *NSYNC, "download", "--dir", str(tmp_path))
+    for did in (file, world.ask(cms, "did", "kept", data.did)[1]["kept"][0]["dataset"]):
+        refused = run(*download, did)
+        assert refused.returncode == 1 and "--allow-suspended" in refused.stderr
+    assert "SUSPENDED" in succeed(*download, file, "--allow-suspended")
+
+    operate(cms, "did", "release", "--last-copies", data.did)
+    rucio(cms, "rule", "update", rule_of_mirror, "--lifetime", "1")
+    world.wait(lambda: holders() == {"cms": "nothing", "belle2": "nothing"}, holders, pause_s=5)
+    world.wait(lambda: data.stored(cms) == data.stored(atlas) == {})

@@ -103,7 +103,8 @@ class AccountSource:
 
     def files(self, did: str) -> Iterator[Json]:
         """Yields the files of a DID that exists, each once, by scope and name."""
-        return self._replicas.join(self._listed_files(did))
+        files, _ = self._listed_files(did)
+        return self._replicas.join(files)
 
     def content(self, did: str) -> Iterator[Json]:
         """Yields what is directly in a collection that exists."""
@@ -164,21 +165,29 @@ class AccountSource:
             raise ProtocolError(f"{self._client.host} answers with what is not nsync's JSON: {error}") from error
         return dict(value)
 
-    def _listed_files(self, did: str) -> list[tuple[str, str, int, Optional[str]]]:
+    def _listed_files(self, did: str) -> tuple[list[tuple[str, str, int, Optional[str]]], set[str]]:
+        """Returns the files of a DID, and the names of those that their home has withdrawn."""
         try:
             listed: Iterator[Json] = self._client.list_files(**named(did))
         except InvalidObject:  # nsync's path takes any name, and Rucio's own one any number of files
             url = f"{self._client.host}/dids/{'/'.join(map(quote_plus, did.split(':', 1)))}/files"
             answer = self._client._send_request(url, stream=True, **release.http_method("GET"))
             listed = lines_of(self._client._checked(answer))
-        each = {did_of(file): (file["scope"], file["name"], file["bytes"] or 0, file["adler32"]) for file in listed}
-        return sorted(each.values())
+        each, withdrawn = {}, set()
+        for file in listed:
+            each[did_of(file)] = (file["scope"], file["name"], file["bytes"] or 0, file["adler32"])
+            if file.get("withdrawn"):
+                withdrawn.add(did_of(file))
+        return sorted(each.values()), withdrawn
 
     def _from_rucio(self, did: str) -> Json:
         if not (described := list(self._client.get_metadata(**named(did)))):
             raise ProtocolError(f"{self._client.host} breaks off its answer about {did}; try again")
         columns = described[0]
-        files, opened, suspended = self._listed_files(did), self._as_open_data(did), self._all_suspended()
+        files, withdrawn = self._listed_files(did)
+        if columns.get("withdrawn"):
+            withdrawn.add(did)
+        opened, suspended = self._as_open_data(did), self._all_suspended() | withdrawn
         inside = {f"{scope}:{name}" for scope, name, _, _ in files} if suspended else set()
         if suspended and columns["did_type"] == "CONTAINER":
             inside |= self._collections_in(did)

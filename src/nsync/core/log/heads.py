@@ -93,6 +93,17 @@ class Receipt(NamedTuple):
         return any(refusal.code == RefusalCode.NO_ROOM for refusal in self.refusals)
 
 
+class WithdrawnHoldings(NamedTuple):
+    """Holds what an instance reports of the withdrawn data in its Rucio (R7.10)."""
+
+    known: str
+    """The digest of the finished withdrawals that it has applied."""
+    total: int
+    """Of how many withdrawals it holds something."""
+    held: tuple[tuple[str, int, int], ...]
+    """For as many of these as fit: the digest of the DID, and the numbers of DIDs and files."""
+
+
 class PeerWord(NamedTuple):
     """Holds what an instance reports of its comparisons of public collections. It is sent in the
     exchange, and is in no log."""
@@ -113,6 +124,7 @@ class PeerWord(NamedTuple):
     begins with that of the instance, and the reason as far as others may know it."""
     parked_codes: tuple[tuple[str, str], ...] = ()
     """The names of these batches, each with the code of its reason. Older nodes send none."""
+    withdrawn: Optional[WithdrawnHoldings] = None
 
     def parked_of(self, instance: str) -> tuple[Optional[tuple[str, str]], str]:
         """Returns the item of `parked` that concerns `instance`, if any, and its code or ""."""

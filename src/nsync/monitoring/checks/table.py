@@ -215,6 +215,11 @@ _ROWS = (
                 "1 kept file may be the last copy", "{} kept files may be the last copies",
                 fix="nsync did kept", needs=Needs.KNOWN_RUCIO, doctor="last copies",
                 advice="A rule [keeps](kept.md) a file that nobody else offers. Run `nsync did kept`."),
+    HealthCheck("withdrawn-copy", QUICK, waiting.withdrawn_copies,
+                "1 kept file is withdrawn by its home", "{} kept files are withdrawn by their homes",
+                fix="nsync did withdrawn", needs=Needs.KNOWN_RUCIO, doctor="last copies",
+                advice="A rule keeps files that their home has withdrawn."
+                       " [Delete them](kept.md#deleting-withdrawn-data)."),
     HealthCheck("bad-file", QUICK, fixity.unrepaired,
                 "1 bad file is not repaired", "{} bad files are not repaired",
                 fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="bad files",

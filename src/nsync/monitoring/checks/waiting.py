@@ -69,8 +69,19 @@ def kept_copies(subject: Subject) -> Iterator[Fault]:
     return _kept(subject, lambda group: 0 if group.last else group.files, advice)
 
 
-def _kept(subject: Subject, count_of: Callable[[KeptGroup], int], advice: str) -> Iterator[Fault]:
-    groups = [group for group in subject.kept if count_of(group)]
+def withdrawn_copies(subject: Subject) -> Iterator[Fault]:
+    """Finds the kept files that their home has withdrawn."""
+    advice = (
+        "The home has withdrawn these files on purpose; 'nsync did withdrawn' shows its reason. To delete them, run"
+        " 'nsync did release --last-copies' with the DID of the rule"
+    )
+    return _kept(subject, lambda group: group.files, advice, withdrawn=True)
+
+
+def _kept(
+    subject: Subject, count_of: Callable[[KeptGroup], int], advice: str, withdrawn: bool = False
+) -> Iterator[Fault]:
+    groups = [group for group in subject.kept if count_of(group) and group.example.withdrawn == withdrawn]
     for group in groups[:NAMED_MAX]:
         file, count = group.example, count_of(group)
         at_least = "at least " if count == COUNT_MAX else ""

@@ -15,6 +15,7 @@ from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
 from nsync.rucio_bridge.storage import readable
 from nsync.rucio_bridge.tables.replica_marks import plain_id
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_bridge.tables.visibility import is_withdrawn_sql
 from nsync.store.sql.bound_rows import has_row
 
 COUNT_MAX = 10_000
@@ -39,10 +40,12 @@ class KeptFile(NamedTuple):
     """Where the rule locks it."""
     may_be_last: bool
     """Tells whether no other member offers a replica that can be read."""
+    withdrawn: bool
+    """Tells whether its home has withdrawn it. Otherwise it may have been lost there."""
 
 
 class KeptGroup(NamedTuple):
-    """Sums up what one rule keeps."""
+    """Sums up what one rule keeps: either the withdrawn files, or the others."""
 
     example: KeptFile
     files: int
@@ -70,10 +73,17 @@ def groups(connection: Connection) -> list[KeptGroup]:
     """Sums up the kept files by rule. The example of each is a last copy, if there is one."""
     found = []
     for keeping in containers.keepings(connection):
-        files, last = (_count(connection, keeping, where) for where in ("", f"AND {_IS_LAST}"))
-        example = next(_files(connection, keeping, f"AND {_IS_LAST}" if last else "", "LIMIT 1"), None)
-        found += [] if example is None else [KeptGroup(example, files, last)]
+        for kind in (f"AND NOT {_is_withdrawn(connection)}", f"AND {_is_withdrawn(connection)}"):
+            only_last = f"{kind} AND {_IS_LAST}"
+            files, last = _count(connection, keeping, kind), _count(connection, keeping, only_last)
+            example = next(_files(connection, keeping, only_last if last else kind, "LIMIT 1"), None)
+            if example is not None:
+                found.append(KeptGroup(example, files, last))
     return found
+
+
+def _is_withdrawn(connection: Connection) -> str:
+    return is_withdrawn_sql(connection, "c.child_scope", "c.child_name")
 
 
 def _stands_for_all(did: str, keeping: Keeping) -> bool:
@@ -133,13 +143,26 @@ def _count(connection: Connection, keeping: Keeping, where: str) -> int:
 
 
 def _files(connection: Connection, keeping: Keeping, where: str, limit: str = "") -> Iterator[KeptFile]:
-    query = text(_FILES.format(where=where, limit=limit)).execution_options(stream_results=not limit)
+    sql = _FILES.format(where=where, limit=limit, is_withdrawn=_is_withdrawn(connection))
+    query = text(sql).execution_options(stream_results=not limit)
     origin, dataset = f"{keeping.scope}:{keeping.name}", f"{KEPT_SCOPE}:{keeping.dataset}"
     with connection.execute(query, _values(connection, keeping)) as rows:
-        for (did, rule, account, *why, is_last), its in groupby(rows, lambda row: row[:-1]):
+        for (did, rule, account, *why, is_last, is_withdrawn), its in groupby(rows, lambda row: row[:-1]):
             rses = tuple(row[-1] for row in its if row[-1] is not None)
             taken_from, changeset, since_ms = why
-            yield KeptFile(did, rule, account, origin, dataset, taken_from, changeset, since_ms, rses, bool(is_last))
+            yield KeptFile(
+                did,
+                rule,
+                account,
+                origin,
+                dataset,
+                taken_from,
+                changeset,
+                since_ms,
+                rses,
+                bool(is_last),
+                bool(is_withdrawn),
+            )
 
 
 _ITS_RULES = f"rules u WHERE u.scope = '{KEPT_SCOPE}' AND u.name = :container"
@@ -158,9 +181,10 @@ _IS_KEPT = has_row(
 _FILES = f"""
     SELECT f.scope || ':' || f.name, replace(CAST(u.id AS VARCHAR(36)), '-', ''), u.account,
         coalesce(w.from_scope || ':' || w.from_name, ''), coalesce(w.changeset, ''), coalesce(w.since_ms, 0),
-        f.is_last, s.rse
+        f.is_last, f.is_withdrawn, s.rse
     FROM (
-        SELECT c.child_scope AS scope, c.child_name AS name, {_IS_LAST} AS is_last {_KEPT} {{where}}
+        SELECT c.child_scope AS scope, c.child_name AS name, {_IS_LAST} AS is_last, {{is_withdrawn}} AS is_withdrawn
+        {_KEPT} {{where}}
         ORDER BY c.child_scope, c.child_name {{limit}}
     ) f
     JOIN rules u ON u.scope = '{KEPT_SCOPE}' AND u.name = :container

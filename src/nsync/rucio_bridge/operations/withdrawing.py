@@ -57,7 +57,7 @@ def withdraw(
         raise ConfigError(f"a reason must be one line of at most {withdrawals.REASON_CHARS_MAX} printable characters")
 
     def begin(tx: RucioTransaction) -> None:
-        was_shared = bool(tx.catalogue.about([did])[did].claims)
+        was_shared = withdrawals.was_shared(tx.catalogue, did)
         if not withdrawn.among(tx.connection, [did]):
             if not was_shared:
                 raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
@@ -185,12 +185,17 @@ def _result(tx: RucioTransaction, did: Did) -> Optional[Withdrawn]:
     if withdrawal_parts.remaining(tx.connection):
         return None
     above = tx.rows.read_states({did, *tx.rows.held_by([did])})
-    children = tx.connection.execute(_SHARED_CHILD, dict(zip(("scope", "name"), names_of(did))))
     return Withdrawn(
         shared=bool(tx.catalogue.entries([did])),
         open_here=tuple(sorted(did for did, row in above.items() if is_public(row))),
-        holds_shared=children.first() is not None,
+        holds_shared=holds_shared(tx, did),
     )
+
+
+def holds_shared(tx: RucioTransaction, did: Did) -> bool:
+    """Tells whether something that a collection holds in this Rucio is shared."""
+    children = tx.connection.execute(_SHARED_CHILD, dict(zip(("scope", "name"), names_of(did))))
+    return children.first() is not None
 
 
 _SHARED_CHILD = text(

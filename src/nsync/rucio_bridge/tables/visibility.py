@@ -21,7 +21,7 @@ from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, bindparam, exists, select, text
+from sqlalchemy import ColumnElement, Connection, bindparam, exists, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
@@ -31,6 +31,7 @@ from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_
 from nsync.rucio_bridge.tables.scope_names import swapped_sql
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.bound_rows import KeyedSql, has_row, same
 
 
@@ -323,6 +324,15 @@ def is_shared_sql(session: Session, scope: str, name: str) -> str:
     scope, name = as_in_nsync(session, scope, name)
     is_in_catalogue = f"e.scope = {scope} AND e.name = {name} AND e.type IS NOT NULL"
     return has_row("nsync_did", "e", f"{is_in_catalogue} AND NOT {_is_parked_sql('e')} AND NOT {is_withdrawn}")
+
+
+def is_withdrawn_sql(connection: Connection, scope: str, name: str) -> str:
+    """Returns the condition that a row stays here although its home has withdrawn it, for two
+    columns of Rucio. The map of scopes need not be in effect."""
+    collation = ' COLLATE "C"' if connection.dialect.name == "postgresql" else ""
+    common_scope = f"coalesce((SELECT m.scope FROM nsync_scope_name m WHERE m.local = {scope}), {scope})"
+    is_its_row = f"w.scope = {common_scope}{collation} AND w.name = {name}{collation}"
+    return has_row("nsync_parked", "w", f"{is_its_row} AND w.code = '{ReasonCode.WITHDRAWN.value}'")
 
 
 def _is_parked_sql(alias: str) -> str:

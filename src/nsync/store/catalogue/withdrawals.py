@@ -55,6 +55,11 @@ def is_reason(text: Any) -> bool:
     return isinstance(text, str) and len(text) <= REASON_CHARS_MAX and text.isprintable()
 
 
+def was_shared(catalogue: Catalogue, did: Did) -> bool:
+    """Tells whether a DID is in the shared namespace, or has ever been."""
+    return bool(catalogue.about([did])[did].claims)
+
+
 def note_changed(catalogue: Catalogue, changed_keys: Iterable[Any]) -> None:
     """Indexes the withdrawals among some keys that are being derived, and notes them as changed."""
     dids = _dids_in(changed_keys)

@@ -12,7 +12,7 @@ from typing import Optional
 
 from sqlalchemy import Connection, Engine, delete, insert, select, update
 
-from nsync.core.log.heads import Head, PeerWord
+from nsync.core.log.heads import Head, PeerWord, WithdrawnHoldings
 from nsync.core.namespace import codec
 from nsync.peer_record import PeerRecord
 from nsync.store import schema
@@ -95,7 +95,10 @@ def _packed(value: Optional[tuple[object, ...]]) -> Optional[bytes]:
 
 
 def _word(raw: Optional[bytes]) -> Optional[PeerWord]:
-    return None if raw is None else PeerWord(*codec.load(raw))
+    if raw is None:
+        return None
+    word = PeerWord(*codec.load(raw))
+    return word if word.withdrawn is None else word._replace(withdrawn=WithdrawnHoldings(*word.withdrawn))
 
 
 def _heads(raw: object) -> Optional[tuple[Head, ...]]:

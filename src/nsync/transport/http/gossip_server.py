@@ -28,5 +28,5 @@ def server_of(gossip: Gossip, charter: Optional[Charter] = None, body_s_max: flo
         meters=gossip.meters,
         on_called=gossip.called,
         why_unreached=gossip.why_unreached,
-        word=lambda: gossip.word,
+        word=lambda: None if gossip.word is None else gossip.word._replace(withdrawn=gossip.withdrawn),
     )

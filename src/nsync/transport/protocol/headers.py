@@ -13,7 +13,7 @@ import json
 import re
 from typing import Any, Optional
 
-from nsync.core.log.heads import EXAMPLES_MAX, PeerWord
+from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, WithdrawnHoldings
 
 VERSION_HEADER = "Nsync-Version"
 """The header of every answer and request that names the release of nsync. 0.2.0 sends
@@ -29,6 +29,8 @@ COUNT_MAX = (1 << 63) - 1
 _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!_-]{0,63}")
 _DIGEST = re.compile(r"[0-9a-f]{32}")
 _CAUSE = re.compile(r"[0-9A-Za-z._-]{1,64}")
+_SHORT_DIGEST = re.compile(r"[0-9a-f]{16}")
+_OPTIONAL = ("parked", "parked_codes", "withdrawn")
 _COUNTS = ("pending", "uncompared", "incomplete")
 
 
@@ -40,7 +42,7 @@ def decode_version(text: str) -> str:
 def encode_word(word: PeerWord) -> str:
     """Returns the header for `word`, in printable ASCII. An example that does not fit is left out;
     the numbers still count it."""
-    said = word._replace(examples=(), parked=(), parked_codes=())
+    said = word._replace(examples=(), parked=(), parked_codes=(), withdrawn=None)
     for batch, _ in word.parked:  # first all names, then the reasons that there is room for
         said = _if_it_fits(said._replace(parked=(*said.parked, (batch, ""))), said)
     for place, parked_batch in enumerate(word.parked[: len(said.parked)]):
@@ -49,7 +51,16 @@ def encode_word(word: PeerWord) -> str:
         said = _if_it_fits(said._replace(examples=(*said.examples, example)), said)
     for code in word.parked_codes:  # last, so that they take no room from what older nodes read
         said = _if_it_fits(said._replace(parked_codes=(*said.parked_codes, code)), said)
-    return _json(said)
+    return _json(said if word.withdrawn is None else _with_holdings(said, word.withdrawn))
+
+
+def _with_holdings(word: PeerWord, holdings: WithdrawnHoldings) -> PeerWord:
+    for count in range(len(holdings.held) + 1):
+        longer = word._replace(withdrawn=holdings._replace(held=holdings.held[:count]))
+        if len(_json(longer)) > WORD_BYTES_MAX:
+            break
+        word = longer
+    return word
 
 
 def _if_it_fits(word: PeerWord, otherwise: PeerWord) -> PeerWord:
@@ -71,11 +82,32 @@ def decode_word(text: str) -> Optional[PeerWord]:
     parked = tuple((_printable(batch), _printable(reason)) for batch, reason in found.get("parked", ()))
     codes = tuple((_printable(batch), code) for batch, code in found.get("parked_codes", ()))
     pending, uncompared, incomplete = (found[name] for name in _COUNTS)
-    return PeerWord(bytes.fromhex(found["applied"]), pending, uncompared, incomplete, examples, parked, codes)
+    applied, holdings = bytes.fromhex(found["applied"]), _holdings_in(found.get("withdrawn"))
+    return PeerWord(applied, pending, uncompared, incomplete, examples, parked, codes, holdings)
+
+
+def _holdings_in(found: Any) -> Optional[WithdrawnHoldings]:
+    if not isinstance(found, list) or len(found) != 3:
+        return None
+    known, total, held = found
+    if not (_matches(_DIGEST, known) and _is_count(total) and isinstance(held, list) and all(map(_is_held, held))):
+        return None
+    return WithdrawnHoldings(known, total, tuple(map(tuple, held)))
+
+
+def _is_held(found: Any) -> bool:
+    if not isinstance(found, list) or len(found) != 3:
+        return False
+    name, dids, files = found
+    return _matches(_SHORT_DIGEST, name) and _is_count(dids) and _is_count(files)
+
+
+def _is_count(found: Any) -> bool:
+    return type(found) is int and 0 <= found <= COUNT_MAX
 
 
 def _json(word: PeerWord) -> str:
-    said = {name: value for name, value in word._asdict().items() if name not in ("parked", "parked_codes") or value}
+    said = {name: value for name, value in word._asdict().items() if name not in _OPTIONAL or value}
     return json.dumps({**said, "applied": word.applied.hex()}, separators=(",", ":"))
 
 
@@ -83,7 +115,7 @@ def _is_word(found: Any) -> bool:
     return (
         isinstance(found, dict)
         and _matches(_DIGEST, found.get("applied"))
-        and all(type(found.get(name)) is int and 0 <= found[name] <= COUNT_MAX for name in _COUNTS)
+        and all(_is_count(found.get(name)) for name in _COUNTS)
         and isinstance(found.get("examples"), list)
         and len(found["examples"]) <= EXAMPLES_MAX
         and all(map(_is_example, found["examples"]))

@@ -20,7 +20,7 @@ from nsync.records.file_lists import shortfall
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, FileSum, Spread, amount_in, distinct_files
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.visibility import Audience, Located
+from nsync.rucio_bridge.tables.visibility import Audience, Located, is_withdrawn_sql
 from nsync.store import comparisons, schema
 from nsync.store.peers import running_nodes
 from nsync.store.records.documents import shortfalls
@@ -80,13 +80,16 @@ def _copies(view: PublicView, shown: Files, bad: Counter[tuple[str, str]]) -> li
 
 
 def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]:
-    """Names what is SUSPENDED in a DID. It looks into datasets only if a file may be."""
+    """Names what is SUSPENDED or withdrawn in a DID. It opens datasets only if a file may be."""
     is_opened = "b.did_type = 'C'" if all(spread.visibility == SHOWN for spread, _ in files) else "TRUE"
+    child = ("c.child_scope", "c.child_name")
+    is_withdrawn = is_withdrawn_sql(view.session.connection(), *child)
     rows = view.query(
         f"""{view.visibility.below_sql()}
-        SELECT DISTINCT o.scope, o.name FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
-        JOIN dids_opendata o ON o.scope = c.child_scope AND o.name = c.child_name
-        WHERE {is_opened} AND o.state = 'S' AND {view.visibility.shows_sql("o.scope", "o.name")}
+        SELECT DISTINCT c.child_scope, c.child_name
+        FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
+        LEFT JOIN dids_opendata o ON o.scope = c.child_scope AND o.name = c.child_name
+        WHERE {is_opened} AND (o.state = 'S' OR {is_withdrawn}) AND {view.visibility.shows_sql(*child)}
         """,
         did,
     )

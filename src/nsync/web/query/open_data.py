@@ -25,6 +25,7 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, holds_json
 from nsync.rucio_bridge.tables.opendata import DOIS, OPEN
 from nsync.rucio_bridge.tables.visibility import Audience, Visibility, is_parked
 from nsync.store import schema
+from nsync.store.parked_codes import ReasonCode
 from nsync.store.records import rows
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
@@ -51,7 +52,8 @@ class OpenData:
         return [line if "state" in line else {**line, **marks.get(did_in(line), {})} for line in lines]
 
     def marks(self, dids: Iterable[DidName]) -> dict[DidName, dict[str, Any]]:
-        """Returns the keys of those of `dids` that are records, or lie in SUSPENDED ones."""
+        """Returns the keys of those of `dids` that are records, lie in SUSPENDED ones, or are
+        withdrawn."""
         found: dict[DidName, dict[str, Any]] = {}
         has_suspended = self._session.scalar(select(exists().where(OPEN.c.state == OpenDataDIDState.SUSPENDED)))
         for scope, names in self._by_scope(dids):
@@ -63,6 +65,8 @@ class OpenData:
             if has_suspended:
                 for did in self._suspended(scope, names):
                     found.setdefault(did, {})["state"] = fields.SUSPENDED
+            for name in self._withdrawn(scope, names):
+                found[DidName(scope, name)] = {"state": fields.SUSPENDED, "withdrawn": True}
         return found
 
     def document(self, did: DidName) -> dict[str, Any]:
@@ -103,6 +107,12 @@ class OpenData:
         with scope_names.in_effect(self._session.connection()):
             found = Visibility(self._session, Audience.QUERY_MARKS).above(scope, names)
         return [DidName(scope, did.name) for did, located in found.items() if located.state == fields.SUSPENDED]
+
+    def _withdrawn(self, scope: str, names: list[str]) -> Iterable[str]:
+        """Returns the names whose rows stay here although their home has withdrawn them."""
+        parked = schema.parked.c
+        named = select(parked.name).where(parked.scope == scope, parked.name.in_(names))
+        return self._session.scalars(named.where(parked.code == ReasonCode.WITHDRAWN.value))
 
     def _entry(self, did: DidName) -> Optional[DidEntry]:
         """Returns what is shared of a DID. A parked one has the name of another DID here."""

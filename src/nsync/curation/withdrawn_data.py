@@ -1,0 +1,208 @@
+"""Finds out who still holds withdrawn data (R7.10, ADR 45).
+
+A job of each node counts what its Rucio holds of each withdrawal, and the node sends that with its
+answer to hello. `report` reads these answers for `nsync did withdrawn`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Collection, Mapping
+from hashlib import blake2b
+from typing import NamedTuple, Optional
+
+from nsync.core.charter.charter import Instance
+from nsync.core.log.heads import WithdrawnHoldings
+from nsync.core.namespace import checks, codec
+from nsync.core.namespace.keys import Did
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
+from nsync.peer_record import PeerRecord
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.operations.withdrawing import holds_shared
+from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.store import withdrawn
+from nsync.store.catalogue import withdrawals
+from nsync.store.catalogue.withdrawals import StatedWithdrawal
+from nsync.store.peers import peer_table, running_nodes
+from nsync.transport.gossip import Gossip
+
+BYTES, ROWS, NOTHING, CANNOT_TELL = "bytes", "rows", "nothing", "cannot tell"
+"""What an instance holds of a withdrawal."""
+
+REST_S_MIN, REST_TIMES = 2.0, 20
+"""The least pause between two counts, and its multiple of their time. Rows may stay for years."""
+HOLDING_WAIT_S, IDLE_WAIT_S = 10.0, 300.0
+"""How long the job waits without a change, with and without withdrawn rows. Nothing tells it when
+the reaper deletes a file."""
+
+_HAS_LOCAL_REPLICA = f"""(
+    SELECT 1 FROM replicas r WHERE r.scope = d.scope AND r.name = d.name
+    AND NOT EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = r.rse_id AND a.key = '{ORIGIN}') LIMIT 1
+    )"""  # noqa: S608 - a constant
+
+
+class WithdrawalHolder(NamedTuple):
+    """What one instance holds of a withdrawal."""
+
+    instance: str
+    holds: str
+    dids: Optional[int] = None
+    """How many of the DIDs have rows there."""
+    files: Optional[int] = None
+    """How many of these have a replica on its storage, in any state."""
+    why: str = ""
+    """Why nobody can tell."""
+
+
+class WithdrawalReport(NamedTuple):
+    """A withdrawn DID with its holders."""
+
+    did: Did
+    since_ms: int
+    reason: str
+    holders: list[WithdrawalHolder]
+    holds_shared: bool = False
+    """Whether some of its content is still shared. Holders do not count that."""
+
+
+# ---- at a holder
+
+
+def held_here(tx: RucioTransaction, stated: Collection[Did]) -> dict[Did, tuple[int, int]]:
+    """Counts the DIDs and the stored files that this Rucio has of each withdrawal. They are parked,
+    either as kept rows or because their removal waits."""
+    dids, files = Counter[Did](), Counter[Did]()
+    for page in parked.dids_with_rows(tx.session) if stated else ():
+        covering = withdrawals.covering(tx.catalogue, page)
+        columns, names = f"d.scope, d.name, {_HAS_LOCAL_REPLICA}", list(map(names_of, covering))
+        for scope, name, has_replica in look_up(tx.session, columns, "dids d", ("d.scope", "d.name"), names):
+            withdrawal = covering[Did(external(scope), name)]
+            dids[withdrawal.did] += 1
+            if has_replica:
+                files[withdrawal.did] += 1
+    return {did: (dids[did], files[did]) for did in dids}
+
+
+def answer(database: RucioDatabase) -> Optional[WithdrawnHoldings]:
+    """Returns what this instance tells its peers; None if nothing is withdrawn anywhere."""
+    with database.reading() as tx:
+        stated = withdrawals.in_effect(tx.catalogue)
+        if not stated or not database.is_known(tx):
+            return None
+        held = held_here(tx, stated)
+    newest_first = sorted(held, key=lambda did: (-stated[did].stated_ms, did))
+    return WithdrawnHoldings(_digest(stated), len(held), tuple((_short_name(did), *held[did]) for did in newest_first))
+
+
+class WithdrawnCounter:
+    """Renews the answer that the gossip sends."""
+
+    def __init__(self, database: RucioDatabase, gossip: Gossip, threads: JobThreads) -> None:
+        self._database = database
+        self._gossip = gossip
+        self._threads = threads
+        self._woken = asyncio.Event()
+
+    def job(self) -> Job:
+        """Returns the job."""
+        text = "the withdrawn data in this Rucio were not counted"
+        return Job(self._step, ErrorPolicy(text, Pause(HOLDING_WAIT_S), note=self._note_failure), self._woken)
+
+    def wake(self) -> None:
+        """Notes that the logs or the parked rows may have changed."""
+        self._woken.set()
+
+    async def _step(self) -> Pause:
+        self._woken.clear()
+        began_s = time.monotonic()
+        holdings = self._gossip.withdrawn = await self._threads.run(answer, self._database)
+        if holdings is None:
+            return Pause(REST_S_MIN, IDLE_WAIT_S)
+        rest_s = max(REST_S_MIN, REST_TIMES * (time.monotonic() - began_s))
+        return Pause(rest_s, HOLDING_WAIT_S if holdings.total else IDLE_WAIT_S)
+
+    def _note_failure(self, _: Exception) -> None:
+        self._gossip.withdrawn = None
+
+
+def of_others(tx: RucioTransaction) -> list[WithdrawalReport]:
+    """Returns the withdrawals of other organisations of which this Rucio still holds something."""
+    stated = withdrawals.in_effect(tx.catalogue)
+    return [
+        WithdrawalReport(did, stated[did].stated_ms, stated[did].reason, [_holder(tx.me.name, *counts)])
+        for did, counts in sorted(held_here(tx, stated).items())
+        if not tx.charter.is_home(tx.me, did.scope)
+    ]
+
+
+# ---- at the home
+
+
+def report(tx: RucioTransaction, now_ms: int) -> list[WithdrawalReport]:
+    """Returns the DIDs that are withdrawn here, with the last answer of each other instance."""
+    stated = withdrawals.in_effect(tx.catalogue)
+    digest = _digest(stated)
+    records = {record.name: record for record in peer_table.load(tx.connection)}
+    node_runs = any(node.runs(now_ms) for node in running_nodes.load(tx.connection))
+    others = [instance for instance in tx.charter.instances if instance.name != tx.me.name]
+    reports = []
+    for did, since_ms in list(withdrawn.listing(tx.connection)):
+        withdrawal = stated.get(did)
+        if not withdrawals.was_shared(tx.catalogue, did):
+            holders = []
+        elif why := _why_nobody_can_answer(tx, withdrawal, node_runs):
+            holders = [WithdrawalHolder(instance.name, CANNOT_TELL, why=why) for instance in others]
+        else:
+            holders = [_read_answer(tx, instance, records.get(instance.name), did, digest) for instance in others]
+        reason = "" if withdrawal is None else withdrawal.reason
+        reports.append(WithdrawalReport(did, since_ms, reason, holders, holds_shared(tx, did)))
+    return reports
+
+
+def _why_nobody_can_answer(tx: RucioTransaction, withdrawal: Optional[StatedWithdrawal], node_runs: bool) -> str:
+    if withdrawal is None:
+        return "the logs do not have this withdrawal; run 'nsync did withdraw' again"
+    if not withdrawal.is_finished or tx.catalogue.entries([withdrawal.did]):
+        return "the withdrawal is not completely published yet"
+    return "" if node_runs else "the local node is not running"
+
+
+def _read_answer(
+    tx: RucioTransaction, instance: Instance, record: Optional[PeerRecord], did: Did, digest: str
+) -> WithdrawalHolder:
+    unknown = WithdrawalHolder(instance.name, CANNOT_TELL)
+    if instance.is_closed:
+        return unknown._replace(why="it has left the federation")
+    if record is None or record.failures or record.contact_ms is None:
+        return unknown._replace(why="it does not answer")
+    holdings = None if record.compared is None else record.compared.withdrawn
+    if holdings is None:
+        return unknown._replace(why="it has not reported yet, or its release of nsync cannot")
+    if holdings.known != digest:
+        return unknown._replace(why="it has not applied the same withdrawals yet")
+    for name, dids, files in holdings.held:
+        if name == _short_name(did):
+            return _holder(instance.name, dids, files)
+    if len(holdings.held) < holdings.total:
+        return unknown._replace(why="it holds data of more withdrawals than its answer can list")
+    if instance.organisation == tx.me.organisation:
+        return unknown._replace(why="an instance of the home does not count the rows that it has withdrawn itself")
+    return WithdrawalHolder(instance.name, NOTHING, 0, 0)
+
+
+def _holder(instance: str, dids: int, files: int) -> WithdrawalHolder:
+    return WithdrawalHolder(instance, BYTES if files else ROWS, dids, files)
+
+
+def _digest(stated: Mapping[Did, StatedWithdrawal]) -> str:
+    """Returns a digest of the finished withdrawals."""
+    finished = sorted((*did.names, stated[did].stated_ms) for did in stated if stated[did].is_finished)
+    return blake2b(codec.pack(finished), digest_size=16).hexdigest()
+
+
+def _short_name(did: Did) -> str:
+    return checks.digest_of(did)[:16]
