@@ -5,6 +5,7 @@ strict: true
 use_directory_urls: false  # any web server can serve it, below any path
 hooks: [tools/site_hooks.py]
 extra_css: [site.css]
+extra_javascript: [site.js]
 not_in_nav: /repository/
 
 validation:
@@ -27,7 +28,9 @@ theme:
     - search.highlight
     - toc.follow
 
-plugins: [search]
+plugins:
+  - search:
+      separator: '[\s\-,:;=/"()\[\]{}]+|\.(?!\d)'  # so that by_doi finds Namespace.by_doi
 
 markdown_extensions:
   - pymdownx.highlight
