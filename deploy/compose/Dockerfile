@@ -13,6 +13,12 @@ RUN python3 /usr/local/rucio/tools/merge_rucio_configs.py \
     --source /tmp/rucio.config.default.cfg /nsync/server.cfg --destination /tmp/rucio.config.default.cfg
 # Apache and Rucio must both know that %2F is a slash within a name.
 ENV RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE=True
+# Rucio's image caches responses in /tmp. The cleaner needs a directory that holds nothing else.
+COPY deploy/compose/with-cache-cleaner.sh /nsync/
+RUN install -d -o apache -g apache /var/cache/rucio-httpd && command -v htcacheclean && command -v setpriv
+RUN sed -i "s|^CacheRoot .*|CacheRoot /var/cache/rucio-httpd|" /tmp/rucio.conf.j2
+RUN grep -q "^CacheRoot /var/cache/rucio-httpd" /tmp/rucio.conf.j2
+ENTRYPOINT ["sh", "/nsync/with-cache-cleaner.sh", "/var/cache/rucio-httpd", "/docker-entrypoint.sh"]
 
 FROM ${DAEMONS_IMAGE} AS node
 COPY pyproject.toml README.md LICENSE deploy/compose/install.sh deploy/compose/federate.sh /nsync/

@@ -7,16 +7,21 @@ import configparser
 import json
 import os
 import sys
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
+import kubernetes_validate
 import pytest
+import yaml
 
 from nsync.testbed.layout import free_ports
-from tests.deploy.programs import rendered, run
+from tests.deploy.programs import ROOT, rendered, run
+from tests.sites.servers import listens
 from tests.support.nodes import Federation, Process
+from tests.support.sidecars import Sidecar
 from tests.support.waiting import wait_until
 
 POLICY = """\
@@ -104,3 +109,40 @@ def test_the_chart_refuses_a_node_without_the_servers_policy() -> None:
         rendered({"serverConfigSecret": ""})
     manifests = rendered({"serverConfigSecret": "", "config": {"policy": {"schema": "generic"}}})
     assert "server-config" not in json.dumps(manifests)
+
+
+def sidecar_values() -> dict[str, Any]:
+    return yaml.safe_load((ROOT / "deploy/helm/nsync/values-sidecar.yaml").read_text())
+
+
+@pytest.mark.postgres
+def test_a_sidecar_answers_readers_at_the_port_of_its_service(postgres_server: Any, tmp_path: Path) -> None:
+    with postgres_server.database() as url, closing(Sidecar(tmp_path, "ska", url)) as sidecar, ExitStack() as cleanup:
+        sidecar.says("init", *sidecar.described, "--proxy", "--readers", sidecar.readers)
+        written = configparser.RawConfigParser()
+        written.read(sidecar.config)
+        values = sidecar_values()
+        config = values["config"]
+        for section in ("policy", "opendata", "cache", "core"):
+            assert config[section] == dict(written[section])
+        config["database"]["default"] = written["database"]["default"]
+        for name in ("instance", "sidecar", "key", "listen", "public", "readers_listen"):
+            config["nsync"][name] = written["nsync"][name]
+        config["nsync"]["metrics"] = f"127.0.0.1:{free_ports(1)[0]}"
+        manifests = rendered(values)
+        for manifest in manifests.values():
+            kubernetes_validate.validate(manifest, "1.30", strict=True)
+
+        node = start_pod(manifests, {}, tmp_path / "pod", f"http://127.0.0.1:{sidecar.port}")
+        cleanup.callback(node.kill)
+        node.wait_for_ping()
+        ports = {port["name"]: port["port"] for port in manifests["Service"]["spec"]["ports"]}
+        wait_until(lambda: listens(ports["readers"]), node.said)
+        wait_until(lambda: status_of(f"http://127.0.0.1:{ports['readers']}/nsync/public/records") == 200, node.said)
+
+
+def test_the_chart_refuses_a_sidecar_that_is_half_configured() -> None:
+    with pytest.raises(AssertionError, match="copy them from its rucio"):
+        rendered(sidecar_values())
+    with pytest.raises(AssertionError, match="begin with values-sidecar"):
+        rendered({"config": {"nsync": {"sidecar": "0a1b"}}})

@@ -38,6 +38,7 @@ class Image:
         self.run("python3", "-m", "pip", "install", "--no-compile", "--pre", f"rucio[postgresql]=={release}")
         (root / "tmp").mkdir()
         (root / "tmp/rucio.config.default.cfg").write_text(DEFAULTS.format(root))
+        (root / "tmp/rucio.conf.j2").write_text("CacheEnable disk /\nCacheRoot /tmp\n")
 
     def run(self, *command: str) -> str:
         """Runs a command, with its paths below the root."""
@@ -55,6 +56,8 @@ class Image:
                     run("cp", "-r", f"{source}/." if source.is_dir() else source, f"{self.root}{words[-1]}")
             elif verb == "ENV":
                 self.variables.update(one.split("=", 1) for one in words)
+            elif verb == "ENTRYPOINT" or "apache" in words:
+                continue  # these need the programs and users of the real image
             else:
                 assert verb == "RUN"
                 self.run(*words)

@@ -99,6 +99,27 @@ def apache(
     return _serving(command, port, home / "log/apache.log", {**environment, **flag})
 
 
+def caching_apache(home: Path, port: int) -> AbstractContextManager[None]:
+    """Serves the files in `home`, and caches the responses in its folder `cache`."""
+    modules = ("mpm_event", "authz_core", "expires", "cache", "cache_disk")
+    config = "".join(f"LoadModule {name}_module {MODULES}/mod_{name}.so\n" for name in modules)
+    config += f"""
+        ServerName {LOOPBACK}
+        DocumentRoot {home}
+        DefaultRuntimeDir {home}
+        PidFile {home}/apache.pid
+        ErrorLog {home}/apache.log
+        Listen {LOOPBACK}:{port}
+        ExpiresActive on
+        ExpiresDefault A60
+        CacheEnable disk /
+        CacheRoot {home}/cache
+        """
+    (home / "httpd.conf").write_text(config)
+    command = ["setsid", _program("apache2"), "-f", home / "httpd.conf", "-DFOREGROUND"]
+    return _serving(command, port, home / "apache.log")
+
+
 def nginx(home: Path, port: int, tls: Certificates, path: str, node_port: int) -> AbstractContextManager[None]:
     """Ends TLS for a node, which it serves below `path`. All else is as nginx has it by default."""
     return nginx_with(home, port, tls, f"location {path}/ {{ proxy_pass http://{LOOPBACK}:{node_port}/; }}")

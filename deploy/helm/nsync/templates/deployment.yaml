@@ -4,6 +4,14 @@
 {{- if not (or .Values.serverConfigSecret .Values.config.policy) }}
 {{- fail "the node would sign wrong paths without the server's [policy]: set serverConfigSecret, or copy it to config.policy" }}
 {{- end }}
+{{- if hasKey .Values.config.nsync "sidecar" }}
+{{- if not (and .Values.config.nsync.sidecar .Values.config.nsync.instance) }}
+{{- fail "a sidecar needs config.nsync.sidecar and config.nsync.instance: copy them from its rucio.cfg" }}
+{{- end }}
+{{- if .Values.serverConfigSecret }}
+{{- fail "a sidecar must not use the configuration of a Rucio server: begin with values-sidecar.yaml" }}
+{{- end }}
+{{- end }}
 {{- $pods := list (dict "end" "") }}
 {{- if .Values.verify.enabled }}
 {{- $pods = append $pods (dict "end" "-verify" "daemon" "nsync-verify" "args" .Values.verify.args "replicas" .Values.verify.replicas) }}
@@ -86,6 +94,9 @@ spec:
           ports:
             - {name: peers, containerPort: {{ include "nsync.port" .Values.config.nsync.listen }}}
             - {name: metrics, containerPort: {{ include "nsync.port" .Values.config.nsync.metrics }}}
+            {{- with .Values.config.nsync.readers_listen }}
+            - {name: readers, containerPort: {{ include "nsync.port" . }}}
+            {{- end }}
           # No probe uses /health/ready. A node that cannot write into Rucio still exchanges logs, so peers
           # must reach it. The alert NsyncNodeNotReady notifies the operator.
           startupProbe:

@@ -8,6 +8,9 @@ spec:
   ports:
     - {name: peers, port: {{ include "nsync.port" .Values.config.nsync.listen }}, targetPort: peers}
     - {name: metrics, port: {{ include "nsync.port" .Values.config.nsync.metrics }}, targetPort: metrics}
+    {{- with .Values.config.nsync.readers_listen }}
+    - {name: readers, port: {{ include "nsync.port" . }}, targetPort: readers}
+    {{- end }}
 {{- with .Values.monitoring }}
 {{- if .serviceMonitorEnabled }}
 ---
