@@ -35,14 +35,14 @@ FORMATS: dict[str, Callable[[Citation], str]] = {
     type=click.Choice(tuple(FORMATS), case_sensitive=False),
     default="text",
     show_default=True,
-    help="Print a line of text, an entry of BibTeX, or DataCite's JSON for each record.",
+    help="Print a line of text, a BibTeX entry, or DataCite's JSON for each record.",
 )
 @from_option()
 @json_option("Print JSON with all three formats.")
 def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) -> None:
     """Print how to cite open data. For a file or a dataset within a record, the record is cited.
 
-    What a record does not say is left out, and named in a warning.
+    Fields that the record lacks are omitted, with a warning.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """

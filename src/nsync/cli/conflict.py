@@ -69,11 +69,11 @@ def show(what: str, json_: bool) -> None:
     """Show conflicts and parked facts about WHAT in detail.
 
     WHAT is a DID (SCOPE:NAME), a scope, an RSE (INSTANCE/RSE), or a batch as 'conflict list' names
-    it. For a conflict, shows which statement is in effect, which was overruled, and who must act.
-    For a parked fact, shows since when and why it is parked, whether Rucio has a row for it, what
-    waits for it, what resolves it, and what accepting its batch would do.
+    it. For a conflict, the command shows which statement is in effect, which was overruled, and who
+    must act. For a parked fact, it shows since when and why it is parked, whether Rucio has a row
+    for it, what waits for it, what resolves it, and what accepting its batch would do.
 
-    Exit codes: 0 there is nothing about it, 1 failed, 4 there is something.
+    Exit codes: 0 nothing was found, 1 failed, 4 there are conflicts or parked facts.
     """
     with library.conflicts.unresolved(what) as found:
         warn(found.unknown_name())
@@ -95,9 +95,7 @@ def show(what: str, json_: bool) -> None:
     )
 )
 @click.argument("batch", type=param_types.NAME)
-@click.option(
-    "--partial", is_flag=True, help="Leave out what does not fit, and keep it parked. This option is required."
-)
+@click.option("--partial", is_flag=True, help="Leave the facts that do not fit parked. This option is required.")
 @click.option("--dry-run", is_flag=True, help="Show what would be written, and change nothing.")
 @yes_option()
 @json_option()

@@ -31,14 +31,14 @@ COPIES_MAX = 1000
     epilog=examples("nsync copies --own --fewer-than 2", "nsync copies atlas.open:run1", "nsync copies 10.5072/ATLAS.1")
 )
 @click.argument("dids", metavar="[DID|DOI]...", nargs=-1, type=param_types.NAME)
-@click.option("--own", is_flag=True, help="Only the data of this organisation.")
-@click.option("--home", type=param_types.NAME, help="Only the data of that organisation.")
+@click.option("--own", is_flag=True, help="Only your organisation's data.")
+@click.option("--home", type=param_types.NAME, help="Only the data of the given organisation.")
 @click.option("--scope", type=param_types.NAME, help="Only this scope.")
 @click.option("--held-by", type=param_types.NAME, help="Only datasets of which this organisation has any replica.")
 @click.option(
     "--fewer-than", type=click.IntRange(1, COPIES_MAX), metavar="N", help="Only datasets that may have fewer copies."
 )
-@click.option("--summary", is_flag=True, help="Print only the sums, and the containers that are named.")
+@click.option("--summary", is_flag=True, help="Print only the totals, and the containers that you name.")
 @json_option()
 def copies(
     dids: tuple[str, ...],
@@ -51,17 +51,17 @@ def copies(
     json_: bool,
 ) -> None:
     """Show which organisations hold each public dataset, on disk or tape, and when each of them
-    last checked its files.
+    last verified its files.
 
     A copy is one organisation that has all files of the dataset, at RSEs that others can read,
-    where the reaper cannot take them. Other replicas are listed with the reason why they do not
+    where the reaper cannot delete them. Other replicas are listed with the reason why they do not
     count.
 
     Name datasets, containers or files by SCOPE:NAME (with * in the name), DOI or record id. Without
     names, all public datasets are listed.
 
-    The node counts when something has changed. A count that may not be true now is marked as not
-    settled, with the reason.
+    The node recounts after each change. A count that may be out of date is marked as not settled,
+    with the reason.
 
     Exit codes: 0 all counts are settled, 1 failed, 3 some are not.
     """

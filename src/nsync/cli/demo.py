@@ -29,7 +29,7 @@ from nsync.testbed.supervisor import Say
     "--dir",
     "directory",
     type=click.Path(file_okay=False, path_type=Path, resolve_path=True),
-    help="Where the testbed keeps everything; a new temporary directory unless given.",
+    help="The testbed's directory. Default: a new temporary directory.",
 )
 @click.option(
     "--instances",
@@ -49,10 +49,10 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
 
     Each instance publishes a dataset with the stock client. All instances must show the same rows,
     and serve each other's files. Then one instance is cut off while both sides change, and all must
-    agree again. A reader without an account finds and opens a record whose home is down. At last
+    agree again. A reader without an account finds and opens a record whose home is down. Finally,
     one instance mirrors a release of another, which loses two files and gets them back.
 
-    Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
+    Exit codes: 0 done, 1 failed (the message says why and what to do), 2 wrong usage.
     """
     preflight.check()
     place = directory or Path(tempfile.mkdtemp(prefix="nsync-demo-"))

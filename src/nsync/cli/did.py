@@ -35,9 +35,9 @@ _STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or i
 def hide(did: str, json_: bool) -> None:
     """Take DID (SCOPE:NAME) of another organisation out of this Rucio.
 
-    It stays hidden, whatever others publish about it, until 'nsync did unhide'. What is in a
-    collection stays. Other instances notice nothing. If local rules or users need the DID, nothing
-    changes.
+    It stays hidden, whatever others publish about it, until 'nsync did unhide'. The content of a
+    hidden collection stays visible. Other instances are not affected. If local rules or users need
+    the DID, nothing changes.
 
     Exit codes: 0 done, 1 failed.
     """
@@ -205,9 +205,10 @@ def _print_kept(found: Iterable[KeptFile]) -> None:
 def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
     """Release kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
 
-    First it tells the other holders, and reads another copy of each file from their storage.
+    The command first notifies the other holders, and reads another copy of each file from their
+    storage.
 
-    This concerns the rules of all accounts, also locked ones; a file is counted once for each.
+    This affects the rules of all accounts, including locked rules; a file is counted once per rule.
     Rucio's judge then removes the locks, and the reaper may delete the files unless another rule
     protects them.
 
@@ -230,12 +231,12 @@ def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
     multiple=True,
     metavar="RSE",
     type=param_types.NAME,
-    help="A tape on which you have found the files yourself, for example in a dump.",
+    help="A tape RSE whose files you have confirmed yourself, for example in a dump.",
 )
 @json_option()
 def confirm(tapes: tuple[str, ...], json_: bool) -> None:
-    """Open the own replicas whose rows came back from a backup or from the log, and let those that
-    are right count as copies again. Nothing is recalled from tape.
+    """Verify your replicas whose rows were restored from a backup or from the log, so that the
+    intact ones count as copies again. Nothing is recalled from tape.
 
     Exit codes: 0 all are confirmed, 1 failed, 4 some are not.
     """
@@ -265,7 +266,7 @@ STATES = {"public": PUBLIC, "suspended": SUSPENDED}
 @click.option("--doi", type=param_types.NAME, help="Only the record with this DOI, in any form.")
 @click.option("--state", type=click.Choice(tuple(STATES)), help="Only open data in this state.")
 @click.option("--here", type=click.Choice(HERE), help="Filter by the state in this Rucio.")
-@click.option("--all", "all_", is_flag=True, help="Also files, and data that are shared and not open.")
+@click.option("--all", "all_", is_flag=True, help="Include files, and shared data that are not open data.")
 @json_option()
 def list_(
     home: Optional[str],
@@ -303,11 +304,11 @@ def list_(
 @click.command(short_help="List what cannot be shared, and why.", epilog=examples("nsync did withheld"))
 @json_option()
 def withheld(json_: bool) -> None:
-    """List what this Rucio holds for shared data and cannot share: the DID, the field, the reason,
-    and what to do.
+    """List the files and values of shared data that cannot be shared: the DID, the field, the
+    reason, and what to do.
 
-    It stays in this Rucio as it is, and others keep what was shared before. Private metadata and
-    drafts are not listed.
+    They stay unchanged in this Rucio, and other members still show what was shared before. Private
+    metadata and drafts are not listed.
 
     Exit codes: 0 nothing is withheld, 1 failed, 4 something is.
     """

@@ -31,7 +31,7 @@ LISTED_MAX = 1000
 @click.option(
     "--keep-local-keys", is_flag=True, help="Neither list nor delete metadata that users here added to foreign DIDs."
 )
-@yes_option("With --repair: do not ask.")
+@yes_option("With --repair: do not ask for confirmation.")
 @click.option("--all", "all_", is_flag=True, help=f"List all differences, not only the first {LISTED_MAX}.")
 @json_option()
 def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, all_: bool, json_: bool) -> None:

@@ -14,19 +14,19 @@ from nsync.cli.output import as_json
 
 
 @click.command(epilog=examples("nsync doctor", "nsync doctor --segments"))
-@click.option("--segments", is_flag=True, help="Read every stored segment, and check its author's signature.")
+@click.option("--segments", is_flag=True, help="Read every stored segment, and verify its author's signature.")
 @json_option()
 def doctor(segments: bool, json_: bool) -> None:
     """Check the installation, and show how to fix each problem.
 
-    This checks all that 'nsync status' does, and also Rucio's release, the configuration, the key
-    files, the triggers, the address and TLS of the node, and whether others can read your public
-    files.
+    The command runs all checks of 'nsync status', and also checks Rucio's release, the
+    configuration, the key files, the triggers, the address and TLS of the node, and whether others
+    can read your public files.
 
-    With --segments it also checks whether the logs are as their authors signed them, and records
-    what is damaged. This takes a minute for 5 million ops, and the node may run.
+    With --segments it also verifies the signatures of the stored logs, and records damaged
+    segments. This takes a minute for 5 million ops, and the node can stay running.
 
-    Exit codes: 0 all in order, 1 failed, 4 something needs attention.
+    Exit codes: 0 no problems, 1 failed, 4 something needs attention.
     """
     found = library.doctor.report(_progress() if segments else None)
     if json_:

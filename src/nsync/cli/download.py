@@ -58,13 +58,13 @@ _COUNTED = {
 )
 @click.option("--filter-name", help=FILTER_NAME_HELP)
 @click.option("--filter-regexp", help="Only files whose names contain this regular expression.")
-@click.option("--limit", type=click.IntRange(1), help="Only this many files: the first that pass the filters.")
+@click.option("--limit", type=click.IntRange(1), help="Download at most this many of the matching files.")
 @click.option("--rse", type=param_types.NAME, help="Read only from this RSE, or from several, such as 'A_DISK|B_DISK'.")
 @click.option(
     "--patience",
     "patience_s",
     type=param_types.Seconds(0),
-    help=f"How many seconds to try storage that fails.  [default: {patience.VARIABLE}, or {patience.PATIENCE_S}]",
+    help=f"How many seconds to retry failing storage.  [default: {patience.VARIABLE}, or {patience.PATIENCE_S}]",
 )
 @click.option(
     "--parallel",
@@ -77,7 +77,7 @@ _COUNTED = {
 @parts_option()
 @suspended_option()
 @click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")
-@click.option("--verify", is_flag=True, help="Only compare the files that are here with their checksums.")
+@click.option("--verify", is_flag=True, help="Only verify the checksums of the local files.")
 @json_option()
 def download(
     dids: tuple[str, ...],
@@ -97,13 +97,14 @@ def download(
     verify: bool,
     json_: bool,
 ) -> None:
-    """Download DIDS, wherever their replicas are. Each is SCOPE:NAME, with * in the name if you
-    like, or a DOI, or a record id.
+    """Download DIDS, wherever their replicas are. Each is SCOPE:NAME (the name may contain *), a
+    DOI or a record id.
 
-    Files that are here already are compared with their checksums, and not fetched again. After an
-    interruption, the same command goes on. Each missing file is named, with the cause.
+    Existing files are skipped if their checksums match. After an interruption, run the same command
+    to resume. Each missing file is reported with the cause.
 
-    Exit codes: 0 all files are here, 1 failed, or a file is missing, 2 wrong usage, 130 Ctrl-C.
+    Exit codes: 0 all files are downloaded, 1 failed, or a file is missing, 2 wrong usage, 130
+    Ctrl-C.
     """
     if not dids and not doi:
         fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)

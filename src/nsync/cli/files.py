@@ -44,7 +44,7 @@ SCHEMES = {
     "schemes",
     type=click.Choice(tuple(SCHEMES)),
     multiple=True,
-    help="Print only such addresses. Repeat it to name a second choice. 'nsync' is for fsspec.",
+    help="Print only URLs with this scheme. Repeat the option to add a fallback. 'nsync' is for fsspec.",
 )
 @click.option("--filter-name", type=param_types.NAME, help=FILTER_NAME_HELP)
 @click.option(
@@ -65,12 +65,12 @@ def files(
     allow_suspended: bool,
     json_: bool,
 ) -> None:
-    """Print the address of each file of DATA, one in a line. DATA is SCOPE:NAME, a pattern with *
-    in the name, a DOI or a record id.
+    """Print the URL of each file of DATA, one per line. DATA is SCOPE:NAME, a pattern with * in the
+    name, a DOI or a record id.
 
-    The address is that of the best replica. Files without one are named on standard error.
+    The URL is that of the best replica. Files without a replica are reported on standard error.
 
-    Exit codes: 0 each file has an address, 1 failed, or a file has none, 2 wrong usage.
+    Exit codes: 0 each file has a URL, 1 failed, or a file has none, 2 wrong usage.
     """
     if tree is not None and json_:
         fail("use --fileset or --json, not both", exit_codes.USAGE)

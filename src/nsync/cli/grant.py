@@ -50,7 +50,7 @@ def grant() -> None:
     type=param_types.FUTURE,
     help="When the grant ends: YYYY-MM-DD[THH:MM[:SS]], in UTC unless +HH:MM follows.",
 )
-@click.option("--new-scope", is_flag=True, help="SCOPE does not exist yet, and is not mistyped.")
+@click.option("--new-scope", is_flag=True, help="Accept a SCOPE that does not exist yet.")
 @json_option()
 def add(
     instance: str,
@@ -61,9 +61,9 @@ def add(
     new_scope: bool,
     json_: bool,
 ) -> None:
-    """Give INSTANCE a right in SCOPE.
+    """Give INSTANCE a permission in SCOPE.
 
-    The right is to read, write, publish or remove, or a single verb.
+    The permission is read, write, publish or remove, or a single verb.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
@@ -82,7 +82,7 @@ def add(
 @grant.command("list", epilog=examples("nsync grant list"))
 @json_option()
 def list_(json_: bool) -> None:
-    """List the grants of all organisations, and which of them [nsync] mirrors keeps."""
+    """List the grants of all organisations, and which of them [nsync] mirrors manages."""
     found = library.grants.listing()
     if json_:
         as_json([_grant_json(grant) for grant in found])
@@ -133,7 +133,7 @@ def _grant_json(grant: ListedGrant) -> dict[str, Any]:
 def revoke(grant: str, json_: bool) -> None:
     """Revoke GRANT, as 'grant list' names it.
 
-    [nsync] mirrors never renews a grant that you revoke here; 'grant add' gives it back.
+    [nsync] mirrors never renews a grant that you revoke here; 'grant add' restores it.
     """
     given = library.grants.revoke(grant, Terminal())
     if json_:

@@ -26,7 +26,7 @@ def guest() -> None:
 @guest.command("list", epilog=examples("nsync guest list"))
 @json_option()
 def list_(json_: bool) -> None:
-    """List who has worked here with a token that is still valid, and who is banned."""
+    """List the guests who have used a token here that is still valid, and the banned guests."""
     rows = [
         {
             "guest": guest.name,
@@ -56,7 +56,7 @@ def ban(guest: str, json_: bool) -> None:
 @click.argument("guest", type=param_types.NAME)
 @json_option()
 def unban(guest: str, json_: bool) -> None:
-    """End the ban of GUEST."""
+    """Lift the ban on GUEST."""
     _change(guest, False, json_)
 
 

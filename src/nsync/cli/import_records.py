@@ -34,16 +34,24 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
     )
 )
 @click.argument("paths", metavar="FILE|DIR...", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path))
-@click.option("--scope", required=True, type=param_types.NAME, help="Make the datasets and files in this scope.")
-@click.option("--new-scope", is_flag=True, help="Make the scope even if its name looks mistyped.")
-@click.option("--publish", is_flag=True, help="Make them PUBLIC, which others keep for ever. Default: drafts.")
-@click.option("--suspend", is_flag=True, help="Make them SUSPENDED, until they are published again.")
+@click.option("--scope", required=True, type=param_types.NAME, help="Create the datasets and files in this scope.")
+@click.option("--new-scope", is_flag=True, help="Create the scope even if its name looks mistyped.")
 @click.option(
-    "--allow-removals", is_flag=True, help="Let a record take files, addresses or its DOI from published data."
+    "--publish",
+    is_flag=True,
+    help="Make the records PUBLIC. They then stay in all members' logs permanently. Default: drafts.",
+)
+@click.option("--suspend", is_flag=True, help="Make the records SUSPENDED, until they are published again.")
+@click.option(
+    "--allow-removals", is_flag=True, help="Let a record remove files, addresses or its DOI from published data."
 )
 @click.option("--allow-corrections", is_flag=True, help="Give a shared file with another size or checksum a new DID.")
-@click.option("--republish", is_flag=True, help="As --publish, and also for the records that are SUSPENDED.")
-@click.option("--expand-indexes", is_flag=True, help="Let published records gain the files that their indexes list.")
+@click.option("--republish", is_flag=True, help="Like --publish, but also publish SUSPENDED records.")
+@click.option(
+    "--expand-indexes",
+    is_flag=True,
+    help="Add the files that their indexes list to records that are already published.",
+)
 @click.option(
     "--indexes",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
@@ -56,10 +64,10 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
     metavar="URL",
     multiple=True,
     type=param_types.NAME,
-    help="Make an RSE for this folder. Repeat it for other addresses of the same folder, the best first.",
+    help="Create an RSE for this folder. Repeat it for other addresses of the same folder, the best first.",
 )
 @click.option("--account", type=param_types.NAME, default="root", show_default=True, help="Who owns the new DIDs.")
-@yes_option("With --expand-indexes: do not ask, although others mirror the records.")
+@yes_option("With --expand-indexes: do not ask for confirmation, even if other members mirror the records.")
 @json_option()
 def records(
     paths: tuple[Path, ...],
@@ -82,10 +90,10 @@ def records(
     """Register records in the JSON form of the CERN Open Data portal.
 
     Each record becomes the dataset SCOPE:record-RECID, with its files, replicas, document, DOI and
-    record id. The files that its indexes list are imported too. Run again, it changes only what
+    record id. The files that its indexes list are imported too. A repeated import changes only what
     differs.
 
-    Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or lack something.
+    Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or incomplete.
     """
     publish = publish or republish
     if publish and suspend:

@@ -45,38 +45,55 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     )
 )
 @click.argument("url", type=param_types.URL)
-@click.option("--client-config", type=_FILE, help="Log in as the rucio.cfg of a client of the source does.")
-@click.option("--account", type=param_types.HEADER, help="The account at the source. It needs no rights.")
+@click.option("--client-config", type=_FILE, help="Log in to the source with the settings in this client rucio.cfg.")
+@click.option("--account", type=param_types.HEADER, help="The account at the source. It needs no privileges.")
 @click.option(
     "--user", type=param_types.HEADER, help=f"Log in with this user name, and --password-file or ${PASSWORD}."
 )
 @click.option("--password-file", type=_FILE, help="The file with the password.")
 @click.option("--cert", type=_FILE, help="Log in with this X.509 certificate or proxy.")
-@click.option("--key", type=_FILE, help="The key of the certificate, if it is in a file of its own.")
+@click.option("--key", type=_FILE, help="The key of the certificate, if it is in a separate file.")
 @click.option("--token-file", type=_FILE, help="Use the token in this file. It is read again when it has expired.")
 @click.option("--vo", type=param_types.HEADER, help="The VO, if the source has several.")
-@click.option("--auth-url", type=param_types.URL, help="The source's server for logins. Default: URL.")
-@click.option("--ca", type=click.Path(exists=True, path_type=Path), help="The file or folder of its authorities.")
+@click.option("--auth-url", type=param_types.URL, help="The source's authentication server. Default: URL.")
+@click.option(
+    "--ca",
+    type=click.Path(exists=True, path_type=Path),
+    help="The file or directory with the CA certificates for the source.",
+)
 @click.option(
     "--select",
     type=click.Choice(["open-data", "scope", "rse"]),
     default="open-data",
     show_default=True,
-    help="Take what is PUBLIC, all collections of --scope, or what rules keep at --rse.",
+    help="Import PUBLIC data, all collections in --scope, or data with rules at --rse.",
 )
 @click.option(
-    "--scope", "scopes", type=param_types.HEADER, multiple=True, help="Select only in this scope. Can be repeated."
+    "--scope", "scopes", type=param_types.HEADER, multiple=True, help="Select only in this scope. May be repeated."
 )
 @click.option(
-    "--rse", type=param_types.HEADER, default="OpenData=True", show_default=True, help="The RSEs that all may read."
+    "--rse",
+    type=param_types.HEADER,
+    default="OpenData=True",
+    show_default=True,
+    help="The publicly readable RSEs of the source.",
 )
 @click.option(
-    "--scheme", "schemes", type=param_types.HEADER, multiple=True, help="Take only this protocol. Can be repeated."
+    "--scheme", "schemes", type=param_types.HEADER, multiple=True, help="Import only this protocol. May be repeated."
 )
-@click.option("--publish", is_flag=True, help="Make PUBLIC what has no state at the source. Others keep it for ever.")
-@click.option("--no-states", "ignores_states", is_flag=True, help="The source does not serve /opendata: do not ask.")
 @click.option(
-    "--prefix", type=param_types.SCOPE_PREFIX, help="Put this before each scope that is not your organisation's."
+    "--publish",
+    is_flag=True,
+    help="Publish data that have no open-data state at the source. They stay in all members' logs permanently.",
+)
+@click.option(
+    "--no-states",
+    "ignores_states",
+    is_flag=True,
+    help="Do not query open-data states; for a source that does not serve /opendata.",
+)
+@click.option(
+    "--prefix", type=param_types.SCOPE_PREFIX, help="Add this prefix to each scope that is not your organisation's."
 )
 @click.option(
     "--rename", "renames", type=param_types.RENAMING, multiple=True, help="Give a scope or RSE another name here."
@@ -86,24 +103,24 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     type=click.Choice(["columns", "collections", "all"]),
     default="collections",
     show_default=True,
-    help="Take the columns of collections, also their JSON keys, or also all metadata of files.",
+    help="Which metadata to import: the columns of collections, also their JSON keys, or also all metadata of files.",
 )
-@click.option("--name", type=param_types.SOURCE, help="What the source is called here. Default: its host and VO.")
+@click.option("--name", type=param_types.SOURCE, help="The local name of the source. Default: its host and VO.")
 @click.option("--owner", type=param_types.HEADER, default="root", show_default=True, help="Who owns the new DIDs here.")
-@click.option("--follow", is_flag=True, help="Go on for ever, and take changes, suspensions and removals.")
+@click.option("--follow", is_flag=True, help="Run continuously, and import changes, suspensions and removals.")
 @click.option("--every", type=click.IntRange(1, 7 * 86_400), help=f"Seconds between rounds. Default: {EVERY_S}.")
 @click.option(
     "--rate",
     type=param_types.Seconds(0.01, 10_000),
-    help=f"Requests a second. Default: {FOLLOWING_PER_S:g} with --follow.",
+    help=f"Requests per second. Default: {FOLLOWING_PER_S:g} with --follow.",
 )
-@click.option("--parallel", type=click.IntRange(1, 16), default=4, show_default=True, help="Requests at a time.")
+@click.option("--parallel", type=click.IntRange(1, 16), default=4, show_default=True, help="Concurrent requests.")
 @click.option(
     "--timeout",
     type=param_types.Seconds(0.1, 86_400),
     default=300,
     show_default=True,
-    help="Seconds that it may be silent.",
+    help="Seconds to wait for data from the source.",
 )
 @click.option(
     "--max-removals",
@@ -111,19 +128,19 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     type=param_types.Seconds(0, 100),
     default=10,
     show_default=True,
-    help="Ask before more of the collections, files or replicas go within a day.",
+    help="Require approval if more than this percentage of the collections, files or replicas is removed in a day.",
 )
 @click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
 @click.option("--print-unit", is_flag=True, help="With --follow: only print a systemd unit for this command.")
 @json_option("Print JSON; with --follow one line for each round.")
 def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
-    """Take the open data of the Rucio at URL, by its REST API. Nothing is written there.
+    """Import the open data of the Rucio at URL through its REST API. The source is only read.
 
-    Each dataset is written whole or not at all, with its files, metadata, document, DOI and the
-    replicas at --rse. Something is removed only if the source says that it is gone.
+    Each dataset is written atomically, with its files, metadata, document, DOI and the replicas at
+    --rse. Data are removed only if the source confirms that they are gone.
 
     Exit codes: 0 all is imported, 1 failed, 2 wrong usage, 3 some could not be read: run it again,
-    4 something is refused or lacking, or removals wait for consent, 5 the source does not answer,
+    4 something is refused or incomplete, or removals need approval, 5 the source does not answer,
     130 interrupted.
     """
     _check_usage(given, print_unit)

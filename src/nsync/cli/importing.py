@@ -21,7 +21,7 @@ from nsync.clocks import wall_ms
 @click.command("list", epilog=examples("nsync import source list"))
 @json_option()
 def list_(json_: bool) -> None:
-    """Show each source, what is here of it, and how old that is."""
+    """List the sources, with the amount and the age of their imported data."""
     found, now_ms = library.remotes.listing(library.remotes.own_database()), wall_ms()
     if json_:
         as_json([source.as_json(now_ms) for source in found])
@@ -40,9 +40,9 @@ def list_(json_: bool) -> None:
 @click.argument("name", type=param_types.NAME)
 @yes_option()
 def approve(name: str, yes: bool) -> None:
-    """Let the next round of the source NAME remove as much as waits now.
+    """Approve the pending number of removals for the next round of the source NAME.
 
-    Run the import with --dry-run first, to see what that is.
+    Run the import with --dry-run first, to see what would be removed.
     """
     record = library.remotes.approve(library.remotes.own_database(), name, Terminal(yes))
     click.echo("Approved. " + ("The running import follows." if record.runs(wall_ms()) else "Run the import again."))
@@ -51,9 +51,9 @@ def approve(name: str, yes: bool) -> None:
 @click.command(epilog=examples("nsync import source forget rucio.example.org"))
 @click.argument("name", type=param_types.NAME)
 @click.option("--remove-data", is_flag=True, help="Also remove all that it has imported, here and at all members.")
-@yes_option("With --remove-data: do not ask.")
+@yes_option("With --remove-data: do not ask for confirmation.")
 def forget(name: str, remove_data: bool, yes: bool) -> None:
-    """Stop watching the source NAME. Its data stay, and a later import goes on with them.
+    """Stop watching the source NAME. Its data stay, and a later import reuses them.
 
     Exit codes: 0 forgotten, 1 failed, 4 something could not be removed, so the source stays.
     """
@@ -75,7 +75,7 @@ def source() -> None:
     "import", commands=[records, rucio, source], epilog=examples("nsync import records records/ --scope ska.open")
 )
 def import_() -> None:
-    """Register data whose files lie on storage already. No byte of them is moved.
+    """Register files that are already on storage, without copying them.
 
-    Each dataset is written whole or not at all. Run a command again to go on, or to take changes.
+    Each dataset is written atomically. Run a command again to resume, or to import changes.
     """

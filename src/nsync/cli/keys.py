@@ -26,7 +26,7 @@ def key() -> None:
     "--keep",
     type=param_types.PLACE,
     multiple=True,
-    help="Also keep what the old key signed up to SEQ:HASH, as --stolen lists it; may be repeated.",
+    help="Also accept what the old key signed up to SEQ:HASH, as --stolen lists it; may be repeated.",
 )
 @click.option(
     "--drop",
@@ -38,14 +38,15 @@ def key() -> None:
 def rotate(
     stolen: bool, keep: tuple[Place, ...], drop: tuple[Place, ...], signing: Signing, terminal: Terminal, json_: bool
 ) -> None:
-    """Make a new key for this instance, and revoke the old one.
+    """Create a new key for this instance, and revoke the old one.
 
     The running node uses the new key within seconds. The old one is revoked when every peer has
-    received all that it signed. If a peer does not answer, it stays valid, and the same command
-    revokes it later.
+    received all that it signed. If a peer does not answer, the old key stays valid, and the same
+    command revokes it later.
 
-    With --stolen it is revoked at once. The command shows each branch of its log first. Without
-    it, --keep and --drop make no new key: they correct a revocation of your organisation.
+    With --stolen, the old key is revoked immediately. The command shows each branch of its log
+    first. Without --stolen, --keep and --drop create no new key: they correct a revocation of your
+    organisation.
 
     Exit codes: 0 done, 1 failed, 3 the old key is not revoked yet.
     """
@@ -62,8 +63,9 @@ def rotate(
 def relist(public: str, signing: Signing, terminal: Terminal, json_: bool) -> None:
     """List a key of your organisation again, as an earlier manifest had it.
 
-    This brings back a revocation that a later manifest has left out. It also keeps a key valid that
-    only a replaced root key has listed. KEY is the public key, as 'nsync status' names it.
+    This restores a revocation that a later manifest has omitted. It also preserves the validity of
+    a key that only a replaced root key has listed. KEY is the public key, as 'nsync status' names
+    it.
 
     Exit codes: 0 done, 1 failed.
     """

@@ -30,11 +30,12 @@ and account."""
 
 @click.command(epilog=examples('eval "$(nsync login atlas)"', 'eval "$(nsync login)"'))
 @click.argument("instance", type=param_types.NAME, required=False)
-@json_option("Print JSON in place of commands for the shell.")
+@json_option("Print JSON instead of shell commands.")
 def login(instance: Optional[str], json_: bool) -> None:
     """Work at INSTANCE with the command 'rucio'. You need an account only at your own instance.
 
-    It prints commands for the shell. Without INSTANCE, they take you back to your own instance.
+    The output is shell commands, for use with eval. Without INSTANCE, they take you back to your
+    own instance.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """

@@ -54,12 +54,12 @@ GROUPS = {
         "query": _client("query:query", "Find shared DIDs, at your instance or at others."),
         "download": _client("download:download", "Download files, wherever they are stored."),
         "cite": _client("cite:cite", "Print how to cite open data: text, BibTeX or DataCite."),
-        "files": _client("files:files", "Print the addresses of files, to read them where they are."),
+        "files": _client("files:files", "Print the URLs of files, for streaming."),
         "upload": _client("upload:upload", "Add files to a dataset, all of them or none."),
         "login": _client("login:login", "Work at another instance with the command 'rucio'."),
     },
     "For operators: membership in the federation": {
-        "init": _server("membership:init", "Found a federation with this Rucio."),
+        "init": _server("membership:init", "Create a federation with this Rucio."),
         "invite": _server("membership:invite", "Invite other organisations."),
         "join": _server("membership:join", "Join a federation with this Rucio."),
         "approve": _server("approve:approve", "Approve requests to join, to leave, or for prefixes."),
@@ -87,8 +87,8 @@ GROUPS = {
     },
     "For operators: copies of public data": {
         "copies": _server("copies:copies", "Show which organisations hold each public dataset."),
-        "mirror": _server("mirror:mirror", "Keep copies of public data here."),
-        "verify": _server("verify:verify", "Check the copies here, and have bad files repaired."),
+        "mirror": _server("mirror:mirror", "Replicate public data to this instance."),
+        "verify": _server("verify:verify", "Verify the local copies, and repair bad files."),
     },
     "For trying and testing": {
         "demo": _testbed("demo:demo", "Show on a new testbed how instances share open data."),
@@ -161,7 +161,7 @@ def cli() -> None:
     The commands for operators and curators read the rucio.cfg of Rucio's server; those for users
     read that of the client.
 
-    Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
+    Exit codes: 0 done, 1 failed (the message says why and what to do), 2 wrong usage.
     """
 
 

@@ -50,35 +50,37 @@ class _JoinCommand(click.Command):
 def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds the options that describe an instance."""
     for option in (
-        click.option("--service", is_flag=True, help="Afterwards start the node as a service of systemd."),
+        click.option("--service", is_flag=True, help="Afterwards start the node as a systemd service."),
         click.option("--serve", is_flag=True, help="Afterwards run the node here, as 'nsync serve' does."),
         click.option(
             "--dir",
             "directory",
             type=click.Path(file_okay=False, path_type=Path),
-            help="Where the keys are kept. Default: the directory nsync beside rucio.cfg.",
+            help="Where the keys are stored. Default: the directory nsync beside rucio.cfg.",
         ),
         click.option(
             "--mirrors",
             type=param_types.NAME,
             metavar="all|none|NAMES",
-            help="Who may offer copies of your PUBLIC data: all members, none, or these, with commas between them."
-            " Default: as it is; a new instance is asked, and with --yes nobody may.",
+            help="Who may offer copies of your PUBLIC data: all, none, or a comma-separated list of members. Default:"
+            " unchanged. For a new instance the command asks; with --yes, nobody may.",
         ),
         click.option(
             "--public/--no-public",
             default=None,
-            help="Let people without an account search and list all PUBLIC data at your Rucio server. Default: as it"
-            " is; a new instance is asked, and with --yes it stays off.",
+            help="Let people without an account search and list all PUBLIC data at your Rucio server. Default:"
+            " unchanged. For a new instance the command asks; with --yes, it stays off.",
         ),
         click.option("--readers-key", type=FILE, help="The key of --readers-certificate, in PEM and with mode 600."),
         click.option(
-            "--readers-certificate", type=FILE, help="Its certificate in PEM. Without one, your web proxy does TLS."
+            "--readers-certificate",
+            type=FILE,
+            help="The PEM certificate for --readers. Without it, your reverse proxy must terminate TLS.",
         ),
         click.option(
             "--readers-listen",
             type=param_types.ADDRESS,
-            help="Where it listens for them. Default: the port of --readers; behind a proxy 127.0.0.1:8441.",
+            help="Where the sidecar listens for readers. Default: the port of --readers; behind a proxy 127.0.0.1:8441.",
         ),
         click.option(
             "--readers",
@@ -91,9 +93,9 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             help="The address of your Rucio server, for readers and users of other instances.",
         ),
         click.option(
-            "--certificate", type=FILE, help="With --proxy: its certificate in PEM, if no authority has signed it."
+            "--certificate", type=FILE, help="With --proxy: its certificate in PEM, if no trusted CA has signed it."
         ),
-        click.option("--proxy", "by_proxy", is_flag=True, help="Your web proxy answers at --url, and does TLS."),
+        click.option("--proxy", "by_proxy", is_flag=True, help="A reverse proxy answers at --url and terminates TLS."),
         click.option("--listen", type=param_types.ADDRESS, help="Where the node listens. Default: the port of --url."),
         click.option(
             "--name",
@@ -114,8 +116,8 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--sidecar",
             type=param_types.DATABASE,
-            help="Without a Rucio here: make one in this empty database, postgresql://USER:PASSWORD@HOST/NAME. 'nsync"
-            " import' fills it.",
+            help="Create a sidecar, which needs no Rucio server, in this empty database:"
+            " postgresql://USER:PASSWORD@HOST/NAME. 'nsync import' fills it.",
         ),
     ):
         command = option(command)
@@ -157,14 +159,15 @@ def init(
     json_: bool,
     **described: Any,
 ) -> None:
-    """Found a federation, with this Rucio as its first instance.
+    """Create a federation, with this Rucio as its first instance.
 
-    Makes the keys and the TLS certificate, the section [nsync] of rucio.cfg, and the nsync tables
-    and triggers. Shows first what others will see, and asks. To join an existing federation, use
-    'nsync join'. Where nsync cannot run beside your Rucio, add --sidecar.
+    The command creates the keys and the TLS certificate, the section [nsync] of rucio.cfg, and the
+    nsync tables and triggers. It first shows what other members will see, and asks for
+    confirmation. To join an existing federation, use 'nsync join'. Where nsync cannot run beside
+    your Rucio, add --sidecar.
 
     Run it again to change the address, or to add prefixes with --scope and --doi. More than half of
-    the members must approve other prefixes.
+    the members must approve a change of prefixes.
 
     Exit codes: 0 done or proposed, 1 failed.
     """
@@ -203,9 +206,9 @@ def join(
 ) -> None:
     """Join the federation that INVITATION names, with this Rucio.
 
-    Sets up this Rucio as 'nsync init' does, sends a request to the member who invited you, and
-    waits until enough members have approved. You can stop it meanwhile, and run it again. Copy
-    INVITATION as it is in the mail, also if it is wrapped or quoted.
+    The command sets up this Rucio as 'nsync init' does, sends a request to the member who invited
+    you, and waits until enough members have approved. You can interrupt it, and run it again to
+    resume. Paste INVITATION as you received it, even if it is wrapped or quoted.
 
     Exit codes: 0 done, 1 failed.
     """

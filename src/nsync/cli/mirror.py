@@ -38,7 +38,7 @@ class _Asking(AskingOnStderr):
 
 @click.group(epilog=examples("nsync mirror add --organisation atlas --rse DISK --budget 10TB", "nsync mirror list"))
 def mirror() -> None:
-    """Keep copies of public data here, by ordinary rules of Rucio."""
+    """Replicate public data to this instance with ordinary Rucio rules."""
 
 
 @mirror.command(
@@ -54,30 +54,32 @@ def mirror() -> None:
 )
 @click.argument("data", type=param_types.NAME, nargs=-1, metavar="[DID|DOI]...")
 @parts_option()
-@click.option("--organisation", type=param_types.NAME, help="Take the public data of this member.")
-@click.option("--scope", type=param_types.NAME, help="Take the public data in this scope.")
-@click.option("--filter", type=param_types.FILTER, metavar="FILTER", help="Take what 'nsync query --filter' finds.")
+@click.option("--organisation", type=param_types.NAME, help="Mirror the public data of this member.")
+@click.option("--scope", type=param_types.NAME, help="Mirror the public data in this scope.")
+@click.option("--filter", type=param_types.FILTER, metavar="FILTER", help="Mirror what 'nsync query --filter' finds.")
 @click.option(
-    "--rse", "rse_expression", type=param_types.NAME, metavar="EXPRESSION", help="Keep the copies at these RSEs."
+    "--rse", "rse_expression", type=param_types.NAME, metavar="EXPRESSION", help="Store the copies at these RSEs."
 )
-@click.option("--budget", type=param_types.BUDGET, help="Take at most this much, such as 10TB or 500GiB; or 'none'.")
-@click.option("--rare/--no-rare", "is_rare_first", default=None, help="Take first what the fewest organisations hold.")
-@click.option("--name", type=param_types.NEW_MIRROR, help="Give the mirror this name, or change the one that has it.")
+@click.option(
+    "--budget", type=param_types.BUDGET, help="The maximum size of the mirror, such as 10TB or 500GiB; or 'none'."
+)
+@click.option("--rare/--no-rare", "is_rare_first", default=None, help="Copy the datasets with the fewest copies first.")
+@click.option("--name", type=param_types.NEW_MIRROR, help="The name of the mirror to create or change.")
 @click.option("--account", type=param_types.NAME, help="Let this account own the rules. Default: root.")
 @click.option("--activity", type=param_types.NAME, help="Give the transfers this activity. Default: that of Rucio.")
 @yes_option()
 @json_option()
 def add(yes: bool, json_: bool, **typed: Any) -> None:
-    """Keep a copy here of these DIDs or DOIs, or of all present and future public data of an
-    organisation, a scope or a filter. A dataset must meet all that is given. --rare alone chooses
-    among the data of all other members.
+    """Mirror these DIDs or DOIs, or all present and future public data of an organisation, a scope
+    or a filter. A dataset must match all given criteria. --rare alone chooses among the data of all
+    other members.
 
-    It shows the files and bytes, and asks. Then it makes one rule for each dataset, and the node
-    makes those for later data. The same command again changes the budget, and makes the rules that
-    are missing. --name with another --rse moves the mirror; the old copies stay until you remove
-    them.
+    The command shows the number of files and bytes, and asks for confirmation. It then creates one
+    rule per dataset; the node adds rules for later data. Run it again to change the budget, or to
+    create missing rules. --name with another --rse moves the mirror; the old copies stay until you
+    remove them.
 
-    Exit codes: 0 done, 1 failed, 4 the mirror is stored, but something holds it up.
+    Exit codes: 0 done, 1 failed, 4 the mirror is stored, but stalled.
     """
     dialogue = _Asking(yes)
     report, is_new, added = library.mirrors.add(
@@ -105,7 +107,7 @@ def list_(name: Optional[str], json_: bool) -> None:
     """Show all mirrors, or the mirror NAME: how much is copied, what the budget leaves out, what is
     stuck and why, and whether others see the copies.
 
-    Exit codes: 0 all is copied, 1 failed, 3 copies are under way, 4 something holds a mirror up.
+    Exit codes: 0 all is copied, 1 failed, 3 copies are under way, 4 a mirror is stalled.
     """
     found = library.mirrors.reports(library.mirrors.here(), name)
     if json_:
@@ -121,15 +123,15 @@ def list_(name: Optional[str], json_: bool) -> None:
 
 @mirror.command(short_help="End a mirror and its rules.", epilog=examples("nsync mirror remove atlas"))
 @click.argument("name", type=param_types.NAME)
-@click.option("--second-copies", is_flag=True, help="Also if only one organisation is then left with a file.")
-@click.option("--last-copies", is_flag=True, help="Also if a copy may be the last one in the federation.")
+@click.option("--second-copies", is_flag=True, help="Proceed even if only one organisation would still hold a file.")
+@click.option("--last-copies", is_flag=True, help="Proceed even if a copy may be the last one in the federation.")
 @yes_option()
 @json_option()
 def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: bool) -> None:
     """End the rules that the mirror NAME has made, and no others.
 
-    First it tells the other holders, and reads another copy of each file from their storage. That
-    takes about as long as the transfer did, and needs the node.
+    The command first notifies the other holders, and reads another copy of each file from their
+    storage. That takes about as long as the transfer did, and requires a running node.
 
     Rucio's judge then removes their locks, and the reaper may delete the files unless another rule
     protects them. A rule that somebody has locked stays.

@@ -14,7 +14,7 @@ def json_option(text: str = "Print JSON.") -> Callable[[_Command], _Command]:
     return click.option("--json", "json_", is_flag=True, help=text)
 
 
-def yes_option(text: str = "Do not ask.") -> Callable[[_Command], _Command]:
+def yes_option(text: str = "Do not ask for confirmation.") -> Callable[[_Command], _Command]:
     """Returns the option --yes."""
     return click.option("--yes", is_flag=True, help=text)
 
@@ -32,12 +32,12 @@ def from_option() -> Callable[[_Command], _Command]:
 
 def suspended_option() -> Callable[[_Command], _Command]:
     """Returns the option --allow-suspended."""
-    return click.option("--allow-suspended", is_flag=True, help="Also take data that their publisher has withdrawn.")
+    return click.option("--allow-suspended", is_flag=True, help="Include data that their publisher has suspended.")
 
 
 def parts_option() -> Callable[[_Command], _Command]:
     """Returns the option --with-parts."""
-    return click.option("--with-parts", is_flag=True, help="Also take the records that a record names as its parts.")
+    return click.option("--with-parts", is_flag=True, help="Include the records that a record lists as its parts.")
 
 
 class _MemberUrls(click.ParamType):  # type: ignore[type-arg]

@@ -25,17 +25,17 @@ from nsync.wording import age, size
 
 @click.group(epilog=examples("nsync peer list", "nsync peer ping cms"))
 def peer() -> None:
-    """Show how the exchange with each peer works; test a peer, or retry it now."""
+    """Show the state of each peer; test a peer, or retry it now."""
 
 
 @peer.command("list", epilog=examples("nsync peer list"))
 @json_option()
 def list_(json_: bool) -> None:
-    """List all peers, and how the exchange with each one works.
+    """List all peers with the state of their connections.
 
-    Shows the last answer, the round trip, the clock, the bytes, the release of nsync, and the
-    reason if a peer fails. The node recorded this at most 30 s ago, and at once if a peer began to
-    fail.
+    The list shows the last response, the round-trip time, the clock offset, the traffic, the
+    release of nsync, and the reason if a peer fails. The node updates these values every 30 s, and
+    immediately when a peer starts to fail.
 
     Exit codes: 0 all work, 1 failed, 5 a peer fails or has never answered.
     """
@@ -98,8 +98,8 @@ def show(name: str, json_: bool) -> None:
 def ping(name: str, json_: bool) -> None:
     """Send a request to the peer NAME now.
 
-    The request is signed like those of the node. Shows whether the peer accepts this instance, how
-    fast it answers, and what its clock shows.
+    The request is signed like those of the node. The output shows whether the peer accepts this
+    instance, how fast it answers, and what its clock shows.
 
     Exit codes: 0 it answers, 1 failed, 5 it does not answer, or does not accept this instance.
     """
@@ -117,10 +117,10 @@ def ping(name: str, json_: bool) -> None:
 @peer.command(epilog=examples("nsync peer reset cms"))
 @click.argument("name", type=param_types.NAME)
 def reset(name: str) -> None:
-    """Let the node try the peer NAME again.
+    """Make the node retry the peer NAME.
 
-    After each failure the node waits longer before it retries. This ends the wait: the running node
-    tries the peer within its gossip_interval.
+    The node backs off after each failure. This command resets the delay, so that the running node
+    retries the peer within its gossip_interval.
 
     Exit codes: 0 done, 1 failed.
     """

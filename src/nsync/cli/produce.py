@@ -48,13 +48,13 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
 @click.option(
     "--profile",
     type=click.Choice(list(profiles.PROFILES)),
-    help="Whose names to use; by default each instance uses its own.",
+    help="Which experiment's naming scheme to use; by default each instance uses its own.",
 )
 @_number("--count", click.IntRange(1, profiles.RELEASES_MAX), 10, "Releases at each instance.")
 @_number("--files", click.IntRange(1, 100_000), 10, "Files in each release.")
 @_number("--events", click.IntRange(1, 10_000_000), 1000, "Collisions in each file.")
-@_number("--rate", param_types.Seconds(0, min_open=True), 5.0, "Files a second at each instance, at most.")
-@_number("--seed", click.IntRange(0), 1, "Another seed makes other releases.")
+@_number("--rate", param_types.Seconds(0, min_open=True), 5.0, "Maximum files per second at each instance.")
+@_number("--seed", click.IntRange(0), 1, "The seed of the generated releases.")
 @_number("--workers", click.IntRange(1, 64), 2, "Processes on this machine.")
 @click.option(
     "--dask", metavar="ADDRESS", help="Use the workers of this Dask scheduler instead, such as tcp://host:8786."
@@ -66,7 +66,7 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
     show_default=True,
     help="Register whole datasets, or each file as 'rucio upload' does.",
 )
-@click.option("--no-bytes", is_flag=True, help="Register large files that exist nowhere, to test the load.")
+@click.option("--no-bytes", is_flag=True, help="Register large files without storing them, for load tests.")
 @json_option("Print a line of JSON for each release, and one for each instance at the end.")
 def produce(
     directory: Path,
@@ -85,10 +85,10 @@ def produce(
 ) -> None:
     """Publish releases of open data at several Rucio instances at once.
 
-    Each release is a record with a DOI, over a container, a dataset and files that one can open.
-    The same command with the same seed makes the same data, and goes on where it was interrupted.
+    Each release is a record with a DOI, and consists of a container, a dataset and readable files.
+    The same command with the same seed generates the same data, and resumes after an interruption.
 
-    Exit codes: 0 all releases are public, 1 some are not (the text says why), 2 wrong usage, 130
+    Exit codes: 0 all releases are public, 1 some are not (the message says why), 2 wrong usage, 130
     interrupted.
     """
     places = [_site(text) for text in sites] or _testbed_sites(directory)

@@ -21,7 +21,7 @@ _limit_option = click.option(
     type=click.IntRange(1, OPS_READ_MAX),
     default=texts.OPS_READ,
     show_default=True,
-    help="How many ops are read, the newest first.",
+    help="Read at most this many log entries, newest first.",
 )
 
 
@@ -33,8 +33,8 @@ def log(did: str, limit: int, json_: bool) -> None:
     """List all statements about DID (SCOPE:NAME, or a DOI): their author, their position in the
     author's log, their time by the author's clock, and their effect.
 
-    This includes its attachments to and from other DIDs, and its replicas. The order is that of the
-    stamps, so a statement comes after all that its author knew.
+    This includes its attachments to and from other DIDs, and its replicas. The order is causal: a
+    statement comes after all statements that its author had seen.
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
@@ -56,9 +56,9 @@ def log(did: str, limit: int, json_: bool) -> None:
 def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
     """Explain what the catalogue shows of DID (SCOPE:NAME, or a DOI), or of one FIELD of it.
 
-    Shows all statements, the merge rule that decided, the conflicts, what would change the result,
-    and why something is parked here. FIELD is one of closed, opendata, doi, record, opendata_meta,
-    a metadata column, or json.KEY.
+    The output has all statements, the merge rule that decided, the conflicts, what would change the
+    result, and why something is parked here. FIELD is one of closed, opendata, doi, record,
+    opendata_meta, a metadata column, or json.KEY.
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """

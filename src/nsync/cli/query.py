@@ -85,7 +85,9 @@ class QueryTerms(NamedTuple):
 )
 @click.argument("pattern", type=param_types.NAME, default="*")
 @click.option(
-    "--text", type=param_types.NAME, help='Find records with these words. Write also muo*, -word, a OR b, "a phrase".'
+    "--text",
+    type=param_types.NAME,
+    help='Find records with these words. Supports prefixes (muo*), exclusions (-word), a OR b, and "a phrase".',
 )
 @click.option(
     "--filter",
@@ -93,7 +95,8 @@ class QueryTerms(NamedTuple):
     type=param_types.NAME,
     default="",
     metavar="FILTER",
-    help="As for 'rucio did list', also on keys of a record's document: 'energy=8TeV,run_number>=3000'.",
+    help="Filter by metadata or by keys of a record's document, as in 'rucio did list':"
+    " 'energy=8TeV,run_number>=3000'.",
 )
 @click.option(
     "--facet",
@@ -118,14 +121,14 @@ class QueryTerms(NamedTuple):
     help="Find only DIDs of this type.",
 )
 @click.option("--limit", type=click.IntRange(1, 10**9), metavar="COUNT", help="Print only the first results.")
-@click.option("--show", type=click.Choice(tuple(SHOW)), help="Show this of the one DID that is named.")
+@click.option("--show", type=click.Choice(tuple(SHOW)), help="Show these details of a single DID.")
 @from_option()
 @click.option(
     "--instance",
     "instances",
     type=param_types.NAME,
     multiple=True,
-    help="Query this instance now; 'all' queries each one. May be repeated. It needs an account.",
+    help="Query this instance now; 'all' queries each one. May be repeated. Requires an account.",
 )
 @json_option()
 def query(
@@ -150,7 +153,7 @@ def query(
     With --from you need no account, and find PUBLIC records. Otherwise your own instance answers
     from what it has received.
 
-    Exit codes: 0 done, also if nothing was found; 1 failed; 2 wrong usage; 5 an instance did not
+    Exit codes: 0 done, even if nothing was found; 1 failed; 2 wrong usage; 5 an instance did not
     answer, or its newest changes may be missing.
     """
     terms = _split(QueryTerms((text or "").strip(), filters, pattern, scope, did_type, doi, record_id, _chosen(facets)))

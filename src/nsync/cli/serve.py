@@ -24,13 +24,13 @@ SECONDS_MAX, BULK_MAX = 86_400, 100_000
 @click.option(
     "--run-once",
     is_flag=True,
-    help="Exchange with every peer until nothing is missing here, publish and apply everything, and end.",
+    help="Exchange with every peer until nothing is missing here, publish and apply everything, and exit.",
 )
 @click.option(
     "--sleep-time",
     type=param_types.Seconds(0, SECONDS_MAX, min_open=True),
     metavar="S",
-    help="Seconds after which an idle node checks for work in any case. Overrides [nsync] sleep_time.",
+    help="Seconds after which an idle node looks for scheduled work. Overrides [nsync] sleep_time.",
 )
 @click.option(
     "--bulk",
@@ -41,7 +41,7 @@ SECONDS_MAX, BULK_MAX = 86_400, 100_000
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="Show what would be published and applied now, change nothing, contact nobody, and end.",
+    help="Show what would be published and applied now, without changing anything or contacting peers.",
 )
 @json_option("With --run-once or --dry-run: print JSON.")
 @click.option("-v", "--verbose", is_flag=True, help="Log more.")
@@ -51,9 +51,9 @@ def serve(
     """Run the node of this Rucio instance: the API for peers, the gossip and the bridge.
 
     It is configured in the [nsync] section of rucio.cfg, and logs to standard error, as the
-    [common] section says. SIGTERM and Ctrl-C stop it after the current transaction. SIGHUP makes it
-    read rucio.cfg, its key and its TLS files again. If one cannot be read, this is logged and
-    nothing changes.
+    [common] section says. SIGTERM and Ctrl-C stop it after the current transaction. SIGHUP reloads
+    rucio.cfg, the key and the TLS files. If a file cannot be read, the node logs an error and
+    continues with its previous settings.
 
     Exit codes: 0 stopped normally, 1 failed, 2 wrong usage, 5 (with --run-once) an exchange with a
     peer failed.

@@ -29,7 +29,7 @@ def status(json_: bool) -> None:
     it, by notes that need no attention, and by the logs that are not complete here or at a peer.
     The state of a peer is what it last reported to the node.
 
-    Exit codes: 0 all in order, 1 failed, 3 something must still be fetched, applied or published, 4
+    Exit codes: 0 no problems, 1 failed, 3 something must still be fetched, applied or published, 4
     something needs attention.
     """
     found = library.status.report()

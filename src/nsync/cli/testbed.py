@@ -34,7 +34,7 @@ _directory = click.option(
     type=click.Path(file_okay=False, path_type=Path, resolve_path=True),
     default="testbed",
     show_default=True,
-    help="Where the testbed keeps everything.",
+    help="The testbed's directory.",
 )
 
 
@@ -56,7 +56,7 @@ def program() -> str:
 def testbed() -> None:
     """Run several Rucio instances with nsync on this machine.
 
-    Exit codes: 0 done, 1 failed (the text says why and what to do), 2 wrong usage.
+    Exit codes: 0 done, 1 failed (the message says why and what to do), 2 wrong usage.
     """
 
 
@@ -72,9 +72,14 @@ def _shares(
 
 
 @testbed.command(epilog=examples("nsync testbed up --detach --instances 2 --share atlas=atlas.common"))
-@click.option("--instances", "count", type=click.IntRange(1, len(layout.NAMES)), help="How many; a new testbed has 3.")
+@click.option(
+    "--instances",
+    "count",
+    type=click.IntRange(1, len(layout.NAMES)),
+    help="The number of instances; a new testbed has 3.",
+)
 @_directory
-@click.option("--detach", is_flag=True, help="Return when all runs, and leave it running.")
+@click.option("--detach", is_flag=True, help="Return once the testbed is up, and leave it running in the background.")
 @click.option(
     "--share",
     "shares",
@@ -180,7 +185,7 @@ def show_status(directory: Path, json_: bool) -> None:
 @click.option(
     "--server",
     is_flag=True,
-    help="For what reads the server's file: Rucio's daemons, 'nsync status', 'nsync conflict list'.",
+    help="For programs that read the server's rucio.cfg: Rucio's daemons, 'nsync status', 'nsync conflict list'.",
 )
 @click.option("--reader", is_flag=True, help="For somebody without an account, who sees only public open data.")
 @_directory
@@ -206,10 +211,12 @@ def env(name: str, account: str, server: bool, reader: bool, directory: Path) ->
 
 @testbed.command(epilog=examples("nsync testbed logs atlas --node"))
 @click.argument("name")
-@click.option("--server", "role", flag_value="server", default=True, help="The Rucio server's (default).")
-@click.option("--storage", "role", flag_value="storage", help="The storage's.")
-@click.option("--node", "role", flag_value="node", help="The nsync node's.")
-@click.option("--daemons", "role", flag_value="daemons", help="That of Rucio's daemons and the stand-in for FTS.")
+@click.option("--server", "role", flag_value="server", default=True, help="Show the Rucio server's log (default).")
+@click.option("--storage", "role", flag_value="storage", help="Show the storage server's log.")
+@click.option("--node", "role", flag_value="node", help="Show the nsync node's log.")
+@click.option(
+    "--daemons", "role", flag_value="daemons", help="Show the log of Rucio's daemons and the stand-in for FTS."
+)
 @click.option("-n", "count", type=click.IntRange(1), default=50, show_default=True, help="How many lines.")
 @_directory
 def logs(name: str, role: str, count: int, directory: Path) -> None:
@@ -225,7 +232,7 @@ def logs(name: str, role: str, count: int, directory: Path) -> None:
 def path(name: str, did: str, rse: Optional[str], directory: Path) -> None:
     """Print where an instance stores a file, or the files of a collection, on this disk.
 
-    Change or delete such a file to see what a loss does. Rucio is not told.
+    Change or delete such a file to simulate data loss. Rucio is not notified.
     """
     for found in disk.paths(layout.load(directory).instance(name), param_types.did_named(did), rse):
         click.echo(found)

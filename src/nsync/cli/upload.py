@@ -33,18 +33,18 @@ NAMES_MAX = 10
 @click.option(
     "--instance", type=param_types.NAME, help="Store the files at this instance, as 'nsync login INSTANCE' does."
 )
-@click.option("--create", is_flag=True, help="Make the dataset if it is missing, together with its files.")
-@click.option("--skip", is_flag=True, help="List and leave out empty folders, special files and links to no file.")
+@click.option("--create", is_flag=True, help="Create the dataset if it is missing, together with its files.")
+@click.option("--skip", is_flag=True, help="Report and skip empty folders, special files and broken links.")
 @json_option()
 @click.argument("dataset", type=param_types.DID)
 @click.argument("files", nargs=-1, required=True, type=click.Path(path_type=Path))
 def upload(
     rse: str, instance: Optional[str], create: bool, skip: bool, json_: bool, dataset: str, files: tuple[Path, ...]
 ) -> None:
-    """Upload FILES and folders into DATASET (SCOPE:NAME), which may be one of another instance.
+    """Upload FILES and folders into DATASET (SCOPE:NAME), which may belong to another instance.
 
     The folder /data/run1 gives names like run1/raw/a.root. Others see all files at once, when the
-    last one is stored. If the command is interrupted, run it again: it continues.
+    last one is stored. If the command is interrupted, run it again to resume.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """

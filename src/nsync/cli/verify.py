@@ -57,34 +57,40 @@ _SHARE, _PERIOD = param_types.Form("share", _share), param_types.Form("period", 
     )
 )
 @click.argument("data", type=param_types.NAME, nargs=-1, metavar="[DID|DOI]...")
-@click.option("--rse", "rses", type=param_types.NAME, multiple=True, help="Check only at this RSE. Can be repeated.")
-@click.option("--read", is_flag=True, help="Read all bytes, also where the storage has a checksum.")
+@click.option("--rse", "rses", type=param_types.NAME, multiple=True, help="Verify only this RSE. May be repeated.")
+@click.option("--read", is_flag=True, help="Read all bytes, even if the storage reports a checksum.")
 @click.option(
     "--rate",
     type=_RATE,
-    help="Check at most so many bytes a second, as 100MB. Default: no limit, or 50MB with --continuous.",
+    help="Verify at most this many bytes per second, such as 100MB. Default: no limit, or 50MB with --continuous.",
 )
 @click.option(
-    "--threads", type=click.IntRange(1, THREADS_MAX), default=4, show_default=True, help="Check so many files at once."
+    "--threads",
+    type=click.IntRange(1, THREADS_MAX),
+    default=4,
+    show_default=True,
+    help="How many files to verify in parallel.",
 )
 @click.option(
     "--max-bad",
     type=_SHARE,
     default="10%",
     show_default=True,
-    help="Ask before any repair if a greater share of the files at an RSE is bad.",
+    help="Ask before any repair if more than this percentage of an RSE's files is bad.",
 )
-@click.option("--continuous", is_flag=True, help="Go on until Ctrl-C or SIGTERM.")
-@click.option("--every", type=_PERIOD, help="With --continuous: check each dataset this often. Default: 7d.")
+@click.option("--continuous", is_flag=True, help="Run until Ctrl-C or SIGTERM.")
+@click.option("--every", type=_PERIOD, help="With --continuous: verify each dataset at this interval. Default: 7d.")
 @click.option(
     "--repair-after",
     type=_PERIOD,
-    help="Repair an unreadable file, and with --continuous a missing one, if it still is so much later. Default: 6h.",
+    help="The grace period before an unreadable file is repaired; with --continuous, also a missing file. Default: 6h.",
 )
-@click.option("--repair-limit", type=_SIZE, help="With --continuous: repair at most so many bytes a day. Default: 1TB.")
-@click.option("--restart", is_flag=True, help="Do not go on where an interrupted run has stopped.")
-@click.option("--print-unit", is_flag=True, help="Print a unit by which systemd runs this with --continuous.")
-@yes_option("Repair also if more than --max-bad are bad, and let a single run wait for no file.")
+@click.option(
+    "--repair-limit", type=_SIZE, help="With --continuous: repair at most this many bytes per day. Default: 1TB."
+)
+@click.option("--restart", is_flag=True, help="Start from the beginning instead of resuming an interrupted run.")
+@click.option("--print-unit", is_flag=True, help="Print a systemd unit that runs this command with --continuous.")
+@yes_option("Repair even if --max-bad is exceeded. A single run also skips the grace period.")
 @json_option("Print JSON. With --continuous: one line for each round.")
 def verify(
     data: tuple[str, ...],
@@ -102,20 +108,20 @@ def verify(
     yes: bool,
     json_: bool,
 ) -> None:
-    """Check this instance's copies of public data: all, or the datasets that are named.
+    """Verify this instance's copies of all public data, or of the named datasets.
 
-    It also checks suspended data, and all that mirrors and keeping rules hold.
+    Suspended data, mirrored data and kept copies are included.
 
-    A missing, damaged or unreadable file is declared bad, and Rucio fetches it again. That is done
-    only if a rule here locks it, and another copy has just been read and found right. Otherwise
-    nothing changes in Rucio, and the reason is reported. Storage that is down or refuses is never
-    taken for damage. Tape is not checked.
+    A missing, damaged or unreadable file is declared bad, and Rucio fetches it again. This happens
+    only if a local rule locks the file, and another copy has just been read and found intact.
+    Otherwise nothing changes in Rucio, and the reason is reported. An outage or a refusal of the
+    storage never counts as damage. Tape is not verified.
 
     The results at shared RSEs are signed, and 'nsync copies' shows them everywhere. An interrupted
-    run goes on when it is started again. Runs with the same data, --rse and --read share the work.
+    run resumes when you restart it. Runs with the same data, --rse and --read share the work.
 
-    Exit codes: 0 all is checked and right, 1 failed, 3 files were not checked, 4 files are bad, 5 a
-    storage is down, 130 interrupted.
+    Exit codes: 0 all files are intact, 1 failed, 3 files were not verified, 4 files are bad, 5 a
+    storage system is down, 130 interrupted.
     """
     if (every is not None or print_unit) and not continuous:
         raise click.UsageError("--every and --print-unit need --continuous")

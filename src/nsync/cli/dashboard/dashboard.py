@@ -41,16 +41,20 @@ HEADERS = {
 
 @click.command(epilog=examples("nsync dashboard", "nsync dashboard --listen 127.0.0.1:9000"))
 @click.option(
-    "--listen", type=param_types.ADDRESS, default="127.0.0.1:8480", show_default=True, help="Serve the page here."
+    "--listen",
+    type=param_types.ADDRESS,
+    default="127.0.0.1:8480",
+    show_default=True,
+    help="Serve the page at this address.",
 )
 def dashboard(listen: tuple[str, int]) -> None:
     """Show the state of this instance and its peers in a browser, with each problem and who must
     act on it.
 
     The page also shows the public data by their number of copies, lists the datasets, and finds a
-    DID by a part of its name, or by its DOI. It changes nothing, and has no login: whoever reaches
-    the address can read it. The command reads only the database, so it can run on any machine that
-    reaches it. Ctrl-C ends it.
+    DID by a part of its name, or by its DOI. It is read-only, and has no login: whoever reaches the
+    address can read it. The command reads only the database, so it can run on any machine that
+    reaches it. Ctrl-C stops it.
 
     Exit codes: 0 ended, 1 failed.
     """
