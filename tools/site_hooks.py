@@ -25,6 +25,7 @@ BACKGROUND_PAGES = ("developer/", "reference/json.md", "repository/CHANGELOG.md"
 """The search ranks these below the pages for users."""
 
 _LINK = re.compile(r"(?P<before>\]\(|^\[[^\]]+\]: )(?P<path>[\w./-]+)(?=[#) ]|$)", re.MULTILINE)
+_LIST_ITEM = re.compile(r"^(?P<marker>- |\d\. ).*(?:\n+  .*)*", re.MULTILINE)
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -61,12 +62,20 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
             return link[0]
         return link["before"] + posixpath.relpath(_uri(target), posixpath.dirname(uri) or ".")
 
-    return _LINK.sub(redirect, markdown)
+    return _LINK.sub(redirect, _LIST_ITEM.sub(_indented_by_four, markdown))
 
 
 def on_page_content(html: str, **_: Any) -> str:
     """Removes the backslash that GitHub needs before a | in code within a table."""
     return re.sub(r"<td>.*?</td>", lambda cell: cell[0].replace(r"\|", "|"), html)
+
+
+def _indented_by_four(item: re.Match[str]) -> str:
+    """Adapts a list item with several blocks. GitHub aligns them with the text after the marker,
+    whereas MkDocs needs four spaces, and blank lines around the item."""
+    if "\n\n" not in item[0]:
+        return item[0]
+    return "\n" + item[0].replace("\n" + " " * len(item["marker"]), "\n    ") + "\n"
 
 
 def _github_anchor(heading: str, separator: str) -> str:

@@ -29,26 +29,29 @@ class ScopeEntry(NamedTuple):
 
 
 class DidEntry(NamedTuple):
-    """Describes a shared DID. `origin` is the instance whose claim gave the identity. `closed` is
-    None for files.
-
-    `meta` holds the shown metadata columns of Rucio and the keys of the JSON metadata, sorted.
-    `content` is "" except for a container. There it has the types of its attachments, "D" or "C".
-    If it has both, the first one is shown and the other is hidden (R6.1).
-    """
+    """Describes a shared DID."""
 
     identity: Identity
+    """The type, size and checksums, which never change."""
     origin: str
+    """The instance that first published this identity."""
     closed: Optional[bool]
+    """Whether a collection is closed; None for a file."""
     opendata: Optional[str]
+    """The open-data state: "PUBLIC", "SUSPENDED" or None."""
     doi: Optional[str]
     record: Optional[int] = None
+    """The record id in the open-data portal."""
     opendata_meta: Optional[str] = None
+    """The open-data document as JSON text. `document` has it as a dict."""
     monotonic: bool = False
     hidden: bool = False
     obsolete: bool = False
     meta: tuple[tuple[str, Any], ...] = ()
+    """Rucio's metadata columns and the JSON keys, sorted. `metadata` has them as a dict."""
     content: str = ""
+    """For a container, the types of its attachments: "D" or "C". If it has both, the first is
+    shown and the other is hidden (R6.1). Empty for other DIDs."""
     inventory: Optional[fields.Inventory] = None
     """What the Rucio of its home holds in this public collection, if the home has stated
     that."""
