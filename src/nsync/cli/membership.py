@@ -80,7 +80,7 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--readers-listen",
             type=param_types.ADDRESS,
-            help="Where the sidecar listens for readers. Default: the port of --readers; behind a proxy 127.0.0.1:8441.",
+            help="Where to listen for readers. Default: the port of --readers; behind a proxy 127.0.0.1:8441.",
         ),
         click.option(
             "--readers",
