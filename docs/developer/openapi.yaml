@@ -134,6 +134,30 @@ paths:
       responses: &record
         '200': {description: The record., content: {application/json: {schema: {$ref: '#/components/schemas/record'}}}}
         default: {$ref: '#/components/responses/error'}
+  /nsync/lookup:
+    get:
+      operationId: look_up
+      summary: Describes a record or a private file together with its files, as this account may read them.
+      parameters:
+        - {name: scope, in: query, schema: {type: string}}
+        - {name: name, in: query, schema: {type: string}}
+        - {name: doi, in: query, description: In place of scope and name., schema: {type: string}}
+        - {name: record_id, in: query, description: In place of scope and name., schema: {type: integer, minimum: 0}}
+        - {name: limit, in: query, description: A record with more files comes without them., schema: {type: integer, minimum: 1, maximum: 1000, default: 1000}}
+        - {name: site, in: query, description: "The user's site, for addresses in its LAN.", schema: {type: string}}
+      responses:
+        '200':
+          description: If `record` or its `files` are absent, ask the other paths; the data may still exist.
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  record:
+                    allOf:
+                      - {$ref: '#/components/schemas/record'}
+                      - {properties: {files: {type: array, items: {$ref: '#/components/schemas/file'}}}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/public/records:
     get:
       operationId: find_public_records

@@ -58,6 +58,7 @@ def blueprint() -> Blueprint:
     made.add_url_rule("/at/<instance>/<account>/token", view_func=login.exchange)
     made.add_url_rule("/records", view_func=public.find_records)
     made.add_url_rule("/record", view_func=public.show_record)
+    made.add_url_rule("/lookup", view_func=public.look_up)
     made.add_url_rule("/dids", view_func=views.find)
     made.add_url_rule("/did", view_func=views.show_named)
     made.add_url_rule("/dids/<path:scope_name>", view_func=views.show)

@@ -20,6 +20,7 @@ from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
 from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.reader import account, did_of, suspension
 from nsync.errors import NsyncError, TransportError
+from nsync.records import replica_lists, tree_paths
 from tests.support import cli
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
@@ -58,7 +59,7 @@ def reader(request, url, tmp_path, monkeypatch):
     for name, value in {**options, "account": "guest-cms" if who == "guest" else "root"}.items():
         monkeypatch.setitem(get_config()["client"], name, value)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.setattr(account, "FILES_AT_ONCE", 7)
+    monkeypatch.setattr(replica_lists, "FILES_AT_ONCE", 7)
     monkeypatch.delenv("NSYNC_FROM", raising=False)
     tell_of_node()
     with Reader(url if who == "anonymous" else None) as made:
@@ -210,7 +211,7 @@ def test_each_failure_at_each_request_of_an_account_gives_the_right_result_or_an
         "pattern": lambda: reader.resolve(f"{OPEN}:*"),
         "draft": lambda: list(reader.records(text(draft))),
     }[use]
-    monkeypatch.setattr(account, "FILES_AT_ONCE", 1000)
+    monkeypatch.setattr(replica_lists, "FILES_AT_ONCE", 1000)
     monkeypatch.setattr(application(), "wsgi_app", proxy := FailingProxy(application().wsgi_app))
     assert (right := run())
     for at in range(next(proxy.numbers)):
@@ -227,3 +228,59 @@ def test_an_account_notices_a_list_that_is_shorter_than_its_record(reader):
     record = reader.record(text(WHOLE))
     with pytest.raises(NsyncError, match="the list was cut"):
         list(reader.files({**record, "length": record["length"] + 1}))
+
+
+# ---- the requests that open a file
+
+
+@pytest.fixture
+def requested(monkeypatch):
+    """Lists the path of each request that the server gets."""
+    paths, answer = [], application().wsgi_app
+
+    def counting(environ, start_response):
+        paths.append(environ["PATH_INFO"])
+        return answer(environ, start_response)
+
+    monkeypatch.setattr(application(), "wsgi_app", counting)
+    return paths
+
+
+@pytest.mark.parametrize("reader", ["guest", "user"], indirect=True)
+def test_one_request_opens_a_file_with_an_account_in_each_spelling(reader, fs, requested):
+    file, planned = WORLD.files(WHOLE)[0], WORLD.dids[WHOLE]
+    in_trees = [tree_paths.url_of(record, file.name) for record in (text(WHOLE), str(planned.number))]
+    for path in (text(file), *in_trees, f"tree/{planned.doi}/{file.name}"):
+        fs.invalidate_cache()
+        requested.clear()
+        with fs.open(path) as opened:
+            assert (opened.size, requested) == (WORLD.dids[file].number, ["/nsync/lookup"])
+    assert reader._look_up(text(WHOLE), 1000) == (reader.record(text(WHOLE)), list(reader.files(text(WHOLE))))
+
+
+@pytest.mark.parametrize("reader", ["guest", "user"], indirect=True)
+def test_one_request_tells_the_same_of_private_and_suspended_files_as_many(reader, requested, request):
+    seen = set()
+    for did in [text(did) for did, planned in WORLD.dids.items() if planned.did_type == "FILE"]:
+        try:
+            record = reader.record(did)
+        except DataNotFound:
+            with pytest.raises(DataNotFound):
+                reader._look_up(did, 1)
+            continue
+        requested.clear()
+        found, files = reader._look_up(did, 1)
+        assert suspension(found) == suspension(record)
+        if files is not None:
+            assert requested == ["/nsync/lookup"] and files == list(reader.files(record))
+            seen.update([found["state"], found["home"] or "private"], (replica["rse"] for replica in files[0]["replicas"]))
+    assert {"PUBLIC", "SUSPENDED"} <= seen
+    assert ("private" in seen) == ("SECRET" in seen) == (request.node.callspec.id == "user")
+
+
+def test_a_released_server_is_asked_step_by_step(fs, requested, monkeypatch):
+    monkeypatch.setitem(application().view_functions, "nsync.look_up", lambda: ("", 404))
+    for file in WORLD.files(WHOLE):
+        requested.clear()
+        assert fs.size(text(file)) == WORLD.dids[file].number
+    assert "/nsync/lookup" not in requested

@@ -29,6 +29,7 @@ from nsync.client.reader.shapes import Json, printable
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.errors import TransportError
 from nsync.records import tree_paths
+from nsync.records.replica_lists import FILES_AT_ONCE
 from nsync.records.tree_paths import FileTree, TreePath
 from nsync.records.true_names import paths_of
 
@@ -75,8 +76,10 @@ class KnownFile(NamedTuple):
 class KnownDirectory:
     """Holds a collection, and its files once they were listed."""
 
-    def __init__(self, path: str, record: Json) -> None:
+    def __init__(self, path: str, record: Json, listed: Optional[list[Json]]) -> None:
         self.path, self.record, self.asked_s = path, record, time.monotonic()
+        self.listed = listed
+        """The files that came with the record, until they are needed."""
         self.files: Optional[list[KnownFile]] = None
         self.incomplete: list[str] = []
         self.tree: Optional[KnownTree] = None
@@ -167,7 +170,8 @@ class PathLookup:
         with self._lock:
             if known.files is None:
                 known.incomplete = []
-                known.files = self._list(known.record, known.incomplete)
+                known.files = self._list(known.record, known.listed, known.incomplete)
+                known.listed = None
                 for remark in remarks_on(known.record, False, "open each of them"):
                     warnings.warn(remark, stacklevel=2)
         for sentence in known.incomplete:
@@ -199,7 +203,7 @@ class PathLookup:
 
     def _find_in_tree(self, path: TreePath) -> Known:
         try:
-            root = self._named(path.record)
+            root = self._named(path.record, FILES_AT_ONCE)
         except ABSENT as error:
             raise DataNotFound(f"{error}. After tree/, write each slash of a name or a DOI's suffix as %2F") from None
         except TransportError:  # storage may work while no member does
@@ -252,14 +256,14 @@ class PathLookup:
                 return found[0] if len(found) == 1 else None
         return None
 
-    def _named(self, path: str) -> Known:
+    def _named(self, path: str, files_max: int = 1) -> Known:
         if kept := self._fresh(path):
             return kept
         if "*" in path:
             raise InvalidName(printable(f"{path} is a pattern; use glob() or fsspec.open_files() for it"))
         with self._lock:
             try:
-                return self._fresh(path) or self._ask(path)
+                return self._fresh(path) or self._ask(path, files_max)
             except TransportError:  # storage may work while no member does
                 if path not in self._files:
                     raise
@@ -270,15 +274,15 @@ class PathLookup:
         kept = self._files.get(path) or self._directories.get(path)
         return kept if kept is not None and time.monotonic() - kept.asked_s < FRESH_S else None
 
-    def _ask(self, path: str) -> Known:
+    def _ask(self, path: str, files_max: int = 1) -> Known:
         with self._lock:
-            record = self._reader.record(path)
+            record, listed = self._reader._look_up(path, files_max)
             check_suspension(record, self._allow_suspended, "allow_suspended=True")
             if record["did_type"] != "FILE":
-                _keep(self._directories, {path: (directory := KnownDirectory(path, record))}, DIRECTORIES_MAX)
+                directory = KnownDirectory(path, record, listed)
+                _keep(self._directories, {path: directory}, DIRECTORIES_MAX)
                 return directory
-            # Released members, and Rucio for an account, tell the replicas only in a listing.
-            files = [_known(record["file"])] if "file" in record else self._list(record, [])
+            files = self._list(record, listed, [])
             if not files:
                 raise TransportError(
                     printable(f"{path} cannot be listed: {record['incomplete'] or 'it has just changed'}; try again")
@@ -286,8 +290,8 @@ class PathLookup:
             _keep(self._files, {path: files[0], files[0].did: files[0]}, FILES_MAX)
             return files[0]
 
-    def _list(self, record: Json, incomplete: list[str]) -> list[KnownFile]:
-        files = [_known(file) for file in self._reader.files(record, incomplete.append)]
+    def _list(self, record: Json, listed: Optional[list[Json]], incomplete: list[str]) -> list[KnownFile]:
+        files = [_known(file) for file in listed or self._reader.files(record, incomplete.append)]
         _keep(self._files, {file.did: file for file in files}, max(FILES_MAX, len(files)))
         return files
 

@@ -35,6 +35,10 @@ from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ProtocolError
 from nsync.rucio_bridge.host import release
+from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio, files_in
+
+_SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
+"""Where Rucio's client looks for its site, whose storage it reads through the LAN."""
 
 
 class OwnBacklog(Backlog):
@@ -62,7 +66,7 @@ class AccountSource:
 
     def __init__(self) -> None:
         self._client = NsyncClient()
-        self._replicas = ReplicaLister(self._client)
+        self._has_lookup = True
         self._backlog = OwnBacklog(self._client)
 
     def search(self, asked: Json) -> Iterator[Json]:
@@ -101,10 +105,22 @@ class AccountSource:
             accept_if_closed(record, doubt)
         return record
 
+    def look_up(self, wanted: WantedData, files_max: int) -> Optional[Json]:
+        """Returns a record in one request, with its `files` if it has at most `files_max`. None
+        means that the other methods must be asked, and says nothing about the data."""
+        if not self._has_lookup or wanted.kind is WantedKind.PATTERN:
+            return None
+        asked = named(wanted.text) if wanted.kind is WantedKind.DID else search_for(wanted)
+        try:
+            return self._ask("lookup", {**asked, "limit": files_max, "site": _site() or ""}).get("record")
+        except NoSuchPath:
+            self._has_lookup = False
+            return None
+
     def files(self, did: str) -> Iterator[Json]:
         """Yields the files of a DID that exists, each once, by scope and name."""
         files, _ = self._listed_files(did)
-        return self._replicas.join(files)
+        return ReplicaLister(self._list_replicas, self._rses, _site()).join(files)
 
     def content(self, did: str) -> Iterator[Json]:
         """Yields what is directly in a collection that exists."""
@@ -165,7 +181,7 @@ class AccountSource:
             raise ProtocolError(f"{self._client.host} answers with what is not nsync's JSON: {error}") from error
         return dict(value)
 
-    def _listed_files(self, did: str) -> tuple[list[tuple[str, str, int, Optional[str]]], set[str]]:
+    def _listed_files(self, did: str) -> tuple[list[FileInRucio], set[str]]:
         """Returns the files of a DID, and the names of those that their home has withdrawn."""
         try:
             listed: Iterator[Json] = self._client.list_files(**named(did))
@@ -175,10 +191,30 @@ class AccountSource:
             listed = lines_of(self._client._checked(answer))
         each, withdrawn = {}, set()
         for file in listed:
-            each[did_of(file)] = (file["scope"], file["name"], file["bytes"] or 0, file["adler32"])
+            each[did_of(file)] = FileInRucio.of(file)
             if file.get("withdrawn"):
                 withdrawn.add(did_of(file))
         return sorted(each.values()), withdrawn
+
+    def _list_replicas(self, asked: Json) -> Iterator[Json]:
+        url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
+        return lines_of(self._client._checked(self._client._send_request(url, data=json.dumps(asked), **post)))
+
+    @cached_property
+    def _rses(self) -> RsesInRucio:
+        me, origins = None, {}
+        for instance in self._client.list_instances():
+            if instance["me"]:
+                me = instance["name"]
+            else:
+                origins.update(dict.fromkeys(self._list_rses(f"{ORIGIN}={instance['name']}"), instance["name"]))
+        return RsesInRucio(me, origins, set(self._list_rses("istape=true")))
+
+    def _list_rses(self, expression: str) -> list[str]:
+        with suppress(InvalidRSEExpression):  # there are none
+            answer = self._client._read(f"{self._client.host}/rses/", {"expression": expression})
+            return [rse["rse"] for rse in lines_of(answer)]
+        return []
 
     def _from_rucio(self, did: str) -> Json:
         if not (described := list(self._client.get_metadata(**named(did)))):
@@ -248,91 +284,5 @@ def _as_wrong_request() -> Iterator[None]:
         raise WrongRequest(sentence_of(str(error))) from error
 
 
-# ---- the replicas of files
-#
-# Rucio's list of a collection's replicas leaves out the files that have none. So the files are
-# named one by one, and for those without a readable replica it is asked again, in all states.
-
-FILES_AT_ONCE = 1000
-"""Limits the files of one request, as Rucio's schema does."""
-
-_SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
-"""Where Rucio's client looks for its site, whose storage it reads through the LAN."""
-_DAMAGED = {"BAD", "SUSPICIOUS", "TEMPORARY_UNAVAILABLE"}
-"""The states of a replica that was declared bad. Other members show the last one."""
-
-
-class ReplicaLister:
-    """Asks for replicas, and remembers which RSEs are tapes and whose they are."""
-
-    def __init__(self, client: NsyncClient) -> None:
-        self._client = client
-
-    def join(self, files: Sequence[tuple[str, str, int, Optional[str]]]) -> Iterator[Json]:
-        """Yields each file, given by scope, name, size and adler32, in the form of the public
-        routes. The replicas of the user's own instance come first."""
-        for start in range(0, len(files), FILES_AT_ONCE):
-            batch = files[start : start + FILES_AT_ONCE]
-            part = [dict(zip(("scope", "name", "bytes", "adler32"), row)) for row in batch]
-            readable = self._ask(part, ignore_availability=False)
-            replicas = {did: self._best_first(file) for did, file in readable.items()}
-            known = self._ask([file for file in part if not replicas.get(did_of(file))], all_states=True)
-            for file in part:
-                said, its = readable.get(did_of(file), {}), replicas.get(did_of(file), [])
-                problem = None if its else self._problem(said, known.get(did_of(file), {}))
-                md5 = said.get("md5") or known.get(did_of(file), {}).get("md5")
-                yield {**file, "md5": md5, "replicas": its, "problem": problem}
-
-    def _ask(self, files: Sequence[Json], **options: bool) -> dict[str, Json]:
-        if not files:
-            return {}
-        asked: Json = {"dids": [{"scope": file["scope"], "name": file["name"]} for file in files]}
-        asked.update({"ignore_availability": True, "all_states": False, "resolve_archives": True, **options})
-        if site := next(filter(None, map(os.environ.get, _SITE_VARIABLES)), None):
-            asked["client_location"] = {"site": site}
-        url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
-        answer = self._client._checked(self._client._send_request(url, data=json.dumps(asked), **post))
-        return {did_of(file): file for file in lines_of(answer)}
-
-    def _best_first(self, file: Json) -> list[Json]:
-        me, origins = self._origins
-        on_disk = {
-            pfn: replica
-            for pfn, replica in file["pfns"].items()
-            if replica["domain"] != "zip" and not self._is_tape(replica)
-        }
-        order = sorted(on_disk, key=lambda pfn: (on_disk[pfn]["rse"] in origins, on_disk[pfn]["priority"]))
-        return [{"rse": (rse := on_disk[pfn]["rse"]), "instance": origins.get(rse, me), "pfn": pfn} for pfn in order]
-
-    def _problem(self, readable: Json, known: Json) -> str:
-        """Returns why a file cannot be read, from its available replicas and from all."""
-        if any(not self._is_tape(replica) for replica in readable.get("pfns", {}).values()):
-            return "archive"
-        tapes = {replica["rse"] for replica in known.get("pfns", {}).values() if self._is_tape(replica)} | self._tapes
-        states = known.get("states", {})
-        if any(state == "AVAILABLE" for rse, state in states.items() if rse not in tapes):
-            return "storage-down"
-        if any(state == "AVAILABLE" for state in states.values()):
-            return "tape"
-        return "damaged" if _DAMAGED.intersection(states.values()) else "no-replica"
-
-    def _is_tape(self, replica: Json) -> bool:
-        return replica["type"] == "TAPE" or replica["rse"] in self._tapes
-
-    @cached_property
-    def _tapes(self) -> set[str]:
-        """Returns the RSEs that Rucio's download client takes for tapes."""
-        return set(self._rses("istape=true"))
-
-    @cached_property
-    def _origins(self) -> tuple[Optional[str], dict[str, str]]:
-        """Returns the name of the user's instance, and the instance of each RSE of the others."""
-        names = {instance["name"]: instance["me"] for instance in self._client.list_instances()}
-        origins = {rse: name for name, is_me in names.items() if not is_me for rse in self._rses(f"{ORIGIN}={name}")}
-        return next((name for name, is_me in names.items() if is_me), None), origins
-
-    def _rses(self, expression: str) -> list[str]:
-        with suppress(InvalidRSEExpression):  # there are none
-            answer = self._client._read(f"{self._client.host}/rses/", {"expression": expression})
-            return [rse["rse"] for rse in lines_of(answer)]
-        return []
+def _site() -> Optional[str]:
+    return next(filter(None, map(os.environ.get, _SITE_VARIABLES)), None)

@@ -71,25 +71,14 @@ class Reader:
 
         Raises TransportError after the last one if there may be more, since members are behind.
         """
-        asked = {"text": text, "filters": filters, "name": name, "scope": scope, "type": did_type, "doi": doi}
-        return self._source.search(searching.parameters(asked, record_id, facets))
+        return self._source.search(searching.parameters(text, filters, name, scope, did_type, doi, record_id, facets))
 
-    def counts(
-        self,
-        text: str = "",
-        filters: str = "",
-        name: str = "*",
-        scope: Optional[str] = None,
-        did_type: str = "all",
-        doi: Optional[str] = None,
-        record_id: Optional[int] = None,
-        facets: Optional[Mapping[str, str]] = None,
-    ) -> Json:
-        """Returns the number of `hits` of the same search, and its `facets`. If they are `capped`,
-        all numbers are lower bounds. Raises TransportError if members are behind."""
-        asked = {"text": text, "filters": filters, "name": name, "scope": scope, "type": did_type, "doi": doi}
-        page = self._source.first_page({**searching.parameters(asked, record_id, facets), "counts": "true", "limit": 1})
-        searching.log_notes(page, text)
+    def counts(self, *terms: Any, **named_terms: Any) -> Json:
+        """Takes the arguments of `search`, and returns the number of `hits` and the `facets`. If they
+        are `capped`, all numbers are lower bounds. Raises TransportError if members are behind."""
+        asked = searching.parameters(*terms, **named_terms)
+        page = self._source.first_page({**asked, "counts": "true", "limit": 1})
+        searching.log_notes(page, asked.get("text", ""))
         return searching.counts_in(page)
 
     def resolve(self, what: Union[str, int], as_doi: bool = False) -> list[str]:
@@ -157,6 +146,14 @@ class Reader:
             self._opened = _with_account() if self.url is None else PublicSource(Members(self.url.split(",")))
             self._pid = os.getpid()
         return self._opened
+
+    def _look_up(self, what: str, files_max: int) -> tuple[Json, Optional[list[Json]]]:
+        """Returns a record for `nsync://`, and all its files if the same request has brought them."""
+        source = self._source
+        if not isinstance(source, PublicSource) and (record := source.look_up(wanted.parse(what), files_max)):
+            return record, record.pop("files", None)
+        record = self.record(what)
+        return record, [record["file"]] if "file" in record else None
 
     def _record(self, did: str) -> Json:
         """Returns the record of a DID. An older server does not compare it with its document."""

@@ -19,10 +19,17 @@ _OPERATOR = re.compile(r'"|(?<!\S)(-\w|OR\s|NOT\s)')
 
 
 def parameters(
-    texts: Mapping[str, Optional[str]], record_id: Optional[int], facets: Optional[Mapping[str, str]]
+        text: str = "",
+        filters: str = "",
+        name: str = "*",
+        scope: Optional[str] = None,
+        did_type: str = "all",
+        doi: Optional[str] = None,
+        record_id: Optional[int] = None,
+        facets: Optional[Mapping[str, str]] = None,
 ) -> Json:
     """Returns the parameters that have a value. Raises WrongRequest."""
-    asked = dict(texts)
+    asked = {"text": text, "filters": filters, "name": name, "scope": scope, "type": did_type, "doi": doi}
     for facet, value in (facets or {}).items():
         if facet not in FACETS:
             raise WrongRequest(f"there is no facet {facet!r}; there are {', '.join(FACETS)}")

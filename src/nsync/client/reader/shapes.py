@@ -47,6 +47,7 @@ ANSWERS: dict[str, Json] = {
     "instances": {"instances": [{"name": str, "rucio": _TEXT, "me": bool}]},
     "records": {"records": [SUMMARY], "next": _TEXT},
     "record": {**RECORD, "file?": FILE},
+    "lookup": {"record?": {**RECORD, "files?": [FILE]}},
     "files": {"files": [FILE], "next": _TEXT},
     "content": {"content": [{**_DID, "did_type": str, "bytes": _COUNT}], "next": _TEXT},
 }

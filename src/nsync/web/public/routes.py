@@ -17,7 +17,8 @@ from rucio.common.exception import InvalidObject
 
 from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.web.guests import accounts
-from nsync.web.public import access, files, instances, pages, records
+from nsync.web.guests.rights import DidName
+from nsync.web.public import access, files, instances, lookup, pages, records
 from nsync.web.public.view import PublicView
 from nsync.web.query import views
 
@@ -53,6 +54,17 @@ def find_records() -> flask.Response:
 def show_record() -> flask.Response:
     """Describes a DID of the shared namespace to a user with an account."""
     return _record(_audience())
+
+
+@views.answered
+def look_up() -> flask.Response:
+    """Gives a user with an account a record together with its files."""
+    audience, args = _audience(), _arguments("scope", "name", "doi", "record_id", "limit", "site")
+    files_max = records.limit_in(args, files.PAGE_MAX)
+    identifiers = {key: args[key] for key in ("doi", "record_id") if args.get(key)}
+    did = lookup.identified(audience, identifiers) if identifiers else DidName(*_did(args))
+    record = did and lookup.record_with_files(audience, did, files_max, args.get("site"))
+    return _json({"record": record} if record else {})
 
 
 def _audience() -> Audience:

@@ -140,7 +140,7 @@ def replicas(scope_name: str) -> flask.Response:
     return _show(_asker(), DidName(*did_paths.did_in(scope_name)), "replicas")
 
 
-def _ask_here(did: DidName, part: str) -> flask.Response:
+def ask_here(did: DidName, part: str) -> flask.Response:
     """Returns the answer of Rucio's own path for a part of a DID."""
     if part == "replicas":
         return ask_rucio("/replicas/list", {"dids": [did._asdict()]})
@@ -153,7 +153,7 @@ def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
     common = DidName(_common_name(asker, given.scope), given.name)
 
     def own() -> Reply:
-        answer = _ask_here(DidName(asker.swaps.get(common.scope, common.scope), common.name), part)
+        answer = ask_here(DidName(asker.swaps.get(common.scope, common.scope), common.name), part)
         if answer.status_code not in (200, 404):
             flask.abort(answer)
         if answer.status_code == 404:

@@ -1,0 +1,107 @@
+"""Turns Rucio's lists of replicas into files as readers get them, at a client or at a server.
+
+Rucio's list of a collection's replicas leaves out the files that have none. So the files are named
+one by one, and for those without a readable replica it is asked again, in all states.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Optional
+
+FILES_AT_ONCE = 1000
+"""Limits the files of one request, as Rucio's schema does."""
+
+_DAMAGED = {"BAD", "SUSPICIOUS", "TEMPORARY_UNAVAILABLE"}
+"""The states of a replica that was declared bad. Other members show the last one."""
+
+_Json = dict[str, Any]
+
+
+class FileInRucio(NamedTuple):
+    """Holds a line of Rucio's list of files, in less memory than its JSON."""
+
+    scope: str
+    name: str
+    bytes: int
+    adler32: Optional[str]
+
+
+class RsesInRucio(NamedTuple):
+    """Says what Rucio's list of replicas does not tell about their RSEs."""
+
+    me: Optional[str]
+    """The name of the instance that is asked."""
+    origins: Mapping[str, str]
+    """The instance of each RSE of the others."""
+    tapes: Collection[str]
+    """The RSEs that Rucio's download client takes for tapes."""
+
+
+def files_in(lines: Iterable[_Json]) -> list[FileInRucio]:
+    """Returns each file of Rucio's list once, by scope and name."""
+    each = {_did(line): FileInRucio(line["scope"], line["name"], line["bytes"] or 0, line["adler32"]) for line in lines}
+    return sorted(each.values())
+
+
+class ReplicaLister:
+    """Asks for replicas. `list_replicas` posts a body to Rucio's /replicas/list. A user at `site`
+    reads its storage through the LAN."""
+
+    def __init__(self, list_replicas: Callable[[_Json], Iterable[_Json]], rses: RsesInRucio, site: Optional[str]) -> None:
+        self._list_replicas = list_replicas
+        self._rses = rses
+        self._site = site
+
+    def join(self, files: Sequence[FileInRucio]) -> Iterator[_Json]:
+        """Yields each file in the form of the public
+        routes. The replicas of the user's own instance come first."""
+        for start in range(0, len(files), FILES_AT_ONCE):
+            part = [file._asdict() for file in files[start : start + FILES_AT_ONCE]]
+            readable = self._ask(part, ignore_availability=False)
+            replicas = {did: self._best_first(file) for did, file in readable.items()}
+            known = self._ask([file for file in part if not replicas.get(_did(file))], all_states=True)
+            for file in part:
+                said, its = readable.get(_did(file), {}), replicas.get(_did(file), [])
+                problem = None if its else self._problem(said, known.get(_did(file), {}))
+                md5 = said.get("md5") or known.get(_did(file), {}).get("md5")
+                yield {**file, "md5": md5, "replicas": its, "problem": problem}
+
+    def _ask(self, files: Sequence[_Json], **options: bool) -> dict[tuple[str, str], _Json]:
+        if not files:
+            return {}
+        asked: _Json = {"dids": [{"scope": file["scope"], "name": file["name"]} for file in files]}
+        asked.update({"ignore_availability": True, "all_states": False, "resolve_archives": True, **options})
+        if self._site:
+            asked["client_location"] = {"site": self._site}
+        return {_did(file): file for file in self._list_replicas(asked)}
+
+    def _best_first(self, file: _Json) -> list[_Json]:
+        me, origins = self._rses.me, self._rses.origins
+        on_disk = {
+            pfn: replica
+            for pfn, replica in file["pfns"].items()
+            if replica["domain"] != "zip" and not self._is_tape(replica)
+        }
+        order = sorted(on_disk, key=lambda pfn: (on_disk[pfn]["rse"] in origins, on_disk[pfn]["priority"]))
+        return [{"rse": (rse := on_disk[pfn]["rse"]), "instance": origins.get(rse, me), "pfn": pfn} for pfn in order]
+
+    def _problem(self, readable: _Json, known: _Json) -> str:
+        """Returns why a file cannot be read, from its available replicas and from all."""
+        if any(not self._is_tape(replica) for replica in readable.get("pfns", {}).values()):
+            return "archive"
+        tapes = {replica["rse"] for replica in known.get("pfns", {}).values() if self._is_tape(replica)}
+        tapes.update(self._rses.tapes)
+        states = known.get("states", {})
+        if any(state == "AVAILABLE" for rse, state in states.items() if rse not in tapes):
+            return "storage-down"
+        if any(state == "AVAILABLE" for state in states.values()):
+            return "tape"
+        return "damaged" if _DAMAGED.intersection(states.values()) else "no-replica"
+
+    def _is_tape(self, replica: _Json) -> bool:
+        return replica["type"] == "TAPE" or replica["rse"] in self._rses.tapes
+
+
+def _did(file: _Json) -> tuple[str, str]:
+    return file["scope"], file["name"]

@@ -1,0 +1,132 @@
+"""Answers in one request what a user with an account needs to open a file.
+
+Files and replicas come from Rucio's own paths, asked as this user, who may read private DIDs and
+RSEs. This is only a shortcut: in any doubt it leaves something out, and the client asks for that
+step by step (client.reader.account).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Optional
+
+import flask
+from rucio.common.exception import DataIdentifierNotFound, InvalidObject
+from rucio.db.sqla import models
+from sqlalchemy import select
+
+from nsync.core.namespace.fields import FILE
+from nsync.core.namespace.keys import Did
+from nsync.records.replica_lists import ReplicaLister, RsesInRucio, files_in
+from nsync.records.true_names import as_keys
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.web.guests.rights import DidName
+from nsync.web.inner import ask_rucio
+from nsync.web.public import access, instances, records
+from nsync.web.public.paths import true_names
+from nsync.web.public.view import PublicView
+from nsync.web.query.replies import read_lines
+from nsync.web.query.views import ask_here
+
+_Json = dict[str, Any]
+
+
+class _NoAnswer(Exception):
+    """Reports that one of Rucio's paths has answered with an error."""
+
+
+def identified(audience: Audience, identifiers: Mapping[str, str]) -> Optional[DidName]:
+    """Returns the record with a DOI or a record id, if there is exactly one."""
+    with access.viewing(audience, is_search=True) as view:
+        found = records.search(view, identifiers)["records"]
+    return DidName(found[0]["scope"], found[0]["name"]) if len(found) == 1 else None
+
+
+def record_with_files(audience: Audience, did: DidName, files_max: int, site: Optional[str]) -> Optional[_Json]:
+    """Returns a record, with `files` if they are complete and at most `files_max`."""
+    record = None
+    with suppress(_NoAnswer, InvalidObject):  # Rucio's answer can be too long
+        try:
+            record = _shared_record(audience, did)
+        except DataIdentifierNotFound:
+            record = _private_file(audience, did)
+        if record is None or not _can_be_listed(record, files_max):
+            return record
+        files = _files(audience, did, site)
+        if len(files) == record["length"]:
+            record["files"] = files
+    return record
+
+
+def _shared_record(audience: Audience, did: DidName) -> Optional[_Json]:
+    """Returns a record, but not that of a collection whose changes this member may lack."""
+    with access.viewing(audience) as view:
+        # This comes first: changes that are applied after the record was read do not make it whole.
+        members = instances.listed(view, view.rename(did.scope), time.time_ns() // 1_000_000)
+        record = records.record(view, *did)
+    if record["did_type"] != FILE and any(member.get("changes_pending") for member in members):
+        return None
+    return record
+
+
+def _private_file(audience: Audience, did: DidName) -> Optional[_Json]:
+    """Returns the record of a file that is not shared. One with an OpenData entry may be suspended,
+    and is left to the client."""
+    (described,) = _lines(ask_here(did, ""))
+    if described["type"] != FILE:
+        return None
+    with access.viewing(audience) as view:
+        entry = "SELECT 1 FROM dids_opendata WHERE scope = :scope AND name = :name"
+        if view.query(entry, Did(view.rename(did.scope), did.name)).first():
+            return None
+    return {
+        **did._asdict(),
+        **dict.fromkeys(("state", "home", "title", "doi", "record_id", "incomplete")),
+        **{key: [] for key in ("copies", "holders", "related", "within", "suspended")},
+        "did_type": FILE,
+        "length": 1,
+        "bytes": described["bytes"],
+        "document": {},
+        "metadata": {},
+    }
+
+
+def _can_be_listed(record: _Json, files_max: int) -> bool:
+    if record["did_type"] == FILE:
+        return True
+    return not record["incomplete"] and 0 < (record["length"] or 0) <= files_max
+
+
+def _files(audience: Audience, did: DidName, site: Optional[str]) -> list[_Json]:
+    # Rucio is asked outside of a transaction, so that a request never needs two connections.
+    listed = files_in(_lines(ask_here(did, "files")))
+    paths: dict[Did, list[str]] = {}
+    with access.viewing(audience) as view:
+        rses = _rses(view)
+        dids = [Did(view.rename(file.scope), file.name) for file in listed]
+        with suppress(DataIdentifierNotFound):  # a private file has no other name
+            paths = true_names(view, view.locate(*did), dids)
+    files = ReplicaLister(_list_replicas, rses, site).join(listed)
+    return [{**file, **as_keys(paths.get(its_did, [its_did.name]))} for its_did, file in zip(dids, files)]
+
+
+def _rses(view: PublicView) -> RsesInRucio:
+    attribute = models.RSEAttrAssociation
+    query = select(models.RSE.rse, attribute.key, attribute.value).join(attribute, attribute.rse_id == models.RSE.id)
+    rows = view.session.execute(query.where(attribute.key.in_((ORIGIN, "istape")), ~models.RSE.deleted)).all()
+    origins = {rse: str(value) for rse, key, value in rows if key == ORIGIN}
+    tapes = {rse for rse, key, value in rows if key == "istape" and value is True}
+    return RsesInRucio(view.me, origins, tapes)
+
+
+def _list_replicas(asked: _Json) -> list[_Json]:
+    return _lines(ask_rucio("/replicas/list", asked, QUERY_STRING=""))  # Rucio has a `limit` of its own
+
+
+def _lines(answer: flask.Response) -> list[_Json]:
+    if answer.status_code != 200:
+        raise _NoAnswer
+    return read_lines(answer.get_data())
