@@ -53,7 +53,7 @@ groups:
             'nsync conflict list' has the reasons. Remove the causes, or accept a part with 'nsync conflict accept'.
 
       - alert: NsyncDataIncomplete
-        expr: nsync_problems{code=~"incomplete|withheld|outside-prefixes"} > 0
+        expr: nsync_problems{code=~"incomplete|withheld|outside-prefixes|too-many"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

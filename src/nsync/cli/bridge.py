@@ -73,6 +73,27 @@ def audit(json_: bool) -> None:
         click.echo("the node checks everything that may be shared")
 
 
+@bridge.command(epilog=examples("nsync bridge allow atlas.raw", "nsync bridge allow atlas.open:run2"))
+@click.argument("what", type=param_types.NAME, metavar="SCOPE[:NAME]")
+@json_option()
+def allow(what: str, json_: bool) -> None:
+    """Let a scope or a DID share more files than [nsync] publish_max.
+
+    The node then publishes what was held back. The names of these files stay in the logs of all
+    members for ever. The permission is remembered, and can be given beforehand. For a scope it
+    concerns only [nsync] shared_scopes, and not the PUBLIC collections in it.
+
+    Exit codes: 0 allowed, 1 failed.
+    """
+    was_held_back = library.installation.allow(what)
+    if json_:
+        as_json({"allowed": what, "was_held_back": was_held_back})
+    elif was_held_back:
+        click.echo(f"{what} is allowed; the node shares it now")
+    else:
+        click.echo(f"{what} is not held back now, and is allowed from now on")
+
+
 @bridge.command(epilog=examples("nsync bridge rebuild"))
 @json_option()
 def rebuild(json_: bool) -> None:

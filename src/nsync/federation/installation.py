@@ -8,12 +8,15 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, Engine
 
 from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import Did, Scope
 from nsync.errors import ConfigError
-from nsync.instance import config
+from nsync.instance import config, names
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
 from nsync.rucio_bridge.capture import audit, triggers
+from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.dry_run import DryRun, dry_run
 from nsync.rucio_bridge.host.engine import any_engine, get_engine
 from nsync.rucio_bridge.host.schema_version import unknown_schema
@@ -80,6 +83,22 @@ def request_audit() -> None:
     with writing(get_engine()) as connection:
         migrations.require_current(connection)
         audit.request(connection, "asked for by an operator")
+
+
+def allow(what: str) -> bool:
+    """Lets SCOPE or SCOPE:NAME pass `[nsync] publish_max`. Tells whether anything was held back.
+    Raises ConfigError."""
+    settings = config.read_public()
+    scope, colon, name = what.partition(":")
+    database = RucioDatabase(get_engine(), settings.charter, settings.me)
+    with database.writing_known_rucio("nothing is allowed", snapshot=False) as tx:
+        if colon:
+            missing = names.no_did(tx.connection, tx.charter, Did(scope, name))
+        else:
+            missing = names.no_scope(tx.connection, tx.charter, scope)
+        if missing:
+            raise ConfigError(f"{missing}; 'nsync did withheld' lists what is held back")
+        return publish_limit.allow(tx, Did(scope, name) if colon else Scope(scope))
 
 
 def rebuild() -> int:

@@ -48,6 +48,9 @@ MIRRORS_QUESTION = (
     " Rucio's checksums do not find a forged file."
 )
 
+PUBLISH_MAX = 1_000_000
+"""`[nsync] publish_max` of a new instance. The largest record of CERN's portal has 70 611 files."""
+
 
 class SiteOptions(NamedTuple):
     """Holds what the operator says about this instance. The fields are the options of `nsync
@@ -85,6 +88,8 @@ class Wishes(NamedTuple):
     mirrors: Optional[str] = None
     readers: Mapping[str, str] = {}
     """The options for the port of a sidecar's readers, if they change."""
+    publish_max: Optional[int] = None
+    """The limit for a new instance. None leaves the option as it is."""
 
     @property
     def organisation(self) -> str:
@@ -130,7 +135,9 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     if readers.url is not None:
         rucio, public = readers.url, True
     port = readers_setup.options_of(readers, address)
-    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors, port)
+    has_limit = config_get("nsync", "publish_max", raise_exception=False, default=None) is not None
+    publish_max = PUBLISH_MAX if configured is None and not has_limit else None
+    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors, port, publish_max)
 
 
 def _port_of(url: str) -> int:
@@ -337,6 +344,8 @@ class InstanceSetup:
         """Returns the options of rucio.cfg."""
         files = {"tls_cert": str(self.files.directory / "tls.pem"), "tls_key": str(self.files.directory / "tls.key")}
         section = {"instance": self.wanted.name, "key": str(self.files.key), "listen": self.wanted.listen}
+        if self.wanted.publish_max is not None:
+            section["publish_max"] = str(self.wanted.publish_max)
         if self.wanted.public is not None:
             section["public"] = str(self.wanted.public).lower()
         if self.wanted.mirrors is not None:

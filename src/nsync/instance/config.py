@@ -83,6 +83,8 @@ class Settings:
     """How many organisations should hold each own public dataset; 0 for any number."""
     readers: Optional[ReadersPort] = None
     """Where the node of a sidecar answers readers; None if it does not."""
+    publish_max: int = 0
+    """How many files one change may newly share; 0 for any number."""
 
     @property
     def documents_copy(self) -> Path:
@@ -193,8 +195,14 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         ),
         "egress": egress_proxy(),
         "mirrors": mirrors_option.read(charter, me),
+        "publish_max": publish_max(),
         "copies_min": options.whole_number("copies_min", range(COPIES_MAX + 1)),
     }
+
+
+def publish_max() -> int:
+    """Reads how many files one change may newly share; 0 for any number. Raises ConfigError."""
+    return options.whole_number("publish_max", range(10**9 + 1))
 
 
 def egress_proxy() -> EgressProxy:

@@ -68,6 +68,7 @@ def bridge_of(settings: Settings) -> Bridge:
         private_metadata=settings.private_metadata,
         storage=settings.storage,
         mirrors=settings.mirrors,
+        publish_max=settings.publish_max,
     )
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)

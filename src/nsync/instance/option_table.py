@@ -71,6 +71,11 @@ OPTIONS = {
         " from. The maximum is 366 days.",
         default=str(HEARD_WITHIN_S),
     ),
+    "publish_max": ConfigOption(
+        "If this is 1 or more, a change that would share more new files is [held"
+        " back](shared_data.md#a-limit-on-large-publications). `nsync init` and `nsync join` write 1000000.",
+        default="0",
+    ),
     "copies_min": ConfigOption(
         "If this is 1 or more, `nsync status` reports your public datasets that have [fewer"
         " copies](copies.md#asking-for-a-number-of-copies).",

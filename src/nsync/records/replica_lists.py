@@ -48,7 +48,9 @@ class ReplicaLister:
     """Asks for replicas. `list_replicas` posts a body to Rucio's /replicas/list. A user at `site`
     reads its storage through the LAN."""
 
-    def __init__(self, list_replicas: Callable[[_Json], Iterable[_Json]], rses: RsesInRucio, site: Optional[str]) -> None:
+    def __init__(
+        self, list_replicas: Callable[[_Json], Iterable[_Json]], rses: RsesInRucio, site: Optional[str]
+    ) -> None:
         self._list_replicas = list_replicas
         self._rses = rses
         self._site = site

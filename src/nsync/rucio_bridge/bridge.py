@@ -25,7 +25,7 @@ from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rs
 from nsync.rucio_bridge.changed_fields import without_their_number
 from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.drain import withdraw
+from nsync.rucio_bridge.drain import publish_limit, withdraw
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
@@ -71,6 +71,7 @@ class Bridge:
         private_metadata: Optional[Sequence[str]] = None,
         storage: Optional[StorageSettings] = None,
         mirrors: Optional[Collection[str]] = None,
+        publish_max: int = 0,
     ) -> None:
         """Takes the engine that Rucio uses, and what the operator has configured.
 
@@ -82,6 +83,7 @@ class Bridge:
         - `private_metadata`: the keys that never leave; None for those that are in effect
         - `storage`: the settings for foreign RSEs; None for those that are in effect
         - `mirrors`: who may mirror public data; None leaves the grants as they are
+        - `publish_max`: how many files one change may newly share; 0 for any number
         """
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
@@ -96,6 +98,7 @@ class Bridge:
             audit_interval_s=audit_interval_s,
             private_metadata=private_metadata,
             storage=storage,
+            publish_max=publish_max,
         )
         self._applier = Applier(self._writer)
         self._commands = Commands(self.publisher, self._applier, self._writer)
@@ -129,7 +132,9 @@ class Bridge:
         bridge install' must have made the tables and triggers before.
         """
         with self.database.writing() as tx:
-            triggers.share(tx.connection, set(shared_scopes) | granted_scopes.shared(tx))
+            passing = publish_limit.passing_scopes(tx, shared_scopes, self.publisher.publish_max)
+            triggers.share(tx.connection, passing | granted_scopes.shared(tx))
+            publish_limit.request_review(tx)  # the limit may have changed
             self.publisher.keep_private(tx)
             if is_known := self.database.is_known(tx):
                 released_rows.note_if_new(tx.connection)

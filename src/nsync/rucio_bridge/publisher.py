@@ -22,6 +22,7 @@ from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan, Withdra
 from nsync.rucio_bridge.completeness import due, losses
 from nsync.rucio_bridge.database import Merging, RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy, outbox_is_empty
+from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.rucio_bridge.drain.withdraw import next_withdrawal
 from nsync.rucio_bridge.failures import UnpublishedChanges
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -65,6 +66,7 @@ class Publisher:
         audit_interval_s: float,
         private_metadata: Optional[Sequence[str]] = None,
         storage: Optional[StorageSettings] = None,
+        publish_max: int = 0,
     ) -> None:
         self._database = database
         self._writer = writer
@@ -77,6 +79,7 @@ class Publisher:
         self._rests_until_s = 0.0
         self._private_metadata = private_metadata
         self._storage = storage
+        self.publish_max = publish_max
         self.poll = None if polling is None else Poller(polling)
         """Finds changed rows where there are no triggers."""
         self.audit_interval_ms = int(audit_interval_s * 1000)
@@ -163,7 +166,9 @@ class Publisher:
         if shared_rses.is_renewal_requested(tx.connection):
             self.renew_shared_rses(tx)
             self._close_foreign_rses(tx, now_ms)
-        drain = Drain(tx, plan)
+        files_max = 0 if plan.returns_content else self.publish_max  # the operator has asked for an undo
+        limit = PublishLimit(tx, files_max, sees_whole_changes=self.poll is None and named_by is NamedBy.CAPTURE)
+        drain = Drain(tx, plan, limit)
         drained = drain.drain(named_by)
         failpoint("publish-drained")
         if drained is None:

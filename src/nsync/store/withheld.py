@@ -7,6 +7,7 @@ is removed.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from shlex import quote
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection, Row, delete, func, insert, select
@@ -21,6 +22,9 @@ from nsync.store.sql.query_cache import is_known_empty
 
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
 NO_HOME, NO_GRANT, REVOKED, REOPENED, WITHDRAWN = "no-home", "no-grant", "revoked", "reopened", "withdrawn"
+TOO_MANY = "too-many"
+"""What `[nsync] publish_max` holds back. These rows stay until `drain.publish_limit` removes
+them."""
 
 FIXES = {
     VALUE: "give it a value that can be shared. A key that need not be shared goes into [nsync] private_metadata",
@@ -39,6 +43,7 @@ FIXES = {
         "it is PUBLIC here, or in a shared collection: make it SUSPENDED, or detach it. Or share it again"
         " with 'nsync did withdraw --undo'"
     ),
+    TOO_MANY: "if they are meant to be public, run: {allow}. Otherwise undo the change in Rucio or in rucio.cfg",
 }
 """What to do, by the code of the reason."""
 
@@ -71,7 +76,12 @@ class Withheld(NamedTuple):
     @property
     def fix(self) -> str:
         """Says what the curator or the operator can do."""
-        return FIXES[self.code].format(scope=scope_of(self.did or self.fact))
+        return FIXES[self.code].format(scope=scope_of(self.did or self.fact), allow=self.allow_command)
+
+    @property
+    def allow_command(self) -> str:
+        """Returns the command that lets a scope or a DID with too many files pass."""
+        return f"nsync bridge allow {quote(str(self.did or scope_of(self.fact)))}"
 
     def as_json(self) -> dict[str, Optional[str]]:
         """Returns the row as `--json` prints it."""
@@ -132,10 +142,12 @@ def add(connection: Connection, found: Iterable[Withheld]) -> None:
         connection.execute(insert(schema.withheld), rows)
 
 
-def forget(connection: Connection, facts: Collection[Fact]) -> None:
-    """Deletes the rows of `facts`."""
+def forget(connection: Connection, facts: Collection[Fact], held_back: bool = False) -> None:
+    """Deletes rows of `facts`: with `held_back` those with the code TOO_MANY, otherwise the
+    others."""
+    has_code = _WITHHELD.code == TOO_MANY if held_back else _WITHHELD.code != TOO_MANY
     for keys in chunks(sorted(map(key_column, facts))):
-        connection.execute(delete(schema.withheld).where(is_among(connection, _WITHHELD.key, keys)))
+        connection.execute(delete(schema.withheld).where(has_code, is_among(connection, _WITHHELD.key, keys)))
 
 
 def _withheld(row: Row[Any]) -> Withheld:

@@ -7,8 +7,9 @@ import pytest
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedReplica, OpenDataValues
 from nsync.rucio_bridge.completeness import losses
+from nsync.rucio_bridge.drain import publish_limit
 from tests.support.bridge.importing import EOS, PUBLIC, ImportSite
-from tests.support.databases.instances import everything
+from tests.support.databases.instances import everything, settle
 
 pytestmark = pytest.mark.postgres
 
@@ -85,3 +86,18 @@ def test_states_follow_the_source_and_a_removal_arrives(site: ImportSite) -> Non
     assert not site.column(site.home, "nsync_imported_part", "item") and not site.column(
         site.home, "nsync_imported", "id"
     )
+
+
+def test_an_import_names_what_the_limit_holds_back(site: ImportSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nsync.instance.config.publish_max", lambda: 2)
+    monkeypatch.setattr(site.home.bridge.publisher, "publish_max", 2)
+    items = site.dataset("large", "f1", "f2", "f3"), site.dataset("small", "f4")
+    assert site.write(*items) == ["created too-many", "created"]
+    settle([site.home, site.peer])
+    assert site.peer.names(site.scope) == {"small", "f4"}
+    assert site.write(*items) == ["unchanged too-many", "unchanged"]
+    with site.home.bridge.database.writing_rucio() as tx:
+        publish_limit.allow(tx, site.did("large"))
+    assert site.write(*items) == ["unchanged", "unchanged"]
+    site.settle()
+    assert site.shared_rows(site.peer) == site.shared_rows(site.home)

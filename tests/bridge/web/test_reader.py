@@ -18,7 +18,7 @@ from werkzeug import Request, Response
 
 from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
 from nsync.client.filesystem import NsyncFileSystem
-from nsync.client.reader import account, did_of, suspension
+from nsync.client.reader import did_of, suspension
 from nsync.errors import NsyncError, TransportError
 from nsync.records import replica_lists, tree_paths
 from tests.support import cli
@@ -273,7 +273,9 @@ def test_one_request_tells_the_same_of_private_and_suspended_files_as_many(reade
         assert suspension(found) == suspension(record)
         if files is not None:
             assert requested == ["/nsync/lookup"] and files == list(reader.files(record))
-            seen.update([found["state"], found["home"] or "private"], (replica["rse"] for replica in files[0]["replicas"]))
+            seen.update(
+                [found["state"], found["home"] or "private"], (replica["rse"] for replica in files[0]["replicas"])
+            )
     assert {"PUBLIC", "SUSPENDED"} <= seen
     assert ("private" in seen) == ("SECRET" in seen) == (request.node.callspec.id == "user")
 

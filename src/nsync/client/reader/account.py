@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Optional
@@ -34,8 +34,8 @@ from nsync.client.reader.requesting import sentence_of
 from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ProtocolError
-from nsync.rucio_bridge.host import release
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio, files_in
+from nsync.rucio_bridge.host import release
 
 _SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
 """Where Rucio's client looks for its site, whose storage it reads through the LAN."""

@@ -74,8 +74,9 @@ class Reader:
         return self._source.search(searching.parameters(text, filters, name, scope, did_type, doi, record_id, facets))
 
     def counts(self, *terms: Any, **named_terms: Any) -> Json:
-        """Takes the arguments of `search`, and returns the number of `hits` and the `facets`. If they
-        are `capped`, all numbers are lower bounds. Raises TransportError if members are behind."""
+        """Takes the arguments of `search`, and returns the number of `hits` and the `facets`. If
+        they are `capped`, all numbers are lower bounds. Raises TransportError if members are
+        behind."""
         asked = searching.parameters(*terms, **named_terms)
         page = self._source.first_page({**asked, "counts": "true", "limit": 1})
         searching.log_notes(page, asked.get("text", ""))
@@ -148,7 +149,8 @@ class Reader:
         return self._opened
 
     def _look_up(self, what: str, files_max: int) -> tuple[Json, Optional[list[Json]]]:
-        """Returns a record for `nsync://`, and all its files if the same request has brought them."""
+        """Returns a record for `nsync://`, and all its files if the same request has brought
+        them."""
         source = self._source
         if not isinstance(source, PublicSource) and (record := source.look_up(wanted.parse(what), files_max)):
             return record, record.pop("files", None)

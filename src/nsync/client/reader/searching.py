@@ -19,14 +19,14 @@ _OPERATOR = re.compile(r'"|(?<!\S)(-\w|OR\s|NOT\s)')
 
 
 def parameters(
-        text: str = "",
-        filters: str = "",
-        name: str = "*",
-        scope: Optional[str] = None,
-        did_type: str = "all",
-        doi: Optional[str] = None,
-        record_id: Optional[int] = None,
-        facets: Optional[Mapping[str, str]] = None,
+    text: str = "",
+    filters: str = "",
+    name: str = "*",
+    scope: Optional[str] = None,
+    did_type: str = "all",
+    doi: Optional[str] = None,
+    record_id: Optional[int] = None,
+    facets: Optional[Mapping[str, str]] = None,
 ) -> Json:
     """Returns the parameters that have a value. Raises WrongRequest."""
     asked = {"text": text, "filters": filters, "name": name, "scope": scope, "type": did_type, "doi": doi}

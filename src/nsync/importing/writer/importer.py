@@ -41,7 +41,9 @@ from nsync.importing.writer.refusals import Refusals
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.importing.writer.rses import write_rses
 from nsync.importing.writer.writing import ImportWriter
+from nsync.instance import config
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_held_back
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store import schema
@@ -219,7 +221,21 @@ class _Import:
         writer.close()
         hidden = (report for item, report in zip(items, reports) if _is_suspended(item))
         prune.suspend(writer, [report for report in hidden if report.is_refused])  # that must not wait
+        self._note_held_back(items, reports)
         return reports
+
+    def _note_held_back(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> None:
+        """Notes the PUBLIC items that the node will not share because of `[nsync] publish_max`."""
+        files_max, large = config.publish_max(), {}
+        if not files_max:
+            return
+        for item, report in zip(items, reports):
+            if not report.is_refused and (report.files > files_max or item.did_type == fields.CONTAINER):
+                large[item.did] = report
+        public = {did for did, row in self._tx.rows.read_states(large).items() if row.opendata == fields.PUBLIC}
+        for did in PublishLimit(self._tx, files_max).above_limit(public):
+            held = as_held_back(did, files_max)
+            large[did].note(held.code, f"{held}; if they are meant to be public, run: {held.allow_command}")
 
     def _wishes(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> Iterator[tuple[int, Did, Wish]]:
         maker = WishMaker(self._tx)

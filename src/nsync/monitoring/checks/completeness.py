@@ -71,9 +71,20 @@ def outside_prefixes(subject: Subject) -> Iterator[Fault]:
     return _withheld(subject, [withheld.NO_HOME])
 
 
+def too_many(subject: Subject) -> Iterator[Fault]:
+    """Finds the scopes and DIDs that `[nsync] publish_max` holds back."""
+    count = withheld.count(subject.connection, [withheld.TOO_MANY])
+    if not count:
+        return
+    for row in islice(withheld.listing(subject.connection, [withheld.TOO_MANY], NAMED_MAX), NAMED_MAX):
+        yield Fault(f"{row}. Allow it only if they are meant to be public", row.allow_command)
+    if (more := count - NAMED_MAX) > 0:
+        yield Fault(f"{more} more are held back", things=more, is_rest=True)
+
+
 def withheld_values(subject: Subject) -> Iterator[Fault]:
     """Finds all else that cannot be shared."""
-    return _withheld(subject, [code for code in withheld.FIXES if code != withheld.NO_HOME])
+    return _withheld(subject, [code for code in withheld.FIXES if code not in (withheld.NO_HOME, withheld.TOO_MANY)])
 
 
 def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:

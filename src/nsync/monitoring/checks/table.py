@@ -244,6 +244,12 @@ _ROWS = (
                 "1 conflict", "{} conflicts",
                 fix="nsync conflict list", doctor="conflicts",
                 advice="A merge rule preferred one statement to another. Run `nsync conflict list`."),
+    HealthCheck("too-many", QUICK, completeness.too_many,
+                "1 large publication is held back", "{} large publications are held back",
+                fix="nsync did withheld", doctor="withheld",
+                advice="A scope or a DID has more new files than"
+                       " [`publish_max`](shared_data.md#a-limit-on-large-publications). If they are meant to be"
+                       " public, run `nsync bridge allow`."),
     HealthCheck("outside-prefixes", QUICK, completeness.outside_prefixes,
                 "public data are outside all prefixes",
                 fix="nsync did withheld", doctor="withheld",

@@ -159,6 +159,10 @@ class Troubles:
             causes.add(codes.WITHHELD, str(withheld_value), withheld_value.fix)
         return bool(found)
 
+    def is_held_back(self, did: Did) -> bool:
+        """Tells whether `[nsync] publish_max` holds back content of a DID."""
+        return any(row.code == withheld.TOO_MANY for row in self._withheld.get(did, ()))
+
     def add_fields(self, causes: Causes, did: Did, wrong: Sequence[str], lacks_json: bool) -> None:
         """Adds why these fields of a row are not the shared ones."""
         if reason := self._unwritten.get(did, {}).get(fields.RECORD):

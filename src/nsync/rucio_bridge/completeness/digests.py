@@ -119,7 +119,7 @@ class RowDigester:
                 wrong = [field for field in names if not agree(field, wanted.get(field), values.get(field))]
                 if identity != entry.identity:
                     wrong.append("size or checksum")
-                if wrong and not troubles.is_withheld(causes, did):
+                if (wrong or troubles.is_held_back(did)) and not troubles.is_withheld(causes, did):
                     troubles.add_fields(causes, did, wrong, isinstance(row, NoJsonEntry))
         return found
 

@@ -68,6 +68,8 @@ class Inspector:
         keeper = keeper_of(tx.charter, root, entry) if isinstance(entry, DidEntry) else None
         causes, home = Causes(), keeper or tx.me.name
         if not isinstance(entry, DidEntry) or not is_compared(entry):
+            if any(row.code == withheld.TOO_MANY for row in withheld.of(tx.connection, [root])):
+                return Inspected(None)  # peers are told the names of incomplete collections
             return Inspected(self._only_here(root).verdict(root, home, 0))
         waits = parked.coded_reasons(tx.connection, [root]).get(root)
         if row is None or (waits is not None and not parked.among(tx.session, [root], had_row=(True,))):

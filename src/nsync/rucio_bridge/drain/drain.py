@@ -43,6 +43,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.leaving import Leaving, as_withdrawn
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
+from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.rucio_bridge.drain.sharing import Sharing, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
@@ -78,10 +79,10 @@ class Drained(NamedTuple):
 class Drain:
     """Reads the outbox within one transaction."""
 
-    def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE) -> None:
+    def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE, limit: Optional[PublishLimit] = None) -> None:
         self._plan = plan
         self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
-        self.sharing = Sharing(tx, plan)
+        self.sharing = Sharing(tx, plan, limit)
         self._maker = StatementMaker(tx, self.sharing.scopes)
         self._leaving = Leaving(tx, self.sharing, plan)
         self._withheld = WithheldList(tx.connection)
@@ -141,6 +142,7 @@ class Drain:
         self._leaving.add_to(shared)
         runs.finish(shared)
         self._pass_private(captured, shared)
+        self.sharing.limit.review(captured)
         return shared
 
     def _compare(self, shared: FactSet) -> tuple[Iterator[bytes], dict[Key, Statement]]:

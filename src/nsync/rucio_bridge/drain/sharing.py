@@ -11,12 +11,13 @@ from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, did_of, ends_of
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, child_of, did_of, ends_of
 from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
+from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.rucio_bridge.tables.did_rows import DidState
 from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store import schema, withdrawn
@@ -31,7 +32,8 @@ _SHARED_SCOPES = select(schema.shared_scope.c.scope)
 class Sharing:
     """Decides within one transaction."""
 
-    def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE) -> None:
+    def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE, limit: Optional[PublishLimit] = None) -> None:
+        self.limit = limit or PublishLimit(tx)
         self._plan = plan
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
@@ -94,10 +96,12 @@ class Sharing:
     def in_public(self, collections: set[Did]) -> set[Did]:
         """Returns those of `collections` that share what is attached to them now: the catalogue
         shows them as PUBLIC, or in something PUBLIC."""
-        return self._in_public(collections, self.catalogue.entries(collections))
+        found = self._in_public(collections, self.catalogue.entries(collections))
+        self.limit.check_captured(found)
+        return found - self.limit.held
 
     def _in_public(self, dids: set[Did], shown: Mapping[Fact, Entry]) -> set[Did]:
-        return self._attachable(self._public(dids, shown) | self._inside_public(dids & shown.keys()))
+        return self._attachable(self._public(dids, shown) | self._inside_public(dids & shown.keys())) - self.limit.held
 
     @collector_paused()
     def _shared_of(self, facts: set[Fact], closure: FactSet) -> set[Fact]:
@@ -106,14 +110,14 @@ class Sharing:
         facts = facts.union(self.rows.links_of(dids, self._in_sheets), self.catalogue.packed.entries_of(dids))
         named = named_dids(facts)
         private = {did for did in named if did.scope not in self.scopes}
-        shared = named - private | self._shown(private) | closure.among(private)
+        shared = named - private | self._shown(private) | (closure.among(private) - self.limit.held)
         known_rses = self.catalogue.entries([fact for fact in facts if isinstance(fact, Rse)])
         return {fact for fact in facts | shared if self._is_shared(fact, shared, known_rses)}
 
     def _public_closure(self, facts: FactSet, again: Collection[Fact]) -> tuple[FactSet, set[Did]]:
         """Returns the DIDs in `facts` that became PUBLIC or came into something PUBLIC, and those
         of `again` that are PUBLIC, each with everything below it. Also returns the first ones."""
-        start, opened = FactSet(), set[Did]()
+        attached, opened, audited = FactSet(), set[Did](), set[Did]()
         for part in facts.parts():
             named = named_dids(part)
             shown, rows = self.catalogue.entries(named), self.rows.read_states(named)
@@ -125,8 +129,14 @@ class Sharing:
             within = self._in_public(set(fresh.values()), shown)
             # The outbox also names what was detached.
             there = self.rows.read([link for link, parent in fresh.items() if parent in within])
-            start.update(public.intersection(again) | {link.child for link in fresh if link in there})
-        start.update(opened)
+            attached.update(link for link in fresh if link in there)
+            audited |= public.intersection(again)
+        self.limit.check_attached(attached)  # first, so that a large child is held back, and not its parent
+        self.limit.check_published(opened | audited)
+        opened -= self.limit.held
+        start = FactSet(opened | audited)
+        for part in attached.parts():
+            start.update(child_of(link) for link in part if did_of(link) not in self.limit.held)
         if self.new_files is not None:
             for part in start.parts():
                 self.new_files.take_below(part, self._followed)
@@ -140,7 +150,7 @@ class Sharing:
             return self._followed(dids) - (set() if self.new_files is None else self.new_files.whole(dids))
 
         found, done = self.rows.with_content(start, through, self._in_sheets), set[Did]()
-        while reopened := found.among(self._reopened - done):
+        while reopened := found.among(self._reopened - done - self.limit.held):
             done |= reopened
             content = FactSet(link.child for link in self.rows.attached(reopened, since_closed=False))
             for part in self.rows.with_content(content, self._followed, self._in_sheets).parts():
@@ -150,7 +160,9 @@ class Sharing:
     def _followed(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` whose whole content is shared with them."""
         self._find_late(dids)
-        return self._attachable(dids).difference(self._reopened, self.withdrawn(dids), self._plan.without_content)
+        return self._attachable(dids).difference(
+            self._reopened, self.withdrawn(dids), self._plan.without_content, self.limit.held
+        )
 
     def _find_late(self, dids: set[Did]) -> None:
         reopened = self._attachable(self.rows.reopened(dids - self._reopened))
@@ -165,7 +177,10 @@ class Sharing:
         found: set[Did] = set()
         while frontier:
             frontier = {
-                child for did in frontier for child in held.get(did, ()) if Attachment(did, child) not in self.late
+                child
+                for did in frontier - self.limit.held
+                for child in held.get(did, ())
+                if Attachment(did, child) not in self.late
             }
             frontier -= found | self.withdrawn(frontier)
             found |= frontier

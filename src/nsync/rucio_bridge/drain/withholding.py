@@ -121,6 +121,7 @@ class WithheldList:
     def replace(self, facts: Collection[Fact], found: Collection[Withheld] = ()) -> None:
         """Stores `found` as all that is withheld of `facts`. Warns of what is new."""
         before = withheld.of(self._connection, facts) if self.codes else []
+        before = [row for row in before if row.code != withheld.TOO_MANY]
         if set(before) == set(found):
             return
         withheld.forget(self._connection, {withheld_value.fact for withheld_value in before})

@@ -20,6 +20,7 @@ from nsync.core.namespace.ops import Grant
 from nsync.errors import some_of
 from nsync.rucio_bridge.capture import granted_scopes, triggers
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.tables.visibility import Audience, Visibility
@@ -104,7 +105,8 @@ class GrantUpkeep:
     def _follow(self, shared_scopes: Sequence[str]) -> None:
         """Shares the scopes that were granted, and no longer those that were revoked."""
         with self._database.writing() as tx:
-            triggers.share(tx.connection, set(shared_scopes) | granted_scopes.shared(tx))
+            passing = publish_limit.passing_scopes(tx, shared_scopes, self._publisher.publish_max)
+            triggers.share(tx.connection, passing | granted_scopes.shared(tx))
             granted_scopes.audit_replicas(tx, granted_scopes.with_other_replica_grants(tx))
 
     def _settled(self, tx: RucioTransaction) -> frozenset[str]:
@@ -175,7 +177,8 @@ def _pairs(grants: Iterable[Grant]) -> str:
 def _has_other_grants(tx: RucioTransaction, shared_scopes: Sequence[str]) -> bool:
     """Tells whether this instance has got or lost a grant that it has not followed yet."""
     held = set(tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
-    return held != granted_scopes.shared(tx).union(shared_scopes) or bool(granted_scopes.with_other_replica_grants(tx))
+    passing = set(shared_scopes) - publish_limit.held_scopes(tx.connection)
+    return held != granted_scopes.shared(tx) | passing or bool(granted_scopes.with_other_replica_grants(tx))
 
 
 def _lacks_own_ops(tx: RucioTransaction) -> bool:

@@ -18,6 +18,7 @@ from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rs
 from nsync.rucio_bridge.changed_fields import without_their_number
 from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.checks import EntryChecks
@@ -72,7 +73,7 @@ class Commands:
     ) -> None:
         """Does what there is to do for about `ms_max`, and lets `inspect` read the result."""
         poll = self.publisher.poll
-        triggers.share(tx.connection, set(shared_scopes))
+        triggers.share(tx.connection, publish_limit.passing_scopes(tx, shared_scopes, self.publisher.publish_max))
         shared_rses.request_renewal(tx.connection)
         prerequisites.map_scopes(tx, scope_map)
         done: list[Applied] = []

@@ -1,0 +1,285 @@
+"""Holds back what would share more new files at once than `[nsync] publish_max` allows (ADR 46).
+
+Files are counted in Rucio's tables before anything is signed, and only up to the limit.
+
+    a new shared scope            is left out of the shared scopes
+    a DID that is not shared yet  stays private
+    a shared collection           stays shared, and shares no new content
+
+Each is a row of `store.withheld` with the code TOO_MANY. Only this module writes these rows.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections import Counter
+from collections.abc import Collection, Iterable
+from functools import cached_property
+from typing import Union
+
+from sqlalchemy import Connection, select, text
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Fact, Scope, child_of, did_of, ends_of
+from nsync.rucio_bridge.capture import polling, triggers, withdrawal_parts
+from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.lookup import external, internal, names_of
+from nsync.rucio_bridge.tables.visibility import as_in_nsync
+from nsync.store import schema, withheld
+from nsync.store.sql import named_values
+from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, has_row, same
+from nsync.store.sql.fact_set import FactSet
+from nsync.store.sql.queries import chunks, using_indexes
+from nsync.store.withheld import TOO_MANY, Withheld
+
+LOG = logging.getLogger(__name__)
+
+_ALLOWED = "allowed above publish_max"
+"""Names the stored list of what the operator has allowed, each as [SCOPE] or [SCOPE, NAME]."""
+_ROOTS = BoundRows("scope", "name")
+_WITH_MANY_LINKS = text(
+    f"SELECT a, b FROM nsync_outbox WHERE kind IN ('{ATTACHMENT}', '{CONSTITUENT}')"
+    " GROUP BY a, b HAVING count(*) > :most"
+)
+
+
+class PublishLimit:
+    """Decides within one transaction. With `files_max` 0 it holds back nothing more.
+
+    `sees_whole_changes` says that the outbox has all of each transaction of Rucio. That is so with
+    triggers, while polls and audits name the rows part by part.
+    """
+
+    def __init__(self, tx: RucioTransaction, files_max: int = 0, sees_whole_changes: bool = True) -> None:
+        self._tx = tx
+        self._files_max = files_max
+        self._sees_whole_changes = sees_whole_changes
+        self.held = {fact for fact in held_back(tx.connection) if isinstance(fact, Did)}
+        self._held_before = set(self.held)
+
+    def check_published(self, dids: set[Did]) -> None:
+        """Checks DIDs that are about to share all that is in them."""
+        self._hold(self.above_limit(dids - self.held))
+
+    def check_attached(self, links: FactSet) -> None:
+        """Checks the new children of public collections: first each alone, so that a large one does
+        not hold up the others, and then all of one collection together."""
+        if not self._files_max:
+            return
+        totals: Counter[Did] = Counter()
+        for part in links.parts():
+            counts = self._count({child_of(link) for link in part} - self.held)
+            self._hold({child for child, count in counts.items() if count > self._files_max})
+            for link in part:
+                if child_of(link) not in self.held:
+                    totals[did_of(link)] += counts.get(child_of(link), 0)
+        if self._sees_whole_changes:
+            self._check_new_children({parent for parent, total in totals.items() if total > self._files_max})
+        else:
+            self._check_new_children(set(totals))
+
+    def check_captured(self, parents: set[Did]) -> None:
+        """Checks public collections whose new files go from the outbox straight into sheets."""
+        if self._files_max and parents and self._sees_whole_changes:
+            rows = self._tx.connection.execute(_WITH_MANY_LINKS, {"most": self._files_max})
+            parents = parents & {Did(external(scope), name) for scope, name in rows}
+        self._check_new_children(parents)
+
+    def review(self, facts: FactSet) -> None:
+        """Lets go of the DIDs in `facts` that are no longer public, or no longer too large. The
+        next drain shares what there is to share of them."""
+        if not self._held_before:
+            return
+        named = facts.among(self._held_before)
+        if self._sees_whole_changes:  # an audit would count again for each part of the links
+            for part in facts.parts():
+                named |= self._held_before.intersection(end for fact in part for end in ends_of(fact))
+        rows, public = self._tx.rows, set()
+        for did in named:
+            states = rows.read_states({did, *rows.held_by([did])})
+            if any(state.opendata == fields.PUBLIC for state in states.values()):
+                public.add(did)
+        _let_go(self._tx, named - self.above_limit(public))
+
+    def above_limit(self, dids: set[Did], only_new_children: bool = False) -> set[Did]:
+        """Returns those of `dids` that have too many files which are not shared yet."""
+        return {did for did, count in self._count(dids, only_new_children).items() if count > self._files_max}
+
+    def _check_new_children(self, parents: set[Did]) -> None:
+        self._hold(self.above_limit(parents - self.held, only_new_children=True))
+
+    def _hold(self, dids: set[Did]) -> None:
+        self.held |= dids
+        _list(self._tx.connection, dids, self._files_max)
+
+    @cached_property
+    def _exempt(self) -> set[Did]:
+        """Returns what the operator has allowed, or is sharing again after a withdrawal."""
+        allowed = {Did(*names) for names in _allowed(self._tx.connection) if len(names) > 1}
+        return allowed | withdrawal_parts.waiting_for(self._tx.connection, withdrawal_parts.PUBLIC_AGAIN)
+
+    def _count(self, dids: set[Did], only_new_children: bool = False) -> dict[Did, int]:
+        """Counts the files that each DID would newly share, up to one more than the limit."""
+        if not self._files_max or not dids:
+            return {}
+        connection, counts = self._tx.connection, {}
+        query = text(_count_sql(self._tx, _ROOTS.sql(connection), only_new_children))
+        values = {"most": self._files_max + 1, "exempt": _as_json(self._exempt), "held": _as_json(self.held)}
+        with using_indexes(connection):
+            for some in chunks(sorted(dids - self._exempt), KEYS_MAX):
+                rows = connection.execute(query, {**values, **_ROOTS.values(connection, list(map(names_of, some)))})
+                counts.update({Did(external(scope), name): count for scope, name, count in rows})
+        return counts
+
+
+# ---- counting
+
+
+def _count_sql(tx: RucioTransaction, sql: KeyedSql, only_new_children: bool) -> str:
+    """Spells the count for each bound row `s`. The database ends a walk at the LIMIT.
+
+    A child that is held back counts only for a collection that is not shared yet. So a new
+    container waits for its large dataset, and a shared one goes on without it.
+    """
+    elements = "json_array_elements_text(CAST(:{} AS json))" if sql.is_postgresql else "json_each(:{})"
+    is_listed_in = f"c.child_scope || ':' || c.child_name IN (SELECT value FROM {elements})".format
+    conditions = [
+        f"NOT {has_row('nsync_withdrawn', 'w', same('w', 'scope', 'name', of='b'))}",
+        f"NOT {is_listed_in('exempt')}",
+        f"NOT ({is_listed_in('held')} AND {_is_shown_sql(tx, 's.scope', 's.name')})",
+    ]
+    if only_new_children:
+        is_root = same("b", "scope", "name", of="s")
+        conditions.append(f"NOT ({is_root} AND {_is_shown_sql(tx, 'c.child_scope', 'c.child_name')})")
+    is_followed, is_its_child = " AND ".join(conditions), same("c", "scope", "name", of="b")
+    child = "CAST(c.child_scope AS TEXT) AS scope, CAST(c.child_name AS TEXT) AS name"
+    steps = [  # a file can be an archive
+        (f"{child}, c.child_type = 'F'", f"contents c WHERE NOT b.is_file AND {is_its_child} AND {is_followed}"),
+        (f"{child}, TRUE", f"archive_contents c WHERE b.is_file AND {is_its_child} AND {is_followed}"),
+    ]
+    if sql.is_postgresql:  # it allows only one reference to `below`
+        children = " UNION ALL ".join(f"(SELECT {columns} FROM {source} OFFSET 0)" for columns, source in steps)
+        step = f"SELECT n.* FROM below b CROSS JOIN LATERAL ({children}) n"
+    else:
+        step = " UNION ".join(f"SELECT {columns} FROM below b CROSS JOIN {source}" for columns, source in steps)
+    return f"""
+        SELECT s.scope, s.name, (
+            WITH RECURSIVE below (scope, name, is_file) AS (
+                SELECT CAST(d.scope AS TEXT), CAST(d.name AS TEXT), d.did_type = 'F'
+                FROM dids d WHERE {same("d", "scope", "name", of="s")}
+                UNION {step}
+            )
+            SELECT count(*) FROM (SELECT 1 FROM below f WHERE f.is_file AND {_is_new_sql(tx)} LIMIT :most) counted
+        ) FROM {sql.rows}
+        """
+
+
+def _is_new_sql(tx: RucioTransaction) -> str:
+    """Spells the condition that the file `f` is neither shared, nor in a shared scope."""
+    is_in_shared_scope = has_row("nsync_shared_scope", "x", "x.scope = f.scope")
+    return f"NOT {is_in_shared_scope} AND NOT {_is_shown_sql(tx, 'f.scope', 'f.name')}"
+
+
+def _is_shown_sql(tx: RucioTransaction, scope: str, name: str) -> str:
+    scope, name = as_in_nsync(tx.session, scope, name)
+    return has_row("nsync_did", "e", f"e.scope = {scope} AND e.name = {name} AND e.type IS NOT NULL")
+
+
+def _as_json(dids: Iterable[Did]) -> str:
+    return json.dumps([":".join(names_of(did)) for did in dids])
+
+
+# ---- scopes
+
+
+def passing_scopes(tx: RucioTransaction, scopes: Iterable[str], files_max: int) -> set[str]:
+    """Returns those of the operator's `scopes` that may be shared, and lists the others as held
+    back."""
+    connection, wanted = tx.connection, set(scopes)
+    too_large = set()
+    if files_max:
+        allowed = _allowed(connection)
+        files = f"SELECT 1 FROM dids f WHERE f.scope = :scope AND f.did_type = 'F' AND {_is_new_sql(tx)}"
+        beyond = text(f"{files} LIMIT 1 OFFSET {files_max}")
+        for scope in wanted - _shared_scopes(connection):
+            if [scope] not in allowed and connection.execute(beyond, {"scope": internal(scope)}).first():
+                too_large.add(scope)
+    withheld.forget(connection, list(map(Scope, held_scopes(connection))), held_back=True)
+    _list(connection, map(Scope, too_large), files_max)
+    return wanted - too_large
+
+
+def held_scopes(connection: Connection) -> set[str]:
+    """Returns the scopes of `[nsync] shared_scopes` that are not shared."""
+    return {fact.scope for fact in held_back(connection) if isinstance(fact, Scope)}
+
+
+def _shared_scopes(connection: Connection) -> set[str]:
+    return set(connection.execute(select(schema.shared_scope.c.scope)).scalars())
+
+
+# ---- the lists
+
+
+def held_back(connection: Connection) -> set[Fact]:
+    """Returns the scopes and DIDs that wait for `allow`."""
+    if TOO_MANY not in withheld.codes(connection):
+        return set()
+    return {row.fact for row in withheld.listing(connection, [TOO_MANY])}
+
+
+def as_held_back(fact: Fact, files_max: int) -> Withheld:
+    """Returns the row that lists a scope or a DID."""
+    reason = f"it has more than {files_max:,} new files ([nsync] publish_max), so they are not shared"
+    return Withheld(fact, "", TOO_MANY, reason)
+
+
+def allow(tx: RucioTransaction, fact: Union[Scope, Did]) -> bool:
+    """Lets a scope pass from now on, or a DID with all that is held back in it. Tells whether
+    anything was held back."""
+    connection, held = tx.connection, held_back(tx.connection)
+    if isinstance(fact, Scope):
+        _add_allowed(connection, [[fact.scope]])
+        if fact in held:
+            withheld.forget(connection, [fact], held_back=True)
+            triggers.share(connection, _shared_scopes(connection) | {fact.scope})
+        return fact in held
+    passing = {did for did in held if isinstance(did, Did) and (did == fact or fact in tx.rows.held_by([did]))}
+    _add_allowed(connection, [[did.scope, did.name] for did in sorted({fact, *passing})])
+    _let_go(tx, passing)
+    request_review(tx)  # a container may have waited only for these
+    return bool(passing)
+
+
+def request_review(tx: RucioTransaction) -> None:
+    """Lets the next drain count again what is held back."""
+    polling.capture_again(tx.connection, held_back(tx.connection), tx.me.name)
+
+
+def _list(connection: Connection, facts: Iterable[Fact], files_max: int) -> None:
+    rows = [as_held_back(fact, files_max) for fact in sorted(facts)]
+    withheld.add(connection, rows)
+    for row in rows:
+        LOG.warning("held back: %s; %s", row, row.fix)
+
+
+def _let_go(tx: RucioTransaction, dids: Collection[Did]) -> None:
+    """Takes DIDs off the list, and captures what a drain needs to share them."""
+    withheld.forget(tx.connection, dids, held_back=True)
+    polling.capture_again(tx.connection, {*dids, *tx.rows.links_of(dids)}, tx.me.name)
+    # A drain follows a shared collection only from the PUBLIC ones above it.
+    shown = set(dids).intersection(tx.catalogue.entries(dids))
+    roots = sorted(shown.union(tx.rows.held_by(shown)))
+    polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None) for did in roots])
+
+
+def _allowed(connection: Connection) -> list[list[str]]:
+    return list(json.loads(named_values.read(connection, _ALLOWED) or b"[]"))
+
+
+def _add_allowed(connection: Connection, added: list[list[str]]) -> None:
+    allowed = _allowed(connection)
+    allowed += [names for names in added if names not in allowed]
+    named_values.write(connection, _ALLOWED, json.dumps(allowed).encode())
