@@ -123,6 +123,7 @@ paths:
                   next: &next {type: string, nullable: true, description: Null on the last page.}
                   notes: {type: array, items: {type: string}, description: Sentences on what was not searched for as it was typed. Show them.}
                   counts: {$ref: '#/components/schemas/counts'}
+                  tombstone: {$ref: '#/components/schemas/tombstone'}
         default: {$ref: '#/components/responses/error'}
   /nsync/record:
     get:
@@ -429,6 +430,17 @@ components:
                 description: The 50 commonest values.
                 items: {type: object, required: [value, hits], properties: {value: {type: string}, hits: {type: integer}}}
               more_values: {type: integer, description: How many rarer values are not listed.}
+    tombstone:
+      type: object
+      description: All that is public of a retracted record. A search has it only for its `doi` or `record_id`.
+      required: [scope, name, doi, reason, citation, datacite]
+      properties:
+        scope: {type: string}
+        name: {type: string}
+        doi: {type: string, nullable: true}
+        reason: {type: string, description: Plain text.}
+        citation: {type: string}
+        datacite: {type: object, description: The same citation in DataCite's JSON.}
     record:
       allOf:
         - {$ref: '#/components/schemas/summary'}
@@ -541,4 +553,6 @@ components:
         Retry-After: {schema: {type: integer}, description: After how many seconds a busy server can be queried again.}
       content:
         application/octet-stream: {schema: {type: string}}
+        application/json:  # 410 for a retracted record on the public paths; 404 if User-Agent begins with nsync/
+          schema: {type: object, required: [tombstone], properties: {tombstone: {$ref: '#/components/schemas/tombstone'}}}
         text/html: {schema: {type: string}}  # there is no such path

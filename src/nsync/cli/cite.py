@@ -11,6 +11,7 @@ from nsync import client
 from nsync.cli import param_types
 from nsync.cli.options import examples, from_option, json_option
 from nsync.cli.output import as_json, warn
+from nsync.client.reader.suspensions import suspended_sentence
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
@@ -50,7 +51,7 @@ def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) ->
         citations = {citation.did: citation for what in wanted for citation in client.cite(what, reader)}.values()
     for citation in citations:
         if citation.is_suspended:
-            warn(f"{citation.did} is SUSPENDED: its publisher has withdrawn it")
+            warn(suspended_sentence(citation.did, citation.tombstone))
         if citation.missing:
             warn(f"{citation.did} has no {', '.join(citation.missing)}; only its curator can add that")
     if json_:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Optional, Union
 
-from nsync.client.reader import DataNotFound, Reader, did_of, printable
+from nsync.client.reader import DataNotFound, Reader, did_of, printable, wanted
+from nsync.client.reader.errors import DataRetracted
 from nsync.records.citation import Citation
+from nsync.records.tombstones import citation_in
 
 
 def cite(what: Union[str, int], reader: Optional[Reader] = None) -> list[Citation]:
@@ -17,6 +19,15 @@ def cite(what: Union[str, int], reader: Optional[Reader] = None) -> list[Citatio
     if reader is None:
         with Reader() as own:
             return cite(what, own)
+    try:
+        return _citations(what, reader)
+    except DataRetracted as retracted:
+        if wanted.parse(str(what)).kind is wanted.WantedKind.PATTERN:  # other matches would be left out
+            raise
+        return [citation_in(retracted.tombstone)]
+
+
+def _citations(what: Union[str, int], reader: Reader) -> list[Citation]:
     found: dict[str, Citation] = {}
     for record in reader.records(what):
         if record["state"] is None:

@@ -12,7 +12,7 @@ from typing import Any, Optional
 
 from nsync.records import doi, forms, markup
 from nsync.records.authors import Creator, creators_of
-from nsync.records.description import RecordKeys, describe
+from nsync.records.description import RecordKeys, describe, tombstone_reason
 from nsync.records.relations import related_of
 
 TEXT_AUTHORS_MAX = 10
@@ -59,6 +59,8 @@ class Citation:
     """Counts the bytes of its files; None if they are not all known."""
     related: tuple[tuple[str, str, str], ...] = ()
     """For each related record DataCite's name of the relation, DOI or URL, and that identifier."""
+    tombstone: str = ""
+    """Why a SUSPENDED record was retracted."""
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Citation:
@@ -71,11 +73,12 @@ class Citation:
         said = describe(record.get("document"), record.get("metadata") or {})
         bare, (licence, licence_url) = markup.line(record.get("doi")), _licence(keys)
         years = (re.search(r"(?<![0-9])[12][0-9]{3}(?![0-9])", keys.line(key)) for key in ("date_published", "year"))
+        is_suspended = record.get("state") == "SUSPENDED"
         return cls(
             did=markup.line(f"{record['scope']}:{record['name']}"),
             doi=doi.parse(bare) or "",
             record_id=record.get("record_id"),
-            is_suspended=record.get("state") == "SUSPENDED",
+            is_suspended=is_suspended,
             title=said.title,
             subtitle=said.subtitle,
             creators=creators_of(keys),
@@ -89,6 +92,7 @@ class Citation:
             abstract=said.abstract,
             size=None if record.get("incomplete") or not record.get("length") else record.get("bytes"),
             related=_related(record),
+            tombstone=tombstone_reason(record.get("document")) if is_suspended else "",
         )
 
     @property

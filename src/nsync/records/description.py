@@ -82,6 +82,12 @@ def describe(document: Any, metadata: Mapping[str, Any]) -> Description:
     )
 
 
+def tombstone_reason(document: Any) -> str:
+    """Returns why a record was retracted, if its document says so in a text; otherwise nothing."""
+    reason = forms.as_object(document).get("tombstone")
+    return markup.line(reason) if isinstance(reason, str) else ""
+
+
 def _leaves(value: Any) -> list[Any]:
     """Returns the first values within lists and objects, in their order."""
     found = [value]

@@ -23,7 +23,7 @@ from itertools import islice
 from typing import NamedTuple, Optional, TypeVar, Union
 
 from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, why_unreadable
-from nsync.client.reader.errors import InvalidName, MembersBehind
+from nsync.client.reader.errors import DataRetracted, InvalidName, MembersBehind
 from nsync.client.reader.families import remarks_on
 from nsync.client.reader.shapes import Json, printable
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
@@ -204,6 +204,8 @@ class PathLookup:
     def _find_in_tree(self, path: TreePath) -> Known:
         try:
             root = self._named(path.record, FILES_AT_ONCE)
+        except DataRetracted:
+            raise
         except ABSENT as error:
             raise DataNotFound(f"{error}. After tree/, write each slash of a name or a DOI's suffix as %2F") from None
         except TransportError:  # storage may work while no member does

@@ -1,10 +1,22 @@
 """Defines what a `Reader` raises beside `TransportError`, which says to try again later."""
 
+from nsync.client.reader.shapes import Json, did_of, printable
 from nsync.errors import NsyncError, TransportError
 
 
 class DataNotFound(NsyncError):
     """Reports a DID, DOI, record id or pattern for which there are no data."""
+
+
+class DataRetracted(DataNotFound):
+    """Reports a record of which readers get only a tombstone."""
+
+    def __init__(self, tombstone: Json) -> None:
+        super().__init__(tombstone)
+        self.tombstone = tombstone
+
+    def __str__(self) -> str:
+        return printable(f"{did_of(self.tombstone)} was retracted by its publisher: {self.tombstone['reason']}")
 
 
 class WrongRequest(NsyncError):

@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl, urlencode
 
 from nsync.client.reader import pages, searching
 from nsync.client.reader.backlog import accept_if_closed, partial_list
-from nsync.client.reader.errors import DataNotFound, InvalidName, MembersBehind
+from nsync.client.reader.errors import DataNotFound, DataRetracted, InvalidName, MembersBehind
 from nsync.client.reader.members import Members
 from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
@@ -49,7 +49,7 @@ class PublicSource:
         if asked.get("doi") or asked.get("record_id") is not None:  # one record is all that there is
             try:
                 return iter(self._found(query, must_be_whole=False))
-            except DataNotFound:  # it was just withdrawn
+            except DataNotFound:  # it was retracted, or just withdrawn
                 return iter(())
         try:
             return self._listed("records", query, must_be_whole=True)
@@ -102,6 +102,8 @@ class PublicSource:
         query = query_of(named(did))
         try:
             return self._members.ask("record", query, must_be_whole=must_be_whole)
+        except DataRetracted:
+            raise
         except DataNotFound:
             if found := self._members.ask_home("record", query, lambda record: [record]):
                 return found
@@ -112,5 +114,7 @@ class PublicSource:
             return self._members.ask(route, f"{query}&{urlencode({'after': after})}", is_known, must_be_whole)
 
         first = self._members.ask(route, query, is_known, must_be_whole)
+        if route == "records" and "tombstone" in first:
+            raise DataRetracted(first["tombstone"])
         searching.log_notes(first, dict(parse_qsl(query)).get("text", ""))
         return pages.items(first, route, following)

@@ -17,7 +17,7 @@ from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[imp
 
 from nsync import net
 from nsync.client.reader import shapes
-from nsync.client.reader.errors import DataNotFound, WrongRequest
+from nsync.client.reader.errors import DataNotFound, DataRetracted, WrongRequest
 from nsync.client.reader.shapes import Json, printable
 from nsync.net import HttpPolicy
 
@@ -159,8 +159,12 @@ def _refusal(answer: Any, said: Json, route: str) -> Exception:
     status = answer.status_code
     kind, text = (said.get(key) or answer.headers.get(key) for key in ("ExceptionClass", "ExceptionMessage"))
     sentence = sentence_of(str(text or answer.reason))
-    if status == 404 and kind == "DataIdentifierNotFound" and route in ("record", "files", "content"):
-        return DataNotFound(sentence)
+    if status in (404, 410) and kind == "DataIdentifierNotFound" and route in ("record", "files", "content"):
+        try:
+            shapes.check(said, {"tombstone": shapes.TOMBSTONE})
+        except ValueError:
+            return DataNotFound(sentence)
+        return DataRetracted(said["tombstone"])
     if status == 400 and kind in ("InvalidObject", "DIDFilterSyntaxError", "UnsupportedOperation"):
         return WrongRequest(sentence)
     if status == 408 and kind:

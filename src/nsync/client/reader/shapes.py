@@ -43,9 +43,10 @@ COUNTS = {
     "capped": bool,
     "facets": [{"name": str, "values": [{"value": str, "hits": int}], "more_values": int}],
 }
+TOMBSTONE = {**_DID, "doi": _TEXT, "reason": str, "datacite": dict}
 ANSWERS: dict[str, Json] = {
     "instances": {"instances": [{"name": str, "rucio": _TEXT, "me": bool}]},
-    "records": {"records": [SUMMARY], "next": _TEXT},
+    "records": {"records": [SUMMARY], "next": _TEXT, "tombstone?": TOMBSTONE},
     "record": {**RECORD, "file?": FILE},
     "lookup": {"record?": {**RECORD, "files?": [FILE]}},
     "files": {"files": [FILE], "next": _TEXT},

@@ -8,6 +8,7 @@ from typing import Optional
 from nsync.client.reader.errors import DataSuspended
 from nsync.client.reader.shapes import Json, did_of, printable
 from nsync.errors import some_of
+from nsync.records.description import tombstone_reason
 
 log = logging.getLogger("nsync.client")
 
@@ -15,12 +16,18 @@ log = logging.getLogger("nsync.client")
 def suspension(record: Json) -> Optional[str]:
     """Returns a sentence if a record is SUSPENDED, or holds data that are."""
     if record["state"] == "SUSPENDED":
-        return printable(f"{did_of(record)} is SUSPENDED: its publisher has withdrawn it")
+        return suspended_sentence(did_of(record), tombstone_reason(record.get("document")))
     if inside := list(map(did_of, record["suspended"])):
         return printable(
             f"{did_of(record)} holds SUSPENDED data, which their publisher has withdrawn: {some_of(inside)}"
         )
     return None
+
+
+def suspended_sentence(did: str, reason: str) -> str:
+    """Says that a record is SUSPENDED, with the reason of its tombstone if it has one."""
+    sentence = f"{did} is SUSPENDED: its publisher has withdrawn it"
+    return printable(f"{sentence} (reason: {reason})" if reason else sentence)
 
 
 def check_suspension(record: Json, is_allowed: bool, how: str = "--allow-suspended") -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import time
 from collections.abc import Iterator
@@ -32,7 +33,7 @@ from nsync.web.guests.request_filter import refusal, retry_after
 from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
 from nsync.web.public.recent_pages import RecentPages
-from nsync.web.public.view import QUERY_S_MAX, PublicView
+from nsync.web.public.view import QUERY_S_MAX, PublicView, RecordGone
 
 LOG = logging.getLogger(__name__)
 
@@ -94,6 +95,8 @@ def _admitted(view: Callable[[], flask.Response], recent: Optional[RecentPages])
         turns.begin_reader()
         check_values()
         return view()
+    except RecordGone as gone:
+        return _gone(gone)
     except OverLimit as error:
         raise _Refused(429, ServiceUnavailable(str(error))) from error
     except RucioException as error:
@@ -102,6 +105,16 @@ def _admitted(view: Callable[[], flask.Response], recent: Optional[RecentPages])
         raise _Refused(_STATUS[type(error)], error) from error
     except (ConfigError, DBAPIError, TimeoutError) as error:
         raise _not_ready(error) from error
+
+
+def _gone(gone: RecordGone) -> flask.Response:
+    """Returns a tombstone as JSON. nsync's clients get it with 404: after 410, released ones would
+    go on to a member that has not applied the suspension yet."""
+    is_nsync = flask.request.headers.get("User-Agent", "").partition("/")[0] == "nsync"
+    response = refusal(404 if is_nsync else 410, DataIdentifierNotFound(gone.args[0]))
+    response.set_data(json.dumps({**json.loads(response.get_data()), "tombstone": gone.tombstone}))
+    response.content_type = "application/json"
+    return response
 
 
 def _made_or_copied(view: Callable[[], flask.Response], recent: RecentPages) -> flask.Response:
@@ -140,6 +153,7 @@ def _not_ready(error: Exception) -> _Refused:
 
 def _cached(response: flask.Response) -> flask.Response:
     if response.status_code != 200:
+        response.headers.setdefault("Cache-Control", "no-store")  # browsers would keep a 410 for ever
         return response
     response.headers["Cache-Control"] = f"public, max-age={CACHE_S}"
     response.add_etag()

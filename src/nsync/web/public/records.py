@@ -21,7 +21,7 @@ from nsync.records.facets import FACETS
 from nsync.records.search_text import SearchText
 from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables.metadata import DIDS
-from nsync.rucio_bridge.tables.visibility import Finds, as_in_rucio, is_parked
+from nsync.rucio_bridge.tables.visibility import Audience, Finds, as_in_rucio, is_parked
 from nsync.store import schema
 from nsync.store.records import counts, ranking, rows
 from nsync.store.sql.name_patterns import matches
@@ -94,6 +94,8 @@ def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
         "next": following and str(following),
         "notes": notes,
     }
+    if not found and view.audience is Audience.READER and (tombstone := _tombstone(view, args)):
+        answer["tombstone"] = tombstone
     if args.get("counts") == "true":
         is_narrowed = any(map(args.get, ("text", "filters", *FACET_PARAMETERS)))
         hits = matching.where(ranking.has_text(connection, asked))
@@ -161,6 +163,20 @@ def _with_doi(view: PublicView, query: Select[Any], pasted: str) -> Select[Any]:
     """Narrows a query to the first reading of a DOI that a record has."""
     *first, last = [query.where(_ROW.doi_key == key) for key in doi.keys(pasted)]
     return next((narrowed for narrowed in first if _finds(view, narrowed)), last)
+
+
+def _tombstone(view: PublicView, args: Mapping[str, str]) -> Optional[dict[str, Any]]:
+    """Returns the tombstone at the DOI or the record id of a search. Its other terms are not
+    compared, since that would tell what the hidden document has."""
+    is_named: ColumnElement[bool]
+    if args.get("doi"):
+        is_named = _ROW.doi_key.in_(doi.keys(args["doi"]))
+    elif args.get("record_id"):
+        is_named = _ROW.record_id == int(args["record_id"])
+    else:
+        return None
+    named = view.session.execute(select(_ROW.scope, _ROW.name).where(is_named).order_by(_ROW.id)).all()
+    return next(filter(None, (view.tombstone(Did(*row)) for row in named)), None)
 
 
 def _finds(view: PublicView, query: Select[Any]) -> bool:

@@ -11,9 +11,11 @@ from rucio.common.exception import DataIdentifierNotFound
 from sqlalchemy import Result, text
 from sqlalchemy.orm import Session
 
+from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter
-from nsync.core.namespace.fields import DATASET
+from nsync.core.namespace.fields import DATASET, SUSPENDED
 from nsync.core.namespace.keys import Did
+from nsync.records.tombstones import tombstone_of
 from nsync.rucio_bridge.completeness.verdicts import current_sums
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums
@@ -21,10 +23,19 @@ from nsync.rucio_bridge.tables.lookup import external, internal
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.records.rows import document_of, metadata_of
 
 QUERY_S_MAX = 15
 """How long PostgreSQL works on one query about a collection, and how long a request reads files
 that the node has not summed up yet. A search has the shorter time of guests."""
+
+
+class RecordGone(DataIdentifierNotFound):  # type: ignore[misc]  # Rucio has no types
+    """Tells a reader of a retracted record."""
+
+    def __init__(self, tombstone: dict[str, Any]) -> None:
+        super().__init__(f"{tombstone['scope']}:{tombstone['name']} was retracted by its publisher")
+        self.tombstone = tombstone
 
 
 class PublicView:
@@ -85,8 +96,20 @@ class PublicView:
         if did in found:
             return found[did]
         if self.audience is Audience.READER:
+            if tombstone := self.tombstone(did):
+                raise RecordGone(tombstone)
             raise DataIdentifierNotFound(f"{scope}:{name} is not among the public open data at {self.me}")
         raise DataIdentifierNotFound(f"{scope}:{name} is not in the shared namespace at {self.me}")
+
+    def tombstone(self, did: Did) -> Optional[dict[str, Any]]:
+        """Returns the tombstone of a shared record that is SUSPENDED itself, if it has one."""
+        found = Visibility(self.session, Audience.GUEST).above(did.scope, [did.name]).get(did)
+        if found is None or not found.is_record or found.state != SUSPENDED:
+            return None
+        entry = self.catalogue.entries([did])[did]
+        assert isinstance(entry, DidEntry), "what is shared has an entry"
+        said = {"doi": entry.doi, "document": document_of(entry), "metadata": metadata_of(entry)}
+        return tombstone_of({**self.named(did), "state": SUSPENDED, **said})
 
     def query(self, sql: str, did: Did, values: Optional[Mapping[str, Any]] = None) -> Result[Any]:
         """Runs a query in which `:scope` and `:name` stand for `did` in Rucio's columns."""

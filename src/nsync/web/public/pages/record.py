@@ -19,9 +19,10 @@ from nsync.records.description import LINES_MAX, RecordKeys
 from nsync.records.markup import Paragraph, Phrase
 from nsync.records.relations import HEADINGS, PART
 from nsync.records.schema_org import as_schema_org
+from nsync.records.tombstones import citation_in
 from nsync.web.public import access, addresses, files, records
 from nsync.web.public.pages.rendering import grouped, render, search_link
-from nsync.web.public.view import PublicView
+from nsync.web.public.view import PublicView, RecordGone
 
 FILES_PER_PAGE = 50
 """Limits the files of a page. Who wants all of them takes `nsync files`."""
@@ -59,7 +60,10 @@ def show() -> flask.Response:
     if "cite" in args and args["cite"] not in _DOWNLOADS:
         raise InvalidObject(f"cite should be {' or '.join(_DOWNLOADS)}")
     with access.viewing() as view:
-        record = records.record(view, *_asked(view, args))
+        try:
+            record = records.record(view, *_asked(view, args))
+        except RecordGone as gone:
+            return _tombstone_page(view, citation_in(gone.tombstone))
         cited = records.record(view, **record["within"][0]) if record["within"] else record
         citation = Citation.of(cited)
         if "cite" in args:
@@ -92,12 +96,20 @@ def show() -> flask.Response:
     )
 
 
+def _tombstone_page(view: PublicView, citation: Citation) -> flask.Response:
+    formats = {"text_citation": as_text(citation), "bibtex": as_bibtex(citation)}
+    return render("tombstone.html", 410, federation=view.charter.name, me=view.me, citation=citation, **formats)
+
+
 def _asked(view: PublicView, args: Mapping[str, str]) -> tuple[str, str]:
     if args.get("scope") and args.get("name"):
         return args["scope"], args["name"]
     if not args.get("doi", "").strip():
         raise InvalidObject("name the record with the parameters scope and name, or with doi")
-    for found in records.search(view, {"doi": args["doi"], "limit": "1"})["records"]:
+    page = records.search(view, {"doi": args["doi"], "limit": "1"})
+    if "tombstone" in page:
+        raise RecordGone(page["tombstone"])
+    for found in page["records"]:
         return found["scope"], found["name"]
     raise DataIdentifierNotFound(f"no public record at {view.me} has the DOI {args['doi']}")
 

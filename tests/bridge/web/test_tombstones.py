@@ -1,0 +1,126 @@
+"""Tests that a SUSPENDED record shows its citation and a reason only if its document asks for
+it."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
+
+from nsync.client import Reader, cite
+from nsync.client.reader import suspension
+from nsync.core.namespace.keys import Did
+from nsync.records.tombstones import tombstone_of
+from nsync.rucio_bridge.operations import withdrawing
+from tests.bridge.whole.conftest import pair, prepared_pair  # noqa: F401 - fixtures
+from tests.support import cli, released
+from tests.support.bridge.curating import set_open_data
+from tests.support.databases.instances import settle
+from tests.support.web.guest_server import listening, serving
+
+pytestmark = pytest.mark.postgres
+
+RUN, DOI = Did("atlas.private", "run"), "10.5072/ATLAS.RUN"
+NAMED = "scope=atlas.private&name=run"
+REASON = "Wrong <script>alert(1)</script> calibration"
+DOCUMENT = {
+    "title": "Two muons",
+    "collaboration": "ATLAS Collaboration",
+    "authors": ["Curie, Marie"],
+    "year": 2026,
+    "publisher": "CERN",
+    "tombstone": REASON,
+    "files": [{"uri": "root://secret/a.root"}],
+    **dict.fromkeys(("abstract", "keywords", "subtitle", "license", "other"), "secret"),
+}
+CITED = f"ATLAS Collaboration; Curie, Marie (2026). Two muons. CERN. https://doi.org/{DOI} [SUSPENDED"
+
+
+@pytest.fixture
+def retracted(pair, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    pair[0].publish_dataset(RUN.scope, RUN.name, files=1, doi=DOI)
+    settle(pair)
+    set_open_data(pair[0], RUN, meta=DOCUMENT, state=OpenDataDIDState.SUSPENDED)
+    settle(pair)
+    return pair
+
+
+def statuses(members):
+    found = set()
+    for member in members:
+        with serving(member) as server:
+            found.update(
+                server.get(f"/nsync/public/{path}").status_code for path in (f"page?doi={DOI}", f"record?{NAMED}")
+            )
+    return found
+
+
+def test_each_member_shows_the_citation_and_the_reason_and_nothing_else(retracted):
+    for member in retracted:
+        with serving(member) as server:
+            for path in (
+                f"page?doi={DOI.lower()}",
+                *(f"{route}?{NAMED}" for route in ("page", "record", "files", "content")),
+            ):
+                answer = server.get(f"/nsync/public/{path}")
+                assert (answer.status_code, answer.headers["Cache-Control"]) == (410, "no-store")
+                assert CITED in answer.text and "secret" not in answer.text and "run.f0" not in answer.text
+                if path.startswith("page"):
+                    assert "Wrong &lt;script&gt;" in answer.text and "<script" not in answer.text
+                else:
+                    assert answer.json["tombstone"]["reason"] == REASON
+            assert server.get(f"/nsync/public/record?{NAMED}.f0").status_code == 404
+            assert server.get(f"/nsync/public/records?doi={DOI}").json["records"] == []
+            for path in ("records", "records?text=muons", f"records?{NAMED}", "?text=muons", "sitemap.xml?part=0"):
+                answer = server.get(f"/nsync/public/{path}")
+                assert answer.status_code == 200 and RUN.scope not in answer.text
+
+
+def test_a_tombstone_needs_the_key_the_suspension_and_a_shared_record(retracted):
+    atlas = retracted[0]
+    for change, status in [
+        ({"meta": {"title": "Two muons"}}, 404),
+        ({"meta": DOCUMENT, "state": OpenDataDIDState.PUBLIC}, 200),
+        ({"state": OpenDataDIDState.SUSPENDED}, 410),
+    ]:
+        set_open_data(atlas, RUN, **change)
+        settle(retracted)
+        assert statuses(retracted) == {status}
+    withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, RUN, atlas.now_ms)
+    settle(retracted)
+    assert statuses(retracted) == {404}
+
+
+@pytest.mark.parametrize("value", [None, True, 1, " ", ["why"], {"title": "as in InvenioRDM"}])
+def test_only_a_text_is_a_reason(value):
+    assert tombstone_of({"scope": "s", "name": "n", "state": "SUSPENDED", "document": {"tombstone": value}}) is None
+
+
+def test_an_account_is_told_the_reason_as_printable_text():
+    said = suspension({"scope": "s", "name": "n", "state": "SUSPENDED", "document": {"tombstone": "Wrong\x1b[2J"}})
+    assert "Wrong" in said and said.isprintable()
+
+
+RELEASED_READER = """
+import sys
+from nsync.client import DataNotFound, Reader
+for what in sys.argv[2:]:
+    try:
+        Reader(sys.argv[1]).record(what)
+    except DataNotFound:
+        print("absent")
+"""
+
+
+def test_commands_give_the_reason_and_released_clients_find_nothing(retracted, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with serving(retracted[1]), listening() as url, Reader(url) as reader:
+        for what in (DOI, str(RUN)):
+            cited = cli.run("cite", "--from", url, what)
+            assert cited.returncode == 0 and cited.stdout.startswith(CITED) and REASON in cited.stderr
+            for command in ("download", "files"):
+                refused = cli.run(command, "--from", url, what)
+                assert refused.returncode == 1 and REASON in refused.stderr
+        assert cite(DOI, reader)[0].tombstone == REASON and list(reader.search(doi=DOI)) == []
+        for commit in ("f882d60", "7a2bc27c"):
+            assert released.python(commit, RELEASED_READER, url, DOI, RUN).split() == ["absent", "absent"]
