@@ -168,6 +168,7 @@ class Publisher:
             self._close_foreign_rses(tx, now_ms)
         files_max = 0 if plan.returns_content else self.publish_max  # the operator has asked for an undo
         limit = PublishLimit(tx, files_max, sees_whole_changes=self.poll is None and named_by is NamedBy.CAPTURE)
+        limit.review()
         drain = Drain(tx, plan, limit)
         drained = drain.drain(named_by)
         failpoint("publish-drained")

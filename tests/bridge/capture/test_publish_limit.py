@@ -27,9 +27,9 @@ def pair(either):
     return either[:2]
 
 
-def restart(at, *scopes, limit=LIMIT):
+def restart(at, *scopes, limit=LIMIT, bulk=1000):
     at.bridge = Bridge(
-        at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, bulk=3, publish_max=limit
+        at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, bulk=bulk, publish_max=limit
     )
     at.bridge.share(["atlas.shared", at.name, *scopes])
 
@@ -84,7 +84,7 @@ def test_no_op_names_a_large_publication_until_it_is_allowed_and_all_else_goes_o
     audited(pair)
     assert_held(pair, SECRET)
     summary = status(atlas, pair)
-    named = [(problem.code, problem.fix) for problem in summary.problems if "secret" in problem.text]
+    named = [(problem.code, problem.command) for problem in summary.problems if "secret" in problem.text]
     assert named == [("too-many", "nsync bridge allow atlas.private:secret")]
     with atlas.bridge.database.reading() as tx:
         assert "too-many" in {kind.code for kind in overview.group_problems(tx, summary).groups}
@@ -109,7 +109,7 @@ def test_a_large_scope_is_left_out_but_its_open_data_are_not(pair):
         audited(pair)
         assert_held(pair, Scope(SCOPE))
     assert "open" in cms.names(SCOPE)
-    assert f"nsync bridge allow {SCOPE}" in [problem.fix for problem in status(atlas, pair).problems]
+    assert f"nsync bridge allow {SCOPE}" in [problem.command for problem in status(atlas, pair).problems]
     restart(atlas)
     assert_held(pair)
     restart(atlas, SCOPE)
@@ -117,6 +117,7 @@ def test_a_large_scope_is_left_out_but_its_open_data_are_not(pair):
     assert cms.names(SCOPE) == atlas.names(SCOPE)
 
 
+@pytest.mark.long
 def test_a_container_counts_all_its_files_and_one_command_lets_them_pass(pair):
     atlas, cms = pair
     atlas.publish_dataset(SCOPE, "secret", files=LIMIT + 1)
@@ -150,7 +151,15 @@ def test_datasets_that_are_attached_to_a_public_container_are_counted(pair, size
     assert causes(pair, BOX) == ["", ""] and cms.names(SCOPE) == atlas.names(SCOPE)
 
 
-@pytest.mark.parametrize(("found_by", "count"), [("trigger", 5), ("trigger", 33), ("audit", 5), ("poll", 5)])
+@pytest.mark.parametrize(
+    ("found_by", "count"),
+    [
+        pytest.param("trigger", 5, marks=pytest.mark.long),
+        ("trigger", 33),
+        pytest.param("audit", 5, marks=pytest.mark.long),
+        ("poll", 5),
+    ],
+)
 def test_files_that_are_attached_within_open_data_are_counted_whole(pair, found_by, count):
     atlas, cms = pair
     add_dataset(atlas, "open", 1)
@@ -165,6 +174,7 @@ def test_files_that_are_attached_within_open_data_are_counted_whole(pair, found_
         held.append(SECRET)
     fill(atlas, "open", "secret.more", count)
     if found_by == "audit":
+        restart(atlas, bulk=LIMIT - 1)
         atlas.edit("DELETE FROM nsync_outbox")
     elif found_by == "poll":
         work(atlas)

@@ -258,6 +258,7 @@ def test_one_request_opens_a_file_with_an_account_in_each_spelling(reader, fs, r
     assert reader._look_up(text(WHOLE), 1000) == (reader.record(text(WHOLE)), list(reader.files(text(WHOLE))))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reader", ["guest", "user"], indirect=True)
 def test_one_request_tells_the_same_of_private_and_suspended_files_as_many(reader, requested, request):
     seen = set()

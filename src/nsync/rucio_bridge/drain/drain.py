@@ -142,7 +142,6 @@ class Drain:
         self._leaving.add_to(shared)
         runs.finish(shared)
         self._pass_private(captured, shared)
-        self.sharing.limit.review(captured)
         return shared
 
     def _compare(self, shared: FactSet) -> tuple[Iterator[bytes], dict[Key, Statement]]:

@@ -21,15 +21,15 @@ from typing import Union
 from sqlalchemy import Connection, select, text
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Scope, child_of, did_of, ends_of
+from nsync.core.namespace.keys import Did, Fact, Scope, child_of, did_of
 from nsync.rucio_bridge.capture import polling, triggers, withdrawal_parts
-from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT
+from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, internal, names_of
 from nsync.rucio_bridge.tables.visibility import as_in_nsync
 from nsync.store import schema, withheld
 from nsync.store.sql import named_values
-from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, has_row, same
+from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, has_row, is_among, same
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import chunks, using_indexes
 from nsync.store.withheld import TOO_MANY, Withheld
@@ -57,7 +57,6 @@ class PublishLimit:
         self._files_max = files_max
         self._sees_whole_changes = sees_whole_changes
         self.held = {fact for fact in held_back(tx.connection) if isinstance(fact, Did)}
-        self._held_before = set(self.held)
 
     def check_published(self, dids: set[Did]) -> None:
         """Checks DIDs that are about to share all that is in them."""
@@ -87,25 +86,34 @@ class PublishLimit:
             parents = parents & {Did(external(scope), name) for scope, name in rows}
         self._check_new_children(parents)
 
-    def review(self, facts: FactSet) -> None:
-        """Lets go of the DIDs in `facts` that are no longer public, or no longer too large. The
-        next drain shares what there is to share of them."""
-        if not self._held_before:
+    def review(self) -> None:
+        """Lets go of the DIDs that the outbox names, and that are no longer public or no longer too
+        large. Call it before the drain, which shares what there is to share of them."""
+        if not self.held:
             return
-        named = facts.among(self._held_before)
-        if self._sees_whole_changes:  # an audit would count again for each part of the links
-            for part in facts.parts():
-                named |= self._held_before.intersection(end for fact in part for end in ends_of(fact))
+        named = self._held_in_outbox()
         rows, public = self._tx.rows, set()
         for did in named:
             states = rows.read_states({did, *rows.held_by([did])})
             if any(state.opendata == fields.PUBLIC for state in states.values()):
                 public.add(did)
-        _let_go(self._tx, named - self.above_limit(public))
+        passing = named - self.above_limit(public)
+        self.held -= passing
+        _let_go(self._tx, passing)
 
     def above_limit(self, dids: set[Did], only_new_children: bool = False) -> set[Did]:
         """Returns those of `dids` that have too many files which are not shared yet."""
         return {did for did, count in self._count(dids, only_new_children).items() if count > self._files_max}
+
+    def _held_in_outbox(self) -> set[Did]:
+        row, connection = schema.outbox.c, self._tx.connection
+        # With its links, an audit would count a collection again in each of its parts.
+        kinds = (DID, ATTACHMENT) if self._sees_whole_changes else (DID,)
+        names, found = sorted({did.name for did in self.held}), set[Did]()
+        for scope, name in ((row.a, row.b), (row.c, row.d)):
+            query = select(scope, name).distinct().where(row.kind.in_(kinds), is_among(connection, name, names))
+            found.update(Did(external(its_scope), its_name) for its_scope, its_name in connection.execute(query))
+        return found & self.held
 
     def _check_new_children(self, parents: set[Did]) -> None:
         self._hold(self.above_limit(parents - self.held, only_new_children=True))
