@@ -13,7 +13,8 @@ from rucio.common.config import get_config
 from rucio.common.exception import DataIdentifierNotFound, RucioException
 from rucio.db.sqla import models
 from rucio.db.sqla.session import get_engine
-from sqlalchemy import update
+from sqlalchemy import delete, insert, update
+from rucio.db.sqla.constants import OpenDataDIDState
 from werkzeug import Request, Response
 
 from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
@@ -22,6 +23,7 @@ from nsync.client.reader import did_of, suspension
 from nsync.errors import NsyncError, TransportError
 from nsync.records import replica_lists, tree_paths
 from tests.support import cli
+from tests.support.bridge.curating import key
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.web.guest_server import application, guest_token, listening, serving, tell_of_node
@@ -233,6 +235,9 @@ def test_an_account_notices_a_list_that_is_shorter_than_its_record(reader):
 # ---- the requests that open a file
 
 
+READABLE = next(file for file in WORLD.files(WHOLE) if {"SE", "OTHER"}.intersection(WORLD.dids[file].rses))
+
+
 @pytest.fixture
 def requested(monkeypatch):
     """Lists the path of each request that the server gets."""
@@ -248,7 +253,7 @@ def requested(monkeypatch):
 
 @pytest.mark.parametrize("reader", ["guest", "user"], indirect=True)
 def test_one_request_opens_a_file_with_an_account_in_each_spelling(reader, fs, requested):
-    file, planned = WORLD.files(WHOLE)[0], WORLD.dids[WHOLE]
+    file, planned = READABLE, WORLD.dids[WHOLE]
     in_trees = [tree_paths.url_of(record, file.name) for record in (text(WHOLE), str(planned.number))]
     for path in (text(file), *in_trees, f"tree/{planned.doi}/{file.name}"):
         fs.invalidate_cache()
@@ -260,7 +265,7 @@ def test_one_request_opens_a_file_with_an_account_in_each_spelling(reader, fs, r
 
 @pytest.mark.long
 @pytest.mark.parametrize("reader", ["guest", "user"], indirect=True)
-def test_one_request_tells_the_same_of_private_and_suspended_files_as_many(reader, requested, request):
+def test_one_request_tells_the_same_of_private_files_and_storage_as_many(reader, requested, request):
     seen = set()
     for did in [text(did) for did, planned in WORLD.dids.items() if planned.did_type == "FILE"]:
         try:
@@ -277,8 +282,21 @@ def test_one_request_tells_the_same_of_private_and_suspended_files_as_many(reade
             seen.update(
                 [found["state"], found["home"] or "private"], (replica["rse"] for replica in files[0]["replicas"])
             )
-    assert {"PUBLIC", "SUSPENDED"} <= seen
+    assert "PUBLIC" in seen
     assert ("private" in seen) == ("SECRET" in seen) == (request.node.callspec.id == "user")
+
+
+def test_the_one_request_tells_of_a_suspension(fs, requested):
+    entry = models.OpenDataDid
+    with get_engine().begin() as connection:
+        connection.execute(insert(entry).values(**key(READABLE), state=OpenDataDIDState.SUSPENDED))
+    try:
+        with pytest.raises(PermissionError, match="SUSPENDED"):
+            fs.open(text(READABLE))
+    finally:
+        with get_engine().begin() as connection:
+            connection.execute(delete(entry).filter_by(**key(READABLE)))
+    assert requested == ["/nsync/lookup"]
 
 
 def test_a_released_server_is_asked_step_by_step(fs, requested, monkeypatch):
