@@ -12,9 +12,9 @@ import pytest
 from rucio.common.config import get_config
 from rucio.common.exception import DataIdentifierNotFound, RucioException
 from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.db.sqla.session import get_engine
 from sqlalchemy import delete, insert, update
-from rucio.db.sqla.constants import OpenDataDIDState
 from werkzeug import Request, Response
 
 from nsync.client import DataNotFound, NsyncClient, Reader, WrongRequest
