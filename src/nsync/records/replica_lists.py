@@ -26,6 +26,11 @@ class FileInRucio(NamedTuple):
     bytes: int
     adler32: Optional[str]
 
+    @classmethod
+    def of(cls, line: _Json) -> FileInRucio:
+        """Reads a line."""
+        return cls(line["scope"], line["name"], line["bytes"] or 0, line["adler32"])
+
 
 class RsesInRucio(NamedTuple):
     """Says what Rucio's list of replicas does not tell about their RSEs."""
@@ -36,12 +41,6 @@ class RsesInRucio(NamedTuple):
     """The instance of each RSE of the others."""
     tapes: Collection[str]
     """The RSEs that Rucio's download client takes for tapes."""
-
-
-def files_in(lines: Iterable[_Json]) -> list[FileInRucio]:
-    """Returns each file of Rucio's list once, by scope and name."""
-    each = {_did(line): FileInRucio(line["scope"], line["name"], line["bytes"] or 0, line["adler32"]) for line in lines}
-    return sorted(each.values())
 
 
 class ReplicaLister:

@@ -3,7 +3,10 @@ it."""
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta
+
 import pytest
+from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.client import Reader, cite
@@ -14,7 +17,8 @@ from nsync.rucio_bridge.operations import withdrawing
 from tests.bridge.whole.conftest import pair, prepared_pair  # noqa: F401 - fixtures
 from tests.support import cli, released
 from tests.support.bridge.curating import set_open_data
-from tests.support.databases.instances import settle
+from tests.support.bridge.kept_copies import mirror
+from tests.support.databases.instances import ROOT, settle
 from tests.support.web.guest_server import listening, serving
 
 pytestmark = pytest.mark.postgres
@@ -77,7 +81,7 @@ def test_each_member_shows_the_citation_and_the_reason_and_nothing_else(retracte
 
 
 def test_a_tombstone_needs_the_key_the_suspension_and_a_shared_record(retracted):
-    atlas = retracted[0]
+    atlas, cms = retracted
     for change, status in [
         ({"meta": {"title": "Two muons"}}, 404),
         ({"meta": DOCUMENT, "state": OpenDataDIDState.PUBLIC}, 200),
@@ -86,9 +90,17 @@ def test_a_tombstone_needs_the_key_the_suspension_and_a_shared_record(retracted)
         set_open_data(atlas, RUN, **change)
         settle(retracted)
         assert statuses(retracted) == {status}
+    mirror(cms, RUN)
     withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, RUN, atlas.now_ms)
     settle(retracted)
     assert statuses(retracted) == {404}
+
+    # The mirror keeps the file, which its users must not open as if it were a private one.
+    with cms.session() as session:
+        session.add(models.Token(token="root-1", account=ROOT, expired_at=datetime.now() + timedelta(days=2)))
+    with serving(cms) as server:
+        answer = server.get(f"/nsync/lookup?{NAMED}.f0", headers={"X-Rucio-Auth-Token": "root-1"})
+    assert "run.f0" in cms.names(RUN.scope) and answer.json == {}
 
 
 @pytest.mark.parametrize("value", [None, True, 1, " ", ["why"], {"title": "as in InvenioRDM"}])

@@ -216,6 +216,34 @@ def test_imported_data_are_curated_only_at_their_source(atlas):
     assert "a sidecar grants only 'replica'" in atlas.says("grant", "add", "cms", "atlas.open", "write", code=1)
 
 
+@pytest.mark.long
+def test_a_large_import_waits_until_it_is_allowed_and_can_get_a_tombstone(atlas, cms):
+    written, path = atlas.config.read_text(), atlas.home / "large.json"
+    assert "publish_max = 1000000" in written
+    atlas.config.write_text(written.replace("publish_max = 1000000", "publish_max = 2"))
+    large, allow = record(71, "l1", "l2", "l3"), "bridge allow atlas.open:record-71"
+    importing = ("import", "records", str(path), "--scope", "atlas.open")
+    page = f"{atlas.readers}/nsync/public/page?scope=atlas.open&name=record-71"
+    started = start(atlas)
+    try:
+        path.write_text(json.dumps([large, record(72, "s1")]))
+        assert allow in atlas.says(*importing, "--publish", code=4)
+        wait_until(lambda: "record-72" in cms.shows("atlas.open") and "held back" in started.said(), atlas.said)
+        assert "record-71" not in cms.shows("atlas.open")
+        assert allow in atlas.says("status", code=4) and allow in atlas.says("did", "withheld", code=4)
+        assert json.loads(atlas.says(*allow.split(), "--json"))["was_held_back"]
+        wait_until(lambda: "record-71" in cms.shows("atlas.open"), atlas.said)
+
+        path.write_text(json.dumps([{**large, "tombstone": "Wrong calibration"}]))
+        atlas.says(*importing, "--suspend")
+        wait_until(lambda: get(page)[0] == 410, atlas.said)
+        assert "Wrong calibration" in get(page)[1] and "root://" not in get(page)[1]
+        assert "Dimuon" in atlas.says("cite", "71", "--from", atlas.readers)
+    finally:
+        started.kill()
+        atlas.config.write_text(written)
+
+
 def test_only_an_empty_database_is_taken(atlas, postgres_url, tmp_path):
     new = Sidecar(tmp_path, "ska", postgres_url)
     assert "is of a sidecar in another database" in atlas.says("init", "--sidecar", new.database, code=1)

@@ -34,7 +34,7 @@ from nsync.client.reader.requesting import sentence_of
 from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ProtocolError
-from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio, files_in
+from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
 from nsync.rucio_bridge.host import release
 
 _SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")

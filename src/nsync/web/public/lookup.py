@@ -19,10 +19,10 @@ from sqlalchemy import select
 
 from nsync.core.namespace.fields import FILE
 from nsync.core.namespace.keys import Did
-from nsync.records.replica_lists import ReplicaLister, RsesInRucio, files_in
+from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
 from nsync.records.true_names import as_keys
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.rucio_bridge.tables.visibility import Audience, is_parked
 from nsync.web.guests.rights import DidName
 from nsync.web.inner import ask_rucio
 from nsync.web.public import access, instances, records
@@ -73,14 +73,15 @@ def _shared_record(audience: Audience, did: DidName) -> Optional[_Json]:
 
 
 def _private_file(audience: Audience, did: DidName) -> Optional[_Json]:
-    """Returns the record of a file that is not shared. One with an OpenData entry may be suspended,
-    and is left to the client."""
+    """Returns the record of a file that is not shared. It may be suspended if it has an OpenData
+    entry, and withdrawn if it is parked. These are left to the client."""
     (described,) = _lines(ask_here(did, ""))
     if described["type"] != FILE:
         return None
     with access.viewing(audience) as view:
         entry = "SELECT 1 FROM dids_opendata WHERE scope = :scope AND name = :name"
-        if view.query(entry, Did(view.rename(did.scope), did.name)).first():
+        common = Did(view.rename(did.scope), did.name)
+        if view.query(entry, common).first() or view.session.scalar(select(is_parked(common.scope, common.name))):
             return None
     return {
         **did._asdict(),
@@ -102,7 +103,8 @@ def _can_be_listed(record: _Json, files_max: int) -> bool:
 
 def _files(audience: Audience, did: DidName, site: Optional[str]) -> list[_Json]:
     # Rucio is asked outside of a transaction, so that a request never needs two connections.
-    listed = files_in(_lines(ask_here(did, "files")))
+    lines = _lines(ask_here(did, "files"))
+    listed = sorted({(line["scope"], line["name"]): FileInRucio.of(line) for line in lines}.values())
     paths: dict[Did, list[str]] = {}
     with access.viewing(audience) as view:
         rses = _rses(view)
