@@ -121,8 +121,12 @@ def expel(organisation: str, signing: Signing, terminal: Terminal, json_: bool) 
     """Propose to expel ORGANISATION from the federation.
 
     More than half of the members must approve, with 'nsync approve ORGANISATION'. The data of
-    ORGANISATION that are here now stay. 'put-out' is another name of this command.
+    ORGANISATION that are here now stay, but no heir can take them over afterwards: see 'nsync
+    charter roots' first. The command lists the public data that have no other copy before it asks.
+
+    'put-out' is another name of this command.
     """
+    library.stranded.warn(terminal, organisation)
     print_states(library.approval.expel(organisation, signing, terminal), json_)
 
 

@@ -36,6 +36,7 @@ _COUNTED = {
     results.FAILED: "missing",
 }
 """Gives the words of the summary for the state of a file."""
+_MAY_BE_LOST = "may be lost"
 
 
 @click.command(
@@ -181,7 +182,10 @@ class _Report:
             known = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
             words = [result.did, *known, "SUSPENDED" if result.suspended else "", result.reason]
             print(printable("  ".join(filter(None, words))), flush=True)  # the progress bar takes over sys.stdout
-        self._counts[_COUNTED[result.state]] += 1
+        if results.ABSENT_HOLDERS in (result.reason or ""):
+            self._counts[_MAY_BE_LOST] += 1
+        else:
+            self._counts[_COUNTED[result.state]] += 1
         self._problems.update([result.problem] if result.problem else [])
         self._fetched_bytes += result.bytes if result.state == results.DONE else 0
 
@@ -190,7 +194,7 @@ class _Report:
         return f"{files}, {size(int(task.completed))} of {size(job.bytes)}, after {task.elapsed or 0:.0f} s"
 
     def _summary(self, job: Download, seconds: float) -> str:
-        counts = {words: self._counts[words] for words in _COUNTED.values()}
+        counts = {words: self._counts[words] for words in (*_COUNTED.values(), _MAY_BE_LOST)}
         counts["not finished"] = job.length - sum(counts.values())
         text = ", ".join(f"{count} {words}" for words, count in counts.items() if count)
         if self._problems:

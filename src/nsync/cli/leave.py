@@ -22,13 +22,24 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
     Let the node run until this command has ended.
 
     With its last instance the organisation leaves. It can never come back with the same name or
-    scope prefixes.
+    scope prefixes, and no heir can take over its data: see 'nsync charter roots' first.
+
+    The command lists the public data that have no other copy before it asks. At the end it says
+    whether you may switch off. If not, run it again after the other members have approved.
 
     Exit codes: 0 done, 1 failed.
     """
+    library.stranded.warn(terminal)
     departure = library.leaving.leave(signing, terminal, forget)
     print_states(departure.signed, json_)
-    terminal.note(
-        f"{departure.instance} has left. Stop its node ('systemctl disable --now nsync' for the service). 'nsync bridge"
-        " remove --tables' removes the rest of nsync"
-    )
+    terminal.note(f"{departure.instance} has left. {departure.next_step}".rstrip())
+    if departure.is_needed:
+        terminal.note(
+            "Do NOT switch off for good yet: the members that stay are no majority, and may need another signature."
+            " Keep the root key, rucio.cfg and the database, and run 'nsync leave' again when they have approved."
+        )
+    else:
+        terminal.note(
+            "You may switch off now. Stop the node ('systemctl disable --now nsync' for the service). 'nsync bridge"
+            " remove --tables' removes the rest of nsync."
+        )

@@ -41,6 +41,7 @@ _MODULES = {
     "root_keys": "nsync.federation.root_keys",
     "status": "nsync.monitoring.status",
     "stored": "nsync.federation.stored",
+    "stranded": "nsync.preservation.copies.stranded",
     "unconfirmed": "nsync.preservation.unconfirmed",
     "verifying": "nsync.preservation.verify.run",
 }
@@ -77,6 +78,7 @@ __all__ = [
     "root_keys",
     "status",
     "stored",
+    "stranded",
     "unconfirmed",
     "verifying",
 ]
@@ -103,6 +105,7 @@ if TYPE_CHECKING:
     from nsync.monitoring import doctor, holdings, instances, overview, peers, status
     from nsync.preservation import unconfirmed
     from nsync.preservation.copies import report as copy_list
+    from nsync.preservation.copies import stranded
     from nsync.preservation.letting_go import commands as letting_go
     from nsync.preservation.mirrors import manage as mirrors
     from nsync.preservation.verify import run as verifying

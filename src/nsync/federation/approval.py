@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Optional
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments, prefixes
+from nsync.core.charter import amendments, departures, prefixes
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
@@ -38,17 +38,33 @@ def approve(
     organisation. Raises ConfigError."""
     settings = config.read()
     known, waiting = pending()
-    chosen = [_chosen(waiting, name, proposal) for name in organisations]
+    gone = [name for name in organisations if (member := known.member(name)) is not None and member.has_left]
+    for name in gone:
+        dialogue.note(f"{name} has left already")
+    chosen = [_chosen(waiting, name, proposal) for name in organisations if name not in gone]
+    if not chosen:
+        return []
     for request in chosen:
         dialogue.note(str(request) if request.url is None else f"{request.entry['name']} will answer at {request.url}")
     made = [_signed_by_others(known, chosen) or amendments.charter_with(known, [request.entry for request in chosen])]
-    for name in sorted(set(organisations) - amendments.changed_in(made[0], known)):
+    changed = amendments.changed_in(made[0], known)
+    for name in sorted(changed.intersection(departures.pending(known)).difference(organisations)):
+        dialogue.note(f"this version also has the departure of {name}")
+    left_out = sorted(set(organisations).difference(gone, changed))
+    for name in left_out:
         dialogue.warn(f"the version that others have signed lacks {name}; approve it when that one is in effect")
     with get_engine().connect() as connection:
         proposals.review(connection, known, made[0], dialogue)
     check_competing(known, made, settings.me.organisation, signing, dialogue)
     signed = sign(known, made, signing, settings.root_key, dialogue)
-    return stored.states(stored.save(get_engine(), signed, settings.key_file, checked=known), made)
+    (state,) = stored.states(stored.save(get_engine(), signed, settings.key_file, checked=known), made)
+    if not left_out:
+        return [state]
+    unsigned = [
+        DocumentState(f"the change for {name}", False, [f"a later version; run 'nsync approve {name}' again"])
+        for name in left_out
+    ]
+    return [state._replace(title=f"{state.title} (only for {' and '.join(sorted(changed))})"), *unsigned]
 
 
 def expel(organisation: str, signing: Signing, dialogue: Dialogue) -> list[DocumentState]:
@@ -89,7 +105,7 @@ def _signed_by_others(known: KnownDocuments, chosen: Sequence[Asked]) -> Optiona
     With a version of its own for each, none would get enough signatures."""
     current, wanted = known.charter_chain()[-1].hex(), {(request.entry["name"], request.prefixes) for request in chosen}
     following = [proposal.document for proposal in known.proposals if proposal.document.body.get("previous") == current]
-    for document in sorted(following, key=lambda document: (-len(document.signatures), document.hash)):
+    for document in sorted(following, key=lambda document: departures.preference(known, document)):
         words = prefixes.proposed_changes(document, known)
         if wanted.intersection((name, words.get(name, "")) for name in amendments.changed_in(document, known)):
             return document

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments
+from nsync.core.charter import amendments, departures
+from nsync.core.charter.amendments import Ends
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
-from nsync.federation import revocations, stored
+from nsync.federation import proposals, revocations, stored
 from nsync.federation.key_rotation import await_peers
 from nsync.federation.signing import Signing, check_competing, sign
 from nsync.federation.stored import DocumentState
@@ -28,6 +30,10 @@ class Departure(NamedTuple):
 
     instance: str
     signed: Sequence[DocumentState]
+    is_needed: bool = False
+    """Whether the members that stay may need another signature of its organisation."""
+    next_step: str = ""
+    """What the members must do until the organisation has left the charter; empty if nothing."""
 
 
 def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departure:
@@ -35,14 +41,19 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
     instance of an organisation also proposes that it leaves the charter.
 
     With `forget`, everything that this instance has published is retracted first. If it has left
-    already, the peers are only notified again. Raises ConfigError and TransportError.
+    already, it signs what the departure still needs. Raises ConfigError and TransportError.
     """
     settings = config.read()
     me, bridge = settings.me, bridge_of(settings)
     known = stored.known(bridge.engine)
     entry = amendments.instance_entry(known, me.name, me.organisation)
-    made: list[Document] = []
-    if not all("ends" in listed_key for listed_key in entry["keys"]):
+    if all("ends" in listed_key for listed_key in entry["keys"]):
+        # Peers do not call a node whose keys are revoked, so its documents may be old.
+        known = _exchange(settings, bridge, known)
+        made = _remaining_versions(known, me.organisation, signing, dialogue)
+        signed = sign(known, made, signing, settings.root_key, dialogue)
+        known = stored.save(bridge.engine, signed, settings.key_file, checked=known)
+    else:
         try:
             _prepare(settings, bridge, known, signing, dialogue, forget)
             _end_log(settings, bridge, dialogue, forget)
@@ -52,11 +63,51 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
         except BaseException:  # also Ctrl-C, a "no", and an export
             _warn_if_not_capturing(settings, bridge, dialogue)
             raise
-    stored.send(
-        known,
-        [instance for instance in settings.charter.instances if instance.name != me.name and not instance.is_closed],
-    )
-    return Departure(me.name, stored.states(known, made))
+    if made:
+        known = _exchange(settings, bridge, known)
+    is_needed = departures.is_needed(known, me.organisation)
+    return Departure(me.name, stored.states(known, made), is_needed, _next_step(known, me.organisation))
+
+
+def _exchange(settings: Settings, bridge: Bridge, known: KnownDocuments) -> KnownDocuments:
+    """Sends the documents to the members that stay, and returns them together with theirs."""
+    instances = known.charter().instances
+    peers = [instance for instance in instances if instance.name != settings.me.name and not instance.is_closed]
+    if received := stored.send(known, peers):
+        bridge.peer_log.learn(received)
+    return stored.known(bridge.engine)
+
+
+def _remaining_versions(
+    known: KnownDocuments, organisation: str, signing: Signing, dialogue: Dialogue
+) -> list[Document]:
+    """Returns what an organisation can sign now for a departure that is not in effect yet."""
+    if organisation not in departures.voters(known) - departures.staying(known):
+        return []
+    if departures.has_voted(known, organisation) and not signing.sign_both:
+        return []
+    # This instance receives no logs any more, so it cannot check where those of others end.
+    earlier = departures.pending(known)
+    own = earlier.pop(organisation, None) or amendments.leaving(known, organisation, {})
+    made = departures.to_sign(known, own, list(earlier.values()))
+    check_competing(known, made, organisation, signing, dialogue)
+    _name_other_departures(known, made, organisation, dialogue)
+    return made
+
+
+def _name_other_departures(
+    known: KnownDocuments, versions: Sequence[Document], organisation: str, dialogue: Dialogue
+) -> None:
+    for name in sorted(amendments.changed_in(versions[-1], known) - {organisation}):
+        dialogue.note(f"{name} has asked to leave too, so {organisation} also signs that departure.")
+
+
+def _next_step(known: KnownDocuments, organisation: str) -> str:
+    staying = departures.staying(known)
+    if not staying or organisation not in departures.voters(known) - staying:
+        return ""
+    command = " ".join(["nsync approve", *sorted(departures.pending(known))])
+    return f"{organisation} is still in the charter. Ask {', '.join(sorted(staying))} to run '{command}'."
 
 
 def _prepare(
@@ -75,8 +126,9 @@ def _prepare(
         fate = "is retracted: it vanishes from the Rucios of the others, but stays in their logs"
     dialogue.note(f"What {me.name} has published {fate}.")
     if _is_last_instance(settings):
-        draft = amendments.charter_with(known, [amendments.leaving(known, me.organisation, {})])
-        check_competing(known, [draft], me.organisation, signing, dialogue)
+        drafts = _versions(bridge, known, {})
+        check_competing(known, drafts, me.organisation, signing, dialogue)
+        _name_other_departures(known, drafts, me.organisation, dialogue)
         dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
     dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")
     dialogue.note("waiting until every peer answers")
@@ -92,8 +144,20 @@ def _last_documents(settings: Settings, bridge: Bridge, known: KnownDocuments, d
     amendments.close_keys(entry, ends)
     made = [amendments.manifest_with(known, me.organisation, entry)]
     if _is_last_instance(settings):
-        made.append(amendments.charter_with(known, [amendments.leaving(known, me.organisation, ends)]))
+        made += _versions(bridge, known, ends)
     return made
+
+
+def _versions(bridge: Bridge, known: KnownDocuments, ends: Ends) -> list[Document]:
+    """Returns the versions of the charter to sign when the logs of this organisation end at `ends`.
+    A departure that `nsync approve` would refuse here is left to the other members."""
+    earlier = []
+    with bridge.engine.connect() as connection:
+        for entry in departures.pending(known).values():
+            with suppress(ConfigError):
+                proposals.review(connection, known, amendments.charter_with(known, [entry]), Dialogue())
+                earlier.append(entry)
+    return departures.to_sign(known, amendments.leaving(known, bridge.me.organisation, ends), earlier)
 
 
 def _warn_if_not_capturing(settings: Settings, bridge: Bridge, dialogue: Dialogue) -> None:
@@ -126,7 +190,7 @@ def _require_peers(settings: Settings, authors: Collection[bytes]) -> None:
     if (lacking := await_peers(settings, authors)) is not None:
         raise ConfigError(
             f"not left yet: {lacking}. Let the node run, and run this again. If a member is gone for good, the others"
-            " expel it first: 'nsync charter expel NAME'"
+            " first find an heir for it (docs/operator/ending.md), or expel it: 'nsync charter expel NAME'"
         )
 
 

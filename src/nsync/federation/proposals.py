@@ -57,7 +57,12 @@ def waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list[
         for entry in document.body["organisations"]:
             if entry["name"] in changed:
                 asked = Asked(entry, words.get(entry["name"], ""), document.hash.hex()[:ID_DIGITS], signers=signed_by)
-                found[entry["name"], asked.prefixes] = asked
+                before = found.get((entry["name"], asked.prefixes))
+                # A departure that its organisation has signed is no expulsion when others repeat
+                # it.
+                is_own_departure = before is not None and "left" in entry and entry["name"] in before.signers
+                if not is_own_departure or entry["name"] in signed_by:
+                    found[entry["name"], asked.prefixes] = asked
     found.update({(name, ""): Asked(request.organisation, url=request.url) for name, request in requests.items()})
     return list(found.values())
 

@@ -78,14 +78,17 @@ def _require_same_competitors(checked: KnownDocuments, current: KnownDocuments, 
             )
 
 
-def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:
+def send(known: KnownDocuments, peers: Iterable[Instance]) -> list[str]:
     """Sends the documents to `peers` without waiting for the node. One answer is enough, because a
-    peer passes them on. Raises TransportError if nobody answers."""
+    peer passes them on. Returns the texts of the documents in their answers. Raises TransportError
+    if nobody answers."""
     body = messages.encode_documents(sorted(known.digests), [document.text() for document in known])
     answered, failures = False, []
+    received: list[str] = []
     for peer in peers:
         try:
-            asyncio.run(ask_unauthenticated(peer.url, peer.tls, "documents", body, egress_proxy()))
+            answer = asyncio.run(ask_unauthenticated(peer.url, peer.tls, "documents", body, egress_proxy()))
+            received += messages.decode_documents(answer).texts
             answered = True
         except NsyncError as error:
             failures.append(str(error))
@@ -93,6 +96,7 @@ def send(known: KnownDocuments, peers: Iterable[Instance]) -> None:
         raise TransportError(
             f"no peer has received the new charter or manifest yet; run this again: {'; '.join(failures)}"
         )
+    return received
 
 
 def require_present(known: KnownDocuments, organisation: str) -> None:

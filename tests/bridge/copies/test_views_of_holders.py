@@ -4,6 +4,7 @@ that three organisations hold in different ways."""
 from __future__ import annotations
 
 import re
+from unittest.mock import Mock
 
 import pytest
 from prometheus_client import REGISTRY
@@ -17,7 +18,7 @@ from nsync.instance.checks import Subject
 from nsync.monitoring.checks.outputs import checked_report, set_gauges
 from nsync.monitoring.headline import sentence
 from nsync.preservation.copies import checks as check
-from nsync.preservation.copies import report, selection
+from nsync.preservation.copies import report, selection, stranded
 from nsync.preservation.copies.report import CopyFilter, CopyList
 from nsync.rucio_bridge.capture import audit
 from nsync.store.comparisons import Tally
@@ -150,6 +151,19 @@ def test_filters_select_datasets(three):
     assert names(atlas, own=True, fewer_than=2) == ["damaged", "part"]
     assert names(atlas, holder="cms", scope=SCOPE) == ["part", "whole"]
     assert names(cms, own=True) == names(cms, home="belle2") == names(cms, scope="cms") == []
+
+
+@pytest.mark.parametrize(("leaving", "expected"), [("atlas", ["damaged", "part"]), ("cms", [])])
+def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leaving, expected):
+    atlas, dialogue = three[0], Mock()
+    play_node(atlas, runs=False)
+    with atlas.bridge.database.reading() as tx:
+        counts = CopyList(tx, settings_of(atlas), CopyFilter(), wall_ms())
+        stranded.warn_of(counts, tx.charter.organisation(leaving), [leaving], dialogue)
+    said = [call.args[0] for call in dialogue.method_calls]
+    assert f"nsync charter roots {leaving} --root KEY" in said[0]
+    assert re.findall(rf"  {SCOPE}:(\w+)", "".join(said)) == expected
+    assert said[-1].startswith("cannot tell") and "the node does not run" in said[-1]
 
 
 def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, monkeypatch):

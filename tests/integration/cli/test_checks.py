@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -132,3 +133,22 @@ def test_the_metrics_count_what_status_lists(atlas: Site) -> None:
     assert (found["not-captured"], found["node-down"], found["parked"]) == ("1.0", "0.0", "0.0")
     assert health(atlas, "ready")[0] == 200, "it can still serve its peers"
     node.stop()
+
+
+def test_a_note_says_when_one_more_silent_member_would_end_the_majority(atlas: Site) -> None:
+    def note(*silent, with_spare=()):
+        PeerTable(atlas.engine).save(PeerRecord(name, failures=1, since_ms=wall_ms()) for name in silent)
+        members = tuple(
+            replace(member, roots=member.roots | {bytes(32)}) if member.name in with_spare else member
+            for member in atlas.bridge.charter.organisations
+        )
+        charter = replace(atlas.bridge.charter, organisations=members)
+        settings = PublicSettings(atlas.bridge.me, charter, (), {}, "OpenData=True", None, 5.0)
+        with atlas.engine.connect() as connection:
+            summary = outputs.checked_report(Subject(connection, wall_ms(), settings, LiveNode("", None))).summary
+        return "".join(note.text for note in summary.notes if note.code == "narrow-majority")
+
+    assert note() == ""
+    assert "one more silent member" in note("cms") and "nsync charter roots" in note("cms")
+    assert note("cms", with_spare=["cms"]) == note("cms", with_spare=["atlas", "belle2"]) == ""
+    assert "too few answer" in note("cms", "belle2")

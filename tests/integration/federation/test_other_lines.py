@@ -156,6 +156,10 @@ def test_nobody_signs_two_versions_unawares_and_divided_votes_block_nothing(two:
     assert "is in effect" in ska.says("approve", "lsst", "--yes", "--sign-both")
     assert "version 4 of the charter 'opendata' still needs" in ska.says("approve", "cta", "--yes")
 
+    bring(dune, [*known(ska), after(second, listed("km3"), by=[root(ska)])])
+    said = dune.says("approve", "cta", "km3", "--yes")
+    assert "(only for cta) is in effect" in said and "the change for km3 still needs" in said
+
 
 def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None:  # noqa: F811
     ska, dune, cta = two.ska, two.dune, member("cta")

@@ -12,6 +12,9 @@ DONE, ALREADY_DONE, AVAILABLE = "DONE", "ALREADY_DONE", "AVAILABLE"
 FILE_NOT_FOUND, FAIL_VALIDATE, FAILED = "FILE_NOT_FOUND", "FAIL_VALIDATE", "FAILED"
 """Names the states of a file. All but AVAILABLE are those of Rucio's download client."""
 
+ABSENT_HOLDERS = "all its holders have left the federation or are silent, so their storage may be gone"
+"""The reason that a preview gives for a file that is AVAILABLE only there."""
+
 
 class FileResult(NamedTuple):
     """Tells whether a file is here, and otherwise why not."""

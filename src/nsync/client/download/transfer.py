@@ -107,11 +107,13 @@ class FileTransfer:
 
     def _preview(self) -> str:
         try:
-            self._readable()
+            replicas = self._readable()
         except NotFetched:
             if not any(map(self._is_right, self._paths)):
                 raise
             return results.ALREADY_DONE
+        if all(replica.get("not_counted") in ("left", "silent") for replica in replicas):
+            self._notes.append(results.ABSENT_HOLDERS)
         return results.AVAILABLE
 
     def _fetch(self) -> str:

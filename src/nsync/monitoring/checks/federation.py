@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nsync.core.charter import departures
 from nsync.core.charter.amendments import changed_in, open_proposals, title
 from nsync.core.charter.documents import CharterBody
 from nsync.core.charter.listed_keys import unlisted_keys
@@ -183,6 +184,36 @@ def approvals(subject: Subject) -> Iterator[Fault]:
 def unsigned(subject: Subject) -> Iterator[Fault]:
     """Finds the proposals that this organisation has signed, and others have not."""
     return map(Fault, subject.report.unsigned)
+
+
+def narrow_majority(subject: Subject) -> Iterator[Fault]:
+    """Finds that one more silent member would end the majority, or that it has ended. A member with
+    a spare root key can vote even while it is silent."""
+    known = documents.known(subject.connection)
+    if not len(known) or subject.has_left:
+        return
+    members = [member for member in subject.settings.charter.organisations if not member.has_left]
+    failing = {peer.name for peer in _peers(subject) if peer.failing_s is not None and not peer.answers}
+    without_spare = [member for member in members if len(member.roots) <= member.threshold]
+    silent = [
+        member.name
+        for member in without_spare
+        if all(instance.is_closed or instance.name in failing for instance in member.instances)
+    ]
+    at_risk = [member.name for member in without_spare if member.name not in silent]
+    votes, needed = len(members) - len(silent), departures.majority(known)
+    if len(members) == 1 or votes > needed or (votes == needed and not at_risk):
+        return
+    text = f"a change of the charter needs {needed} of the {len(members)} members"
+    if silent:
+        text += f" (silent or leaving: {', '.join(silent)})"
+    if votes < needed:
+        yield Fault(f"{text}, and too few answer. Ask the others to keep their root keys", "nsync charter show")
+    else:
+        yield Fault(
+            f"{text}, so one more silent member would end the majority. To prevent that, let {', '.join(at_risk)} list"
+            " a spare root key that somebody else keeps: 'nsync charter roots ORG --root KEY --root SPARE'"
+        )
 
 
 def waiting_documents(subject: Subject) -> Iterator[Fault]:

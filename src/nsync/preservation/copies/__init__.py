@@ -10,4 +10,5 @@ checks      tells `status` of too few copies
 selection   turns what operators type into public datasets
 report      lists them with their copies, and sums them up
 staleness   tells why a count may not be true now
+stranded    warns of the data that a departure leaves without a copy
 """

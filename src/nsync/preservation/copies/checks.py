@@ -1,5 +1,8 @@
 """Checks that enough organisations hold each own public dataset: `[nsync] copies_min`.
 
+A dataset is *orphaned* if its home has left, or has been silent for too long. Then each
+organisation that holds some of it checks it in place of the home.
+
 The node has counted before. This check reads the results, and names the first few datasets.
 """
 
@@ -16,8 +19,14 @@ from nsync.preservation.copies import holders
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.reasons import CACHE, REASONS, SAME_ADDRESS
 from nsync.preservation.copies.tables import PublicDataset
+from nsync.rucio_bridge.storage import settings as storage_settings
+from nsync.store.logs.branches import Branches
+from nsync.store.peers import freshness
 from nsync.store.peers.freshness import LEFT
 from nsync.wording import copies_of, counted
+
+ORPHAN_COPIES_MIN = 2
+"""How many copies an orphaned dataset should have if `copies_min` is not set."""
 
 _STEPS = {
     holds.UNLOCKED: "a rule or a mirror there protects them",
@@ -26,7 +35,55 @@ _STEPS = {
 
 
 def too_few(subject: Subject) -> Iterator[Fault]:
-    """Finds the own datasets that fewer organisations hold than `copies_min`."""
+    """Finds the own and the orphaned datasets that fewer organisations hold than `copies_min`."""
+    yield from _too_few_own(subject)
+    if subject.settings.copies_min:
+        yield from _too_few_orphaned(subject, subject.settings.copies_min)
+
+
+def orphaned(subject: Subject) -> Iterator[Fault]:
+    """Finds the orphaned datasets without a second copy, if `copies_min` is not set."""
+    if not subject.settings.copies_min:
+        yield from _too_few_orphaned(subject, ORPHAN_COPIES_MIN)
+
+
+def _too_few_orphaned(subject: Subject, wanted: int) -> Iterator[Fault]:
+    if subject.has_left:
+        return
+    me = subject.settings.me.organisation
+    for home, absence in _absent_homes(subject).items():
+        rare = copies.each(subject.connection, home=home, holder=me, fewer_than=wanted, rare_first=True)
+        for dataset in islice(rare, NAMED_MAX):
+            did = quote(str(dataset.did))
+            yield Fault(
+                f"{dataset.did} has {copies_of(dataset.copies)}{_where(dataset)}, and should have {wanted}; its home"
+                f" {home} {absence}. To do: keep and verify the files here, and ask a member that has a grant of"
+                f" replica to run: nsync mirror add {did} --rse RSE",
+                f"nsync copies {did}",
+            )
+        if more := sum(1 for _ in rare):
+            command = f"nsync copies --home {home} --held-by {me} --fewer-than {wanted}"
+            yield Fault(f"{more} more of {home} with fewer than {copies_of(wanted)}", command, more, is_rest=True)
+
+
+def _absent_homes(subject: Subject) -> dict[str, str]:
+    """Returns the organisations of which no instance watches its data, each with the cause."""
+    connection, charter = subject.connection, subject.settings.charter
+    silent: set[str] = set()
+    if any(peer.failing_s is not None for peer in subject.summary.peers):
+        limit_ms = storage_settings.stored(connection).heard_within_s * 1000
+        silent = freshness.silent(connection, Branches(connection, charter), limit_ms)
+    absent = {}
+    for home in charter.organisations:
+        running = {instance.name for instance in home.instances if not instance.is_closed}
+        if not running:
+            absent[home.name] = "has left"
+        elif running <= silent:
+            absent[home.name] = "has been silent for too long"
+    return absent
+
+
+def _too_few_own(subject: Subject) -> Iterator[Fault]:
     settings = subject.settings
     if not (named := rarest(subject)):
         return

@@ -123,6 +123,7 @@ def each(
     *,
     home: Optional[str] = None,
     scope: Optional[str] = None,
+    holder: Optional[str] = None,
     fewer_than: Optional[int] = None,
     after: Optional[Did] = None,
     rare_first: bool = False,
@@ -134,7 +135,11 @@ def each(
         where += [_ROW.copies < fewer_than, _ROW.files > 0]
     if after is not None:
         where.append(tuple_(_ROW.scope, _ROW.name) > (after.scope, after.name))
-    return _paged(connection, where, rare_first)
+    if holder is None:
+        return _paged(connection, where, rare_first)
+    where.append(_ROW.holdings.contains(json.dumps(holder), autoescape=True))  # spares decoding most other rows
+    found = _paged(connection, where, rare_first)
+    return (dataset for dataset in found if any(holding.organisation == holder for holding in dataset.holdings))
 
 
 def of(connection: Connection, dids: Collection[Did]) -> dict[Did, PublicDataset]:

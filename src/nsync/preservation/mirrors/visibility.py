@@ -38,12 +38,17 @@ def _ungranted(tx: RucioTransaction, dids: Iterable[Did], now_ms: int) -> Iterat
             if not is_granted and (home := tx.charter.home(scope)) is not None:
                 by_home[home.name].add(scope)
     for name, scopes in sorted(by_home.items()):
+        fix = (
+            f"only {name} can change that. Ask its operator to add {me.organisation} to '[nsync] mirrors', or to run"
+            f" 'nsync grant add {me.name} {min(scopes)} replica'"
+        )
+        if (home := tx.charter.organisation(name)) is not None and home.has_left:
+            fix = f"nobody can change that, since {name} has left the federation. The copies still serve readers here"
         yield MirrorProblem(
             "no-grant",
             f"others do not see or count the copies here of {some_of(sorted(scopes))}: {name} does not grant"
             f" {me.name} the verb replica there",
-            f"only {name} can change that. Ask its operator to add {me.organisation} to '[nsync] mirrors', or to run"
-            f" 'nsync grant add {me.name} {min(scopes)} replica'",
+            fix,
             is_note=True,
         )
 

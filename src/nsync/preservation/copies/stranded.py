@@ -1,0 +1,71 @@
+"""Warns of the public data that a departure would leave without a home, or without a copy."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Optional
+
+from nsync.core.charter.charter import Organisation
+from nsync.instance.dialogue import Dialogue
+from nsync.preservation.copies import report
+from nsync.preservation.copies.report import CopyFilter, CopyList
+from nsync.preservation.copies.tables import PublicDataset
+from nsync.wording import counted, size
+
+LISTED_MAX = 50
+"""How many datasets are named. More would push the advice off the screen."""
+
+
+def warn(dialogue: Dialogue, expelled: Optional[str] = None) -> None:
+    """Warns before the organisation `expelled` is expelled, or else before this instance leaves."""
+    with report.opened(CopyFilter()) as counts:
+        me = counts.settings.me
+        member = counts.settings.charter.organisation(expelled or me.organisation)
+        if member is None or member.has_left:
+            return  # the command itself says so
+        if expelled is not None:
+            warn_of(counts, member, [instance.name for instance in member.instances], dialogue)
+        elif not me.is_closed:
+            warn_of(counts, member, [me.name], dialogue)
+
+
+def warn_of(counts: CopyList, member: Organisation, leaving: Collection[str], dialogue: Dialogue) -> None:
+    """Warns before the instances `leaving` of a member leave."""
+    staying = {instance.name for instance in member.instances if not instance.is_closed}.difference(leaving)
+    if not staying:
+        dialogue.note(
+            f"Consider a succession first, since a departure rules it out for ever. Once {member.name} has left, nobody"
+            " can correct or withdraw its data, or allow a new mirror. An heir can carry it on instead:"
+            f" 'nsync charter roots {member.name} --root KEY' (see docs/operator/ending.md)."
+        )
+    lines, unsettled = [], 0
+    for dataset, doubt in counts.datasets():
+        is_held = any(rse.instance in leaving for holding in dataset.holdings for rse in holding.rses)
+        loses_its_home = dataset.home == member.name and not staying
+        if not is_held and not loses_its_home and dataset.counted_ms:
+            continue
+        if dataset.files and not _has_other_copy(dataset, leaving):
+            lines.append(f"  {dataset.did}  {counted(dataset.files, 'file')}, {size(dataset.bytes)}")
+        elif doubt is not None:
+            unsettled += 1
+    if lines:
+        heading = f"NO OTHER COPY is known of {counted(len(lines), 'public dataset')}:"
+        if len(lines) > LISTED_MAX:
+            lines[LISTED_MAX:] = [f"  and {len(lines) - LISTED_MAX} more; see 'nsync copies --fewer-than 2'"]
+        advice = f"Let another member run 'nsync mirror add' while the storage of {member.name} still answers."
+        dialogue.warn("\n".join([heading, *lines, advice]))
+    reasons = [*filter(None, [counts.may_lack()]), *counts.remarks()]
+    if unsettled:
+        reasons.append(f"the copies of {counted(unsettled, 'dataset')} are not settled")
+    if reasons:
+        dialogue.warn(f"cannot tell of all public data whether they have another copy: {'; '.join(reasons)}")
+
+
+def _has_other_copy(dataset: PublicDataset, leaving: Collection[str]) -> bool:
+    for holding in dataset.holdings:
+        remaining = [rse for rse in holding.rses if rse.instance not in leaving]
+        if holding.is_whole and len(remaining) == len(holding.rses):
+            return True
+        if any(rse.files == dataset.files for rse in remaining):
+            return True
+    return False
