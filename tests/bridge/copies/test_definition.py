@@ -12,10 +12,11 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Retract
 from nsync.errors import ConfigError
 from nsync.failpoints import watched
+from nsync.instance.checks import Subject
 from nsync.instance.dialogue import Dialogue
 from nsync.peer_record import PeerRecord
 from nsync.preservation import unconfirmed
-from nsync.preservation.copies import count
+from nsync.preservation.copies import checks, count
 from nsync.preservation.letting_go import runs
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
@@ -26,9 +27,11 @@ from nsync.store.peers.peer_table import PeerTable
 from tests.support.bridge import mirrors, storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, sign, state
 from tests.support.bridge.curating import causes, compare, settle_and_compare
+from tests.support.bridge.held_copies import settings_of
 from tests.support.bridge.letting_go import InProcess, release
 from tests.support.bridge.restoring import machines
 from tests.support.databases.instances import settle
+from tests.support.fixed_keys import learn_documents
 from tests.support.scenarios import daemons
 
 __all__ = ["machines"]  # a fixture
@@ -138,6 +141,26 @@ def test_a_silent_member_has_no_copy_and_makes_nothing_complete(federation):
         PeerTable(cms.engine).save([PeerRecord("atlas", now_ms, atlas.now_ms, failures=1, since_ms=atlas.now_ms)])
         assert (causes([cms], D), counted(cms)["d"].copies) == ([cause], copies)
         assert offered(cms) == {"atlas": "" if copies else "silent"}
+
+
+def test_a_holder_watches_the_data_of_a_home_that_is_gone(federation):
+    atlas, cms, belle2 = federation
+    mirrored(federation, cms)
+
+    def said(at, check, **options):
+        learn_documents(at.engine)
+        with at.engine.connect() as connection:
+            return [fault.text for fault in check(Subject(connection, wall_ms(), settings_of(at, **options)))]
+
+    assert said(cms, checks.orphaned) == said(cms, checks.too_few, copies_min=3) == []
+    silent = PeerRecord("atlas", atlas.now_ms + 8 * 86_400_000, atlas.now_ms, failures=1, since_ms=atlas.now_ms)
+    for at in (cms, belle2):
+        PeerTable(at.engine).save([silent])
+        compare(at)
+    (note,) = said(cms, checks.orphaned)
+    assert "atlas:d has 1 copy, at cms, and should have 2; its home atlas has been silent" in note
+    assert said(cms, checks.too_few, copies_min=2) == [note]
+    assert said(cms, checks.too_few) == said(cms, checks.orphaned, copies_min=1) == said(belle2, checks.orphaned) == []
 
 
 def test_data_whose_only_replica_was_found_bad_are_not_complete(federation):

@@ -205,6 +205,13 @@ def test_a_query_for_a_doi_turns_to_the_home_as_a_download_does(world: MadeUpFed
     assert "atlas.open:new" in cli.run("query", "10.5072/new").stdout
 
 
+def test_a_preview_promises_no_file_whose_holders_have_all_left(world: MadeUpFederation) -> None:
+    files = world.publish("s:d", {"stranded": b"1", "mirrored": b"2"})
+    for replica in (*files["stranded"]["replicas"], files["mirrored"]["replicas"][0]):
+        replica["not_counted"] = "left"
+    assert "1 can be fetched, 1 may be lost" in cli.run("download", "s:d", "--dry-run").stderr
+
+
 def test_files_and_download_select_alike(world: MadeUpFederation) -> None:
     world.publish("s:d", {"d1/a.root": b"1", "b.txt": b"2", "d.md": b"3"})
     for pattern, count in (("*.root,*.txt", 2), ("d*", 1), ("d1/*", 1)):

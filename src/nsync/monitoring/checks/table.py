@@ -269,7 +269,7 @@ _ROWS = (
     HealthCheck("few-copies", QUICK, copies.too_few,
                 "1 dataset has too few copies", "{} datasets have too few copies",
                 fix="nsync copies --own", doctor="copies",
-                advice="One of your public datasets is held by fewer organisations than"
+                advice="One of your public datasets, or one without a home that you hold, has fewer copies than"
                        " [`copies_min`](copies.md#asking-for-a-number-of-copies). The message says what to do."),
     HealthCheck("unconfirmed", QUICK, unconfirmed.faults,
                 "1 own replica is not confirmed", "{} own replicas are not confirmed",
@@ -360,10 +360,14 @@ _ROWS = (
                 advice="Other members have not signed your proposal yet."),
     HealthCheck("narrow-majority", QUICK, federation.narrow_majority,
                 "the majority of the members is at risk",
-                fix="nsync charter roots", is_note=True, doctor="majority"),
+                fix="nsync charter roots", is_note=True, doctor="majority",
+                advice="One more silent member would [freeze the charter](members.md#keeping-a-majority), or too few"
+                       " answer already. Let each member list a spare root key."),
     HealthCheck("orphaned", QUICK, copies.orphaned,
                 "1 dataset without a home has no second copy", "{} datasets without a home have no second copy",
-                fix="nsync copies", is_note=True, doctor="data without a home"),
+                fix="nsync copies", is_note=True, doctor="data without a home",
+                advice="You hold [data whose home is gone](copies.md#data-without-a-home), and they have fewer than two"
+                       " copies. Keep your files, and ask another member to mirror them."),
     HealthCheck("unlisted-key", QUICK, federation.void_keys,
                 "1 key is not listed by its organisation", "{} keys are not listed by their organisations",
                 fix="nsync charter show", is_note=True, doctor="unlisted keys",
