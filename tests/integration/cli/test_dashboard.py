@@ -417,7 +417,9 @@ def test_the_sentence_is_true_whatever_happens(
             page.screenshot(path=PICTURE, full_page=True)
         peers.close()
         says(page, f"cut off from atlas and belle2 for N s; not all complete as of then · {to_do}")
-        assert problems(page) == ["This instance, cms, must act", "2 peers are silent", f"{loser} must act", *conflict]
+        to_act = ["This instance, cms, must act", "2 peers are silent", f"{loser} must act", *conflict]
+        assert problems(page)[: len(to_act)] == to_act
+        expect(page.locator("#problems")).to_contain_text("too few answer")
         node.kill()
         says(page, "the node does not run (last seen N s ago): start it with 'nsync serve' · " + to_do)
         assert [row.split(" | ")[1] for row in rows(page)] == ["not running", "not known", "not known"]
