@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -9,10 +10,11 @@ from typing import NamedTuple
 from nsync.clocks import wall_ms
 from nsync.core.charter import amendments, departures
 from nsync.core.charter.amendments import Ends
+from nsync.core.charter.charter import Instance
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
-from nsync.errors import ConfigError
-from nsync.federation import proposals, revocations, stored
+from nsync.errors import ConfigError, TransportError
+from nsync.federation import admission, proposals, revocations, stored
 from nsync.federation.key_rotation import await_peers
 from nsync.federation.signing import Signing, check_competing, sign
 from nsync.federation.stored import DocumentState
@@ -73,9 +75,18 @@ def _exchange(settings: Settings, bridge: Bridge, known: KnownDocuments) -> Know
     """Sends the documents to the members that stay, and returns them together with theirs."""
     instances = known.charter().instances
     peers = [instance for instance in instances if instance.name != settings.me.name and not instance.is_closed]
-    if received := stored.send(known, peers):
+    if received := _send(known, peers):
         bridge.peer_log.learn(received)
     return stored.known(bridge.engine)
+
+
+def _send(known: KnownDocuments, peers: Sequence[Instance]) -> list[str]:
+    """Tries several times, since a peer restarts when it has got the documents from the node."""
+    for _ in range(admission.TRIES - 1):
+        with suppress(TransportError):
+            return stored.send(known, peers)
+        time.sleep(admission.POLL_S)
+    return stored.send(known, peers)
 
 
 def _remaining_versions(
