@@ -311,6 +311,8 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
         return str(rule).replace("-", "")
 
     rule_of_mirror = rule_at(cms)
+    derived = world.publish(cms, 1)
+    rucio(cms, "did", "update", "--open", derived.did)
     rucio(atlas, "opendata", "did", "update", "--state", "suspended", data.did)
     assert "stays in the logs" in world.type(atlas, "did", "withdraw", data.did, "--reason", "no consent").stderr
     rucio(atlas, "rule", "update", rule_at(atlas), "--lifetime", "1")
@@ -319,11 +321,15 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     assert "reason: no consent" in operate(cms, "did", "withdrawn")
     assert world.query(cms, documents, scope=data.scope) == [] and data.is_whole(cms)
     download = (client_environment(cms), *NSYNC, "download", "--dir", str(tmp_path))
-    for did in (file, world.ask(cms, "did", "kept", data.did)[1]["kept"][0]["dataset"]):
+    rucio(cms, "did", "content", "add", "--to-did", derived.did, file)
+    world.wait_for_logs([cms])
+    for did in (file, derived.did, world.ask(cms, "did", "kept", data.did)[1]["kept"][0]["dataset"]):
         refused = run(*download, did)
         assert refused.returncode == 1 and "--allow-suspended" in refused.stderr
     assert "SUSPENDED" in succeed(*download, file, "--allow-suspended")
 
+    rucio(cms, "did", "content", "remove", "--from-did", derived.did, file)
+    rucio(cms, "did", "update", "--close", derived.did)
     operate(cms, "did", "release", "--last-copies", data.did)
     rucio(cms, "rule", "update", rule_of_mirror, "--lifetime", "1")
     world.wait(lambda: holders() == {"cms": "nothing", "belle2": "nothing"}, holders, pause_s=5)
