@@ -1,7 +1,7 @@
 """Tests `nsync dashboard` in a real browser, on the databases of real nodes. The page must say what
 `nsync status` says, and ask nobody but the dashboard.
 
-With NSYNC_PICTURE=docs/operator/dashboard.png, the picture for the README is made too.
+With NSYNC_PICTURE=docs/operator/dashboard.png, the picture for the manual is made too.
 """
 
 from __future__ import annotations
