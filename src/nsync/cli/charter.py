@@ -93,7 +93,7 @@ def replace_roots(
 
 @charter.command(epilog=examples("nsync charter retire babar --root babar.key --storage-gone --curator cms"))
 @click.argument("instance", type=param_types.NAME)
-@click.option("--storage-gone", is_flag=True, help="Its storage is gone too: remove its RSEs at all members.")
+@click.option("--storage-gone", is_flag=True, help="Its storage is gone too: remove its replicas at all members.")
 @click.option(
     "--curator",
     type=param_types.NAME,

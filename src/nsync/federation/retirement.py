@@ -179,13 +179,13 @@ def _retired_entry(
     dialogue.note(f"What {name} has published stays valid. Nothing counts that it signs from now on.")
     listed = ", ".join(rse.rse for rse in rses)
     if segments:
-        dialogue.note(f"All members drop its RSEs {listed}, with their replicas. No file is deleted.")
+        dialogue.note(f"All members drop the replicas at its RSEs {listed}. No file is deleted.")
         if instance.with_key(last_key.public) is None:
             entry["keys"].append(documents.key_entry(known.federation, name, last_key))
         end = Place(segments[-1].header.last, segments[-1].hash)
         amendments.close_keys(entry, {author_id(last_key.public): [end]})
     elif rses:
-        dialogue.note(f"Its RSEs {listed} stay listed, but count as no copy. --storage-gone removes them.")
+        dialogue.note(f"The replicas at its RSEs {listed} stay listed, but count as no copy. --storage-gone removes them.")
     return entry, segments
 
 

@@ -87,7 +87,14 @@ class UnexpectedRows:
         yield from self._own_replicas(scopes, counts)
         yield from self._foreign_replicas(scopes, counts)
         if self.scope is None:
-            yield {rse.fact for rse in self.rows.all_rses() if ORIGIN in rse.attributes and not rse.deleted}
+            yield self._foreign_rses()
+
+    def _foreign_rses(self) -> set[Rse]:
+        """Leaves out those of instances that have ended. nsync deletes no RSE, so one that such an
+        instance has retracted stays here without replicas."""
+        ended = {instance.name for instance in self.tx.charter.instances if instance.is_closed}
+        foreign = (rse.fact for rse in self.rows.all_rses() if ORIGIN in rse.attributes and not rse.deleted)
+        return {rse for rse in foreign if rse.instance not in ended}
 
     # ---- DIDs
 
