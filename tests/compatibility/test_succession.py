@@ -52,10 +52,14 @@ def test_a_released_node_follows_an_orderly_succession(
         cms.federation.processes.append(heir.start())
         retire = ("charter", "retire", "belle2", *signing)
         assert "stay listed" in heir.says(*retire)
+        preview = (*retire, "--storage-gone", "--export", str(tmp_path / "unsigned.json"))
+        wait_for(lambda: "NO OTHER COPY is known of 2 public datasets" in heir.says(*preview))
         for point in RETIRING:
             heir.says(*retire, "--storage-gone", failpoint=point, code=-signal.SIGKILL)
         heir.says(*retire, "--storage-gone")
-        heir.says("did", "withdraw", "belle2:goes")
+        (file,), *_ = heir.query("SELECT child_name FROM contents WHERE name = 'stays'")
+        assert "let the curator detach it" in heir.says("did", "withdraw", f"belle2:{file}", code=1)
+        assert "still shows it" not in heir.says("did", "withdraw", "belle2:goes")
 
         wait_for(lambda: not old.query(replicas) and "goes" not in old.names("belle2"), old, cms)
         assert len(old.children("belle2", "stays")) == 2

@@ -111,6 +111,9 @@ def retire(
 
     Exit codes: 0 done, 1 failed.
     """
+    library.retirement.prepare(instance, signing, terminal, curator)
+    if storage_gone:
+        library.stranded.warn_of_storage(terminal, instance)
     print_states(library.retirement.retire(instance, signing, terminal, storage_gone, curator), json_)
 
 

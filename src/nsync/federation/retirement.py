@@ -50,16 +50,23 @@ CATCH_UP_S_MAX = 90.0
 POLL_S = 0.5
 
 
-def retire(
-    name: str, signing: Signing, dialogue: Dialogue, storage_gone: bool = False, curator: Optional[str] = None
-) -> list[DocumentState]:
-    """Revokes the keys of the instance `name`. `storage_gone` retracts its RSEs, and the instance
-    `curator` gets grants to curate in all scopes of the organisation. Raises ConfigError."""
+def prepare(name: str, signing: Signing, dialogue: Dialogue, curator: Optional[str] = None) -> None:
+    """Checks the arguments, and waits until the log of the instance `name` is applied here. Raises
+    ConfigError."""
     settings = config.read()
     _check_names(settings, name, curator)
     if signing.export is None and signing.imported is None:
         signing.keys(settings.root_key)  # fails before the wait if there is no root key
     _wait_for_log(settings, name, dialogue)
+
+
+def retire(
+    name: str, signing: Signing, dialogue: Dialogue, storage_gone: bool = False, curator: Optional[str] = None
+) -> list[DocumentState]:
+    """Revokes the keys of the instance `name`, after `prepare`. `storage_gone` retracts its RSEs,
+    and the instance `curator` gets grants to curate in all scopes of the organisation. Raises
+    ConfigError."""
+    settings = config.read()
     known = stored.known(get_engine())
     entry, segments = _retired_entry(settings, known, name, storage_gone, dialogue)
     made = []
@@ -185,7 +192,9 @@ def _retired_entry(
         end = Place(segments[-1].header.last, segments[-1].hash)
         amendments.close_keys(entry, {author_id(last_key.public): [end]})
     elif rses:
-        dialogue.note(f"The replicas at its RSEs {listed} stay listed, but count as no copy. --storage-gone removes them.")
+        dialogue.note(
+            f"The replicas at its RSEs {listed} stay listed, but count as no copy. --storage-gone removes them."
+        )
     return entry, segments
 
 

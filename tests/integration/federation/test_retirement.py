@@ -13,7 +13,7 @@ from nsync.testbed.instance import reader_environment, server_environment
 from tests.support.nodes import Process
 from tests.support.preservation.heirs import heir_of_atlas
 from tests.support.preservation.world import World
-from tests.support.testbeds import NSYNC, open_directory, operate, rucio, running, succeed
+from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running, succeed
 
 pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(1200)]
 
@@ -48,6 +48,11 @@ def wait_until_complete(world, data):
         return [line for listing in listings for line in listing.splitlines() if line.startswith(f"{data.did} ")]
 
     world.wait(lambda: [line.split()[-1] for line in lines()] == ["complete"] * len(world.instances), lines)
+
+
+def problems(heir):
+    status = run(heir.environment(), *NSYNC, "status")
+    return status.stdout if status.returncode else ""
 
 
 def admit(world, newcomer):
@@ -112,3 +117,4 @@ def test_data_outlive_their_home(world, with_kills, tmp_path):
         assert {name: next((tmp_path / "got").rglob(name)).read_bytes() for name in data.files} == data.files
         assert "Collisions" in succeed(reader, *NSYNC, "cite", DOI)
         heir.says("diff")
+        world.wait(lambda: not problems(heir), lambda: problems(heir))

@@ -29,8 +29,19 @@ def warn(dialogue: Dialogue, expelled: Optional[str] = None) -> None:
             warn_of(counts, member, [me.name], dialogue)
 
 
-def warn_of(counts: CopyList, member: Organisation, leaving: Collection[str], dialogue: Dialogue) -> None:
-    """Warns before the instances `leaving` of a member leave."""
+def warn_of_storage(dialogue: Dialogue, instance: str) -> None:
+    """Warns before the replicas of another instance of this organisation are removed."""
+    with report.opened(CopyFilter()) as counts:
+        member = counts.settings.charter.organisation(counts.settings.me.organisation)
+        assert member is not None, "each instance has an organisation"
+        warn_of(counts, member, [instance], dialogue, with_own_data=True)
+
+
+def warn_of(
+    counts: CopyList, member: Organisation, leaving: Collection[str], dialogue: Dialogue, with_own_data: bool = False
+) -> None:
+    """Warns before the instances `leaving` of a member leave. `with_own_data` examines all data of
+    the member, since the replicas of a silent instance are in no count."""
     staying = {instance.name for instance in member.instances if not instance.is_closed}.difference(leaving)
     if not staying:
         dialogue.note(
@@ -41,8 +52,8 @@ def warn_of(counts: CopyList, member: Organisation, leaving: Collection[str], di
     lines, unsettled = [], 0
     for dataset, doubt in counts.datasets():
         is_held = any(rse.instance in leaving for holding in dataset.holdings for rse in holding.rses)
-        loses_its_home = dataset.home == member.name and not staying
-        if not is_held and not loses_its_home and dataset.counted_ms:
+        is_own = dataset.home == member.name and (with_own_data or not staying)
+        if not is_held and not is_own and dataset.counted_ms:
             continue
         if dataset.files and not _has_other_copy(dataset, leaving):
             lines.append(f"  {dataset.did}  {counted(dataset.files, 'file')}, {size(dataset.bytes)}")

@@ -7,20 +7,22 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple, Optional
 
-from sqlalchemy import text
+from sqlalchemy import select, text
 
 from nsync.core.namespace.keys import Did, did_of
 from nsync.core.namespace.ops import Retract, Statement
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, some_of
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import polling, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.sharing import is_public
+from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.tables import opendata
 from nsync.rucio_bridge.tables.lookup import names_of
-from nsync.store import withdrawn
+from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.queries import chunks
@@ -62,6 +64,8 @@ def withdraw(
             if not was_shared:
                 raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
             withdrawn.add(tx.connection, did, now_ms)
+        if _is_inherited(tx, did):
+            _hide_inherited(tx, did)
         _capture(tx, did)
         # A name that has never left this Rucio must not get into the logs.
         statements = _new_statements(tx, did, reason, publisher.links_max) if was_shared else []
@@ -83,6 +87,8 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
             if did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.PUBLIC_AGAIN):
                 return  # an undo was interrupted, and this one goes on with it
             raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists what is")
+        if _is_inherited(tx, did):
+            _show_inherited(tx, did)
         _capture(tx, did)
         polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
         # Reopened open data return whole: their state must come before the late attachments (R6.5).
@@ -99,6 +105,34 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
     if is_leaving:  # what is being emptied must have left before it can return
         _run(database, publisher, did, now_ms, lambda _: None, tell)
     return _run(database, publisher, did, now_ms, begin, tell)
+
+
+def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
+    """Tells whether this is a sidecar that has `did` from another instance. Neither a user nor an
+    import can change its rows then, so these commands set its state."""
+    if not is_sidecar():
+        return False
+    part = schema.imported_part.c
+    imported = select(part.item).where(part.scope == did.scope, part.name == did.name).limit(1)
+    return tx.connection.execute(imported).first() is None
+
+
+def _hide_inherited(tx: RucioTransaction, did: Did) -> None:
+    parents = [parent for parent, children in tx.rows.held_by([did]).items() if did in children]
+    own = [parent for parent in parents if tx.charter.is_home(tx.me, parent.scope)]
+    if shared := sorted(map(str, tx.catalogue.entries(own))):
+        raise ConfigError(
+            f"nothing is changed: {did} is in {some_of(shared)}, and nobody could detach it on this sidecar"
+            " afterwards. First let the curator detach it, or withdraw that collection (docs/operator/ending.md)"
+        )
+    if is_public(tx.rows.read_states([did]).get(did)):
+        opendata.suspend(tx.session, [did])
+
+
+def _show_inherited(tx: RucioTransaction, did: Did) -> None:
+    row = tx.rows.read_states([did]).get(did)
+    if row is not None and row.opendata is not None:
+        opendata.make_public(tx.session, [did])
 
 
 def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int) -> list[Statement]:

@@ -125,6 +125,11 @@ def suspend(session: Session, dids: Collection[Did]) -> None:
     _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.SUSPENDED.value))
 
 
+def make_public(session: Session, dids: Collection[Did]) -> None:
+    """Makes open data PUBLIC, and changes nothing else of them."""
+    _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.PUBLIC.value))
+
+
 def _put_documents(session: Session, moved: Collection[tuple[Did, DidEntry, Optional[DidEntry]]]) -> None:
     changed = [(did, entry) for did, entry, row in moved if fields.OPENDATA_META in differences(entry, row or _EMPTY)]
     for some in chunks(changed, DOCUMENTS_MAX):
