@@ -113,3 +113,9 @@ def test_every_rule_that_is_cited_has_its_text() -> None:
 def test_every_rule_names_a_test() -> None:
     _, *rules = re.split(r"^## ", RULES.read_text(encoding="utf-8"), flags=re.MULTILINE)
     assert [rule.splitlines()[0] for rule in rules if not TEST.search(rule)] == []
+
+
+def test_each_revision_of_the_tables_has_its_commit() -> None:
+    revisions = {path.name[:4] for path in (ROOT / "src/nsync/store/migrations/versions").glob("0*.py")}
+    page = (ROOT / "docs/compatibility.md").read_text(encoding="utf-8")
+    assert set(re.findall(r"tables (\d{4})[^|\n]*\| [0-9a-f]{7,} \|", page)) == revisions

@@ -53,7 +53,7 @@ def _print_waiting(known: KnownDocuments, waiting: Sequence[Asked], json_: bool)
         as_json([{**request.entry, "url": request.url, "proposal": request.proposal} for request in waiting])
         return
     for request in waiting:
-        which = f"proposal {request.proposal}" if request.prefixes else f"root keys {', '.join(request.entry['roots'])}"
+        which = f"proposal {request.proposal}" if request.change else f"root keys {', '.join(request.entry['roots'])}"
         click.echo(f"{request}; {which}")
     for proposal in amendments.open_proposals(known):
         click.echo("; ".join(proposal.missing))

@@ -1,4 +1,4 @@
-"""Signs changes of the charter: an organisation joins, leaves, is expelled, or gets other prefixes.
+"""Signs changes of the charter: an organisation joins, leaves, is expelled, or changes its entry.
 
 Each takes effect when more than half of the members have signed it.
 """
@@ -103,7 +103,7 @@ def _chosen(waiting: Sequence[Asked], name: str, proposal: Optional[str]) -> Ask
 def _signed_by_others(known: KnownDocuments, chosen: Sequence[Asked]) -> Optional[Document]:
     """Returns the next version of the charter that others have signed for one of `chosen`, or None.
     With a version of its own for each, none would get enough signatures."""
-    current, wanted = known.charter_chain()[-1].hex(), {(request.entry["name"], request.prefixes) for request in chosen}
+    current, wanted = known.charter_chain()[-1].hex(), {(request.entry["name"], request.change) for request in chosen}
     following = [proposal.document for proposal in known.proposals if proposal.document.body.get("previous") == current]
     for document in sorted(following, key=lambda document: departures.preference(known, document)):
         words = prefixes.proposed_changes(document, known)

@@ -27,7 +27,7 @@ class Asked(NamedTuple):
 
     entry: ListedEntry
     """The entry of the organisation after it."""
-    prefixes: str = ""
+    change: str = ""
     """How it changes the prefixes or root keys of a member; empty if somebody joins or leaves."""
     proposal: Optional[str] = None
     """Names a proposal that has it; None for a request to join."""
@@ -39,10 +39,10 @@ class Asked(NamedTuple):
     def __str__(self) -> str:
         if "left" in self.entry and self.entry["name"] not in self.signers:
             return f"{self.entry['name']} is to be EXPELLED, as {' and '.join(self.signers) or 'a member'} proposed"
-        if self.prefixes and self.entry["name"] not in self.signers:
-            return f"{' and '.join(self.signers) or 'a member'} proposed for {self.entry['name']} to {self.prefixes}"
+        if self.change and self.entry["name"] not in self.signers:
+            return f"{' and '.join(self.signers) or 'a member'} proposed for {self.entry['name']} to {self.change}"
         what = "leave" if "left" in self.entry else f"join, with the scopes {', '.join(self.entry['scopes'])}"
-        return f"{self.entry['name']} wants to {self.prefixes or what}"
+        return f"{self.entry['name']} wants to {self.change or what}"
 
 
 def waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list[Asked]:
@@ -57,12 +57,12 @@ def waiting(known: KnownDocuments, requests: Mapping[str, JoinRequest]) -> list[
         for entry in document.body["organisations"]:
             if entry["name"] in changed:
                 asked = Asked(entry, words.get(entry["name"], ""), document.hash.hex()[:ID_DIGITS], signers=signed_by)
-                before = found.get((entry["name"], asked.prefixes))
+                before = found.get((entry["name"], asked.change))
                 # A departure that its organisation has signed is no expulsion when others repeat
                 # it.
                 is_own_departure = before is not None and "left" in entry and entry["name"] in before.signers
                 if not is_own_departure or entry["name"] in signed_by:
-                    found[entry["name"], asked.prefixes] = asked
+                    found[entry["name"], asked.change] = asked
     found.update({(name, ""): Asked(request.organisation, url=request.url) for name, request in requests.items()})
     return list(found.values())
 
