@@ -72,10 +72,12 @@ def unhide(did: str, json_: bool) -> None:
 @click.argument("did", type=param_types.DID)
 @click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
 @click.option(
-    "--reason", default="", help="One line for the other operators. It stays in the logs of all members for ever."
+    "--reason",
+    type=param_types.TEXT,
+    help="One line for the other operators. It stays in the logs of all members for ever.",
 )
 @json_option()
-def withdraw(did: str, undo: bool, reason: str, json_: bool) -> None:
+def withdraw(did: str, undo: bool, reason: Optional[str], json_: bool) -> None:
     """Take DID (SCOPE:NAME) of this organisation out of the shared namespace, whoever holds it.
 
     It stays out until --undo, and nothing changes in this Rucio. What was shared only through it
@@ -86,7 +88,7 @@ def withdraw(did: str, undo: bool, reason: str, json_: bool) -> None:
     """
     if undo and reason:
         raise click.UsageError("--reason cannot be used with --undo")
-    result = library.decisions.withdraw(param_types.did_named(did), Terminal(), undo, reason)
+    result = library.decisions.withdraw(param_types.did_named(did), Terminal(), undo, reason or "")
     if json_:
         as_json({"did": did, "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))})
     elif undo:

@@ -268,6 +268,7 @@ def _place(text: str) -> Place:
     return Place(int(found[1]), bytes.fromhex(found[2]))
 
 
+TEXT = Form("text", str)
 NAME = Form("name", str)
 """A name of something that exists. The command looks it up, with `names`."""
 DID = Form("did", _did)
