@@ -161,7 +161,10 @@ def _count_sql(tx: RucioTransaction, sql: KeyedSql, only_new_children: bool) -> 
     if only_new_children:
         is_root = same("b", "scope", "name", of="s")
         conditions.append(f"NOT ({is_root} AND {_is_shown_sql(tx, 'c.child_scope', 'c.child_name')})")
-    is_followed, is_its_child = " AND ".join(conditions), same("c", "scope", "name", of="b")
+    # PostgreSQL expects few rows from "= 1". Otherwise it clears a hash table for millions of rows
+    # before each walk, which takes 10 ms.
+    is_followed = f"CAST(({' AND '.join(conditions)}) AS INTEGER) = 1"
+    is_its_child = same("c", "scope", "name", of="b")
     child = "CAST(c.child_scope AS TEXT) AS scope, CAST(c.child_name AS TEXT) AS name"
     steps = [  # a file can be an archive
         (f"{child}, c.child_type = 'F'", f"contents c WHERE NOT b.is_file AND {is_its_child} AND {is_followed}"),
