@@ -10,7 +10,7 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.client import Reader, cite
-from nsync.client.reader import suspension
+from nsync.client.reader import shapes, suspension
 from nsync.core.namespace.keys import Did
 from nsync.records.tombstones import tombstone_of
 from nsync.rucio_bridge.operations import withdrawing
@@ -136,3 +136,14 @@ def test_commands_give_the_reason_and_released_clients_find_nothing(retracted, t
         assert cite(DOI, reader)[0].tombstone == REASON and list(reader.search(doi=DOI)) == []
         for commit in ("f882d60", "7a2bc27c"):
             assert released.python(commit, RELEASED_READER, url, DOI, RUN).split() == ["absent", "absent"]
+
+
+def test_one_request_describes_a_private_file(pair):  # noqa: F811
+    atlas = pair[0]
+    atlas.add_files(RUN.scope, [RUN.name])
+    with atlas.session() as session:
+        session.add(models.Token(token="root-1", account=ROOT, expired_at=datetime.now() + timedelta(days=2)))
+    with serving(atlas) as server:
+        record = server.get(f"/nsync/lookup?{NAMED}", headers={"X-Rucio-Auth-Token": "root-1"}).json["record"]
+    shapes.check({"record": record}, shapes.ANSWERS["lookup"])
+    assert record["home"] is None and record["files"][0]["replicas"][0]["rse"] == "DISK"

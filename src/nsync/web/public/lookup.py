@@ -17,7 +17,6 @@ from rucio.common.exception import DataIdentifierNotFound, InvalidObject
 from rucio.db.sqla import models
 from sqlalchemy import select
 
-from nsync.core.namespace.fields import FILE
 from nsync.core.namespace.keys import Did
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
 from nsync.records.true_names import as_keys
@@ -67,7 +66,7 @@ def _shared_record(audience: Audience, did: DidName) -> Optional[_Json]:
         # This comes first: changes that are applied after the record was read do not make it whole.
         members = instances.listed(view, view.rename(did.scope), time.time_ns() // 1_000_000)
         record = records.record(view, *did)
-    if record["did_type"] != FILE and any(member.get("changes_pending") for member in members):
+    if record["did_type"] != "FILE" and any(member.get("changes_pending") for member in members):
         return None
     return record
 
@@ -76,7 +75,7 @@ def _private_file(audience: Audience, did: DidName) -> Optional[_Json]:
     """Returns the record of a file that is not shared. It may be suspended if it has an OpenData
     entry, and withdrawn if it is parked. These are left to the client."""
     (described,) = _lines(ask_here(did, ""))
-    if described["type"] != FILE:
+    if described["type"] != "FILE":
         return None
     with access.viewing(audience) as view:
         entry = "SELECT 1 FROM dids_opendata WHERE scope = :scope AND name = :name"
@@ -87,7 +86,7 @@ def _private_file(audience: Audience, did: DidName) -> Optional[_Json]:
         **did._asdict(),
         **dict.fromkeys(("state", "home", "title", "doi", "record_id", "incomplete")),
         **{key: [] for key in ("copies", "holders", "related", "within", "suspended")},
-        "did_type": FILE,
+        "did_type": "FILE",
         "length": 1,
         "bytes": described["bytes"],
         "document": {},
@@ -96,7 +95,7 @@ def _private_file(audience: Audience, did: DidName) -> Optional[_Json]:
 
 
 def _can_be_listed(record: _Json, files_max: int) -> bool:
-    if record["did_type"] == FILE:
+    if record["did_type"] == "FILE":
         return True
     return not record["incomplete"] and 0 < (record["length"] or 0) <= files_max
 
