@@ -139,14 +139,14 @@ paths:
     get:
       operationId: look_up
       summary: Describes a record or a private file together with its files, as this account may read them.
-      parameters:
+      parameters: &lookup
         - {name: scope, in: query, schema: {type: string}}
         - {name: name, in: query, schema: {type: string}}
         - {name: doi, in: query, description: In place of scope and name., schema: {type: string}}
         - {name: record_id, in: query, description: In place of scope and name., schema: {type: integer, minimum: 0}}
         - {name: limit, in: query, description: A record with more files comes without them., schema: {type: integer, minimum: 1, maximum: 1000, default: 1000}}
         - {name: site, in: query, description: "The user's site, for addresses in its LAN.", schema: {type: string}}
-      responses:
+      responses: &looked_up
         '200':
           description: If `record` or its `files` are absent, ask the other paths; the data may still exist.
           content:
@@ -173,6 +173,13 @@ paths:
       security: []
       parameters: *named
       responses: *record
+  /nsync/public/lookup:
+    get:
+      operationId: look_up_public
+      summary: Describes a PUBLIC record together with its files. `site` has no effect here.
+      security: []
+      parameters: *lookup
+      responses: *looked_up
   /nsync/public/files:
     get:
       operationId: list_public_files

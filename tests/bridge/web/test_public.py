@@ -190,7 +190,7 @@ def test_no_answer_to_any_request_tells_anything_private(client, world, data):
         "limit": ["1", "1000", "0"],
         "after": [":", str(did), f"0.0.{did}", f"2.9.{did}"],
     }
-    path = data.draw(st.sampled_from(["records", "record", "files", "content", "instances", "", "page"]))
+    path = data.draw(st.sampled_from(["records", "record", "files", "content", "lookup", "instances", "", "page"]))
     keys = ["scope", "name"] if path not in ("records", "instances", "") else []
     keys += data.draw(st.lists(st.sampled_from(list(likely)), max_size=3 - len(keys)))
     values = {key: st.sampled_from(likely[key]) for key in keys}

@@ -251,15 +251,16 @@ def requested(monkeypatch):
     return paths
 
 
-@pytest.mark.parametrize("reader", ["guest", "user"], indirect=True)
-def test_one_request_opens_a_file_with_an_account_in_each_spelling(reader, fs, requested):
+@pytest.mark.parametrize("reader", ["anonymous", "guest", "user"], indirect=True)
+def test_one_request_opens_a_file_in_each_spelling(reader, fs, requested):
     file, planned = READABLE, WORLD.dids[WHOLE]
     in_trees = [tree_paths.url_of(record, file.name) for record in (text(WHOLE), str(planned.number))]
+    fs.size(text(file))  # a client without an account first learns the members
     for path in (text(file), *in_trees, f"tree/{planned.doi}/{file.name}"):
         fs.invalidate_cache()
         requested.clear()
         with fs.open(path) as opened:
-            assert (opened.size, requested) == (WORLD.dids[file].number, ["/nsync/lookup"])
+            assert (opened.size, len(requested)) == (WORLD.dids[file].number, 1), requested
     assert reader._look_up(text(WHOLE), 1000) == (reader.record(text(WHOLE)), list(reader.files(text(WHOLE))))
 
 

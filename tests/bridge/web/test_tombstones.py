@@ -75,6 +75,8 @@ def test_each_member_shows_the_citation_and_the_reason_and_nothing_else(retracte
                     assert answer.json["tombstone"]["reason"] == REASON
             assert server.get(f"/nsync/public/record?{NAMED}.f0").status_code == 404
             assert server.get(f"/nsync/public/records?doi={DOI}").json["records"] == []
+            assert "retracted the record" in server.get(f"/nsync/public/?text={DOI}").text
+            assert server.get(f"/nsync/public/lookup?{NAMED}").json == {}
             for path in ("records", "records?text=muons", f"records?{NAMED}", "?text=muons", "sitemap.xml?part=0"):
                 answer = server.get(f"/nsync/public/{path}")
                 assert answer.status_code == 200 and RUN.scope not in answer.text

@@ -207,7 +207,9 @@ class PathLookup:
         except DataRetracted:
             raise
         except ABSENT as error:
-            raise DataNotFound(f"{error}. After tree/, write each slash of a name or a DOI's suffix as %2F") from None
+            raise DataNotFound(
+                f"{error}. If its name or DOI suffix has a slash, write that as %2F after tree/"
+            ) from None
         except TransportError:  # storage may work while no member does
             old = self._directories.get(path.record)
             if old and old.tree and (file := old.tree.file(path.inner)):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, Optional
 from urllib.parse import parse_qsl, urlencode
 
 from nsync.client.reader import pages, searching
@@ -80,6 +80,14 @@ class PublicSource:
             accept_if_closed(record, doubt)
             return record
 
+    def look_up(self, wanted: WantedData, files_max: int) -> Optional[Json]:
+        """Returns a collection in one request, with its `files` if it has at most `files_max`. None
+        means that the other methods must be asked, and says nothing about the data."""
+        if files_max == 1 or wanted.kind is WantedKind.PATTERN:  # the record of a file has its replicas
+            return None
+        asked = named(wanted.text) if wanted.kind is WantedKind.DID else search_for(wanted)
+        return self._members.ask("lookup", query_of({**asked, "limit": files_max})).get("record")
+
     def files(self, did: str) -> Iterator[Json]:
         """Yields the files of a DID that exists."""
         return self._listed("files", query_of(named(did)), is_known=True)
@@ -114,7 +122,8 @@ class PublicSource:
             return self._members.ask(route, f"{query}&{urlencode({'after': after})}", is_known, must_be_whole)
 
         first = self._members.ask(route, query, is_known, must_be_whole)
-        if route == "records" and "tombstone" in first:
+        text = dict(parse_qsl(query)).get("text", "")
+        if route == "records" and "tombstone" in first and not text:
             raise DataRetracted(first["tombstone"])
-        searching.log_notes(first, dict(parse_qsl(query)).get("text", ""))
+        searching.log_notes(first, text)
         return pages.items(first, route, following)

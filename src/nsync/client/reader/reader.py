@@ -151,8 +151,7 @@ class Reader:
     def _look_up(self, what: str, files_max: int) -> tuple[Json, Optional[list[Json]]]:
         """Returns a record for `nsync://`, and all its files if the same request has brought
         them."""
-        source = self._source
-        if not isinstance(source, PublicSource) and (record := source.look_up(wanted.parse(what), files_max)):
+        if record := self._source.look_up(wanted.parse(what), files_max):
             return record, record.pop("files", None)
         record = self.record(what)
         return record, [record["file"]] if "file" in record else None

@@ -142,6 +142,8 @@ def _understood(answer: Any, route: str) -> Json:
         value = json.loads(body)
     except (ValueError, RecursionError):
         value = None
+    if route == "lookup" and answer.status_code in (404, 408):  # an older member, or too much for one answer
+        return {}
     if answer.status_code != 200:
         raise _refusal(answer, value if isinstance(value, dict) else {}, route)
     if value is None:

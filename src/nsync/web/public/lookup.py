@@ -1,8 +1,8 @@
-"""Answers in one request what a user with an account needs to open a file.
+"""Answers in one request what a client needs to open a file.
 
-Files and replicas come from Rucio's own paths, asked as this user, who may read private DIDs and
-RSEs. This is only a shortcut: in any doubt it leaves something out, and the client asks for that
-step by step (client.reader.account).
+For an account, files and replicas come from Rucio's own paths, asked as this user, who may read
+private DIDs and RSEs. This is only a shortcut: in any doubt it leaves something out, and the client
+asks for that step by step (client.reader.account).
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from nsync.rucio_bridge.tables.visibility import Audience, is_parked
 from nsync.web.guests.rights import DidName
 from nsync.web.inner import ask_rucio
 from nsync.web.public import access, instances, records
+from nsync.web.public.files import page as page_of_files
 from nsync.web.public.paths import true_names
 from nsync.web.public.view import PublicView
 from nsync.web.query.replies import read_lines
@@ -51,10 +52,10 @@ def record_with_files(audience: Audience, did: DidName, files_max: int, site: Op
         try:
             record = _shared_record(audience, did)
         except DataIdentifierNotFound:
-            record = _private_file(audience, did)
+            record = None if audience is Audience.READER else _private_file(audience, did)
         if record is None or not _can_be_listed(record, files_max):
             return record
-        files = _files(audience, did, site)
+        files = _public_files(did) if audience is Audience.READER else _files(audience, did, site)
         if len(files) == record["length"]:
             record["files"] = files
     return record
@@ -98,6 +99,11 @@ def _can_be_listed(record: _Json, files_max: int) -> bool:
     if record["did_type"] == "FILE":
         return True
     return not record["incomplete"] and 0 < (record["length"] or 0) <= files_max
+
+
+def _public_files(did: DidName) -> list[_Json]:
+    with access.viewing() as view:
+        return list(page_of_files(view, *did)["files"])
 
 
 def _files(audience: Audience, did: DidName, site: Optional[str]) -> list[_Json]:

@@ -94,7 +94,7 @@ def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
         "next": following and str(following),
         "notes": notes,
     }
-    if not found and view.audience is Audience.READER and (tombstone := _tombstone(view, args)):
+    if not found and view.audience is Audience.READER and (tombstone := _tombstone(view, {**args, "doi": wanted_doi})):
         answer["tombstone"] = tombstone
     if args.get("counts") == "true":
         is_narrowed = any(map(args.get, ("text", "filters", *FACET_PARAMETERS)))

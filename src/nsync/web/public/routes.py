@@ -35,6 +35,7 @@ def blueprint() -> flask.Blueprint:
         "instances": _instances,
         "records": partial(_records, Audience.READER),
         "record": partial(_record, Audience.READER),
+        "lookup": partial(_looked_up, Audience.READER),
         "files": partial(_listed, files.page),
         "content": partial(_listed, files.content),
     }
@@ -59,7 +60,11 @@ def show_record() -> flask.Response:
 @views.answered
 def look_up() -> flask.Response:
     """Gives a user with an account a record together with its files."""
-    audience, args = _audience(), _arguments("scope", "name", "doi", "record_id", "limit", "site")
+    return _looked_up(_audience())
+
+
+def _looked_up(audience: Audience) -> flask.Response:
+    args = _arguments("scope", "name", "doi", "record_id", "limit", "site")
     files_max = records.limit_in(args, files.PAGE_MAX)
     identifiers = {key: args[key] for key in ("doi", "record_id") if args.get(key)}
     did = lookup.identified(audience, identifiers) if identifiers else DidName(*_did(args))
