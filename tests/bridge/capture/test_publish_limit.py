@@ -213,3 +213,15 @@ def test_one_query_counts_for_a_whole_drain(pair):
         assert atlas.bridge.publisher.publish(tx, atlas.now_ms)
     assert len([statement for statement in statements if "is_file" in statement]) == 1
     assert_held(pair)
+
+
+def test_allowing_one_publication_shares_no_other(pair):
+    atlas, _ = pair
+    for name in ("secret", "open"):
+        atlas.publish_dataset(SCOPE, name, files=LIMIT + 1)
+    settle(pair)
+    atlas.edit("DELETE FROM contents WHERE child_name = 'secret.f0'")
+    with atlas.bridge.database.writing_rucio() as tx:
+        publish_limit.allow(tx, OPEN)
+    settle(pair)
+    assert_held(pair, SECRET)

@@ -24,7 +24,7 @@ from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.peers import peer_table, running_nodes
 from nsync.transport.protocol import headers
-from tests.support.bridge.curating import causes, signed
+from tests.support.bridge.curating import causes, compare, signed, verdict
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.letting_go import InProcess
 from tests.support.bridge.restoring import NEXT_KEY, adopt
@@ -262,3 +262,19 @@ def test_a_loss_is_not_taken_for_a_withdrawal(federation):
     settle(pair)
     cms.bridge.retry_parked(cms.now_ms)
     assert "last-copy" not in found(cms, pair)
+
+
+def test_a_kept_row_that_a_user_has_published_is_suspended_again_and_no_longer_reported(federation):
+    pair = atlas, cms = federation[:2]
+    atlas.publish_dataset(*D.names)
+    settle(pair)
+    mirror(cms, D)
+    withdraw(atlas, D)
+    settle(pair)
+    cms.edit("UPDATE dids_opendata SET state = 'P'")
+    cms.work()
+    compare(cms)
+    assert verdict(cms, D).cause == "parked"
+    cms.bridge.retry_parked(cms.now_ms)
+    compare(cms)
+    assert states(cms) == {"d": "S"} and verdict(cms, D) is None

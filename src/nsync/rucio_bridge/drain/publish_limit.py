@@ -260,7 +260,8 @@ def allow(tx: RucioTransaction, fact: Union[Scope, Did]) -> bool:
     passing = {did for did in held if isinstance(did, Did) and (did == fact or fact in tx.rows.held_by([did]))}
     _add_allowed(connection, [[did.scope, did.name] for did in sorted({fact, *passing})])
     _let_go(tx, passing)
-    request_review(tx)  # a container may have waited only for these
+    containers = held.intersection(tx.rows.held_by({fact, *passing}))  # they may have waited only for these
+    polling.capture_again(connection, containers, tx.me.name)
     return bool(passing)
 
 

@@ -36,6 +36,7 @@ from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
 from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue import withdrawals
+from nsync.store.due import COMPARISONS
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql.queries import using_indexes
@@ -215,7 +216,8 @@ class Removal:
         others, and returns them with their reasons."""
         held = {did: holders[0] for did, holders in self._holders(dids).items()}
         connection, free = self.session.connection(), [names_of(did) for did in dids if did not in held]
-        _SUSPEND.run(connection, list(map(names_of, held)))
+        if _SUSPEND.run(connection, list(map(names_of, held))):
+            COMPARISONS.mark(connection, held)  # a retry changes no entry, so nothing else marks them
         _DELETE_DATASET_REPLICAS.run(connection, free)
         self.removed["dids"] += _DELETE_DIDS.run(connection, free)
         covering = withdrawals.covering(self.catalogue, held)
