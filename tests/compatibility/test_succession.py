@@ -30,8 +30,10 @@ def test_a_released_node_follows_an_orderly_succession(
         for site in (old, cms, ending):
             root_of(site)
             site.serve()
-        for name in ("stays", "goes"):
+        for name in ("stays", "goes", "went"):
             ending.publish_dataset("belle2", name, 2)
+        wait_for(lambda: "went" in old.names("belle2"), old)
+        ending.says("did", "withdraw", "belle2:went")
         replicas = "SELECT name FROM replicas WHERE scope = 'belle2'"
         wait_for(lambda: len(old.query(replicas)) == 4, old)
 
@@ -54,9 +56,11 @@ def test_a_released_node_follows_an_orderly_succession(
         assert "stay listed" in heir.says(*retire)
         preview = (*retire, "--storage-gone", "--export", str(tmp_path / "unsigned.json"))
         wait_for(lambda: "NO OTHER COPY is known of 2 public datasets" in heir.says(*preview))
+        assert "NO REPLICA will be left of 4 files" in heir.says(*preview)
         for point in RETIRING:
             heir.says(*retire, "--storage-gone", failpoint=point, code=-signal.SIGKILL)
         heir.says(*retire, "--storage-gone")
+        assert "has no rows" in heir.says("did", "withdraw", "--undo", "belle2:went", code=1)
         (file,), *_ = heir.query("SELECT child_name FROM contents WHERE name = 'stays'")
         assert "let the curator detach it" in heir.says("did", "withdraw", f"belle2:{file}", code=1)
         assert "still shows it" not in heir.says("did", "withdraw", "belle2:goes")

@@ -236,7 +236,9 @@ def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json
         alone = "alone here; invite others with 'nsync invite', or join another one with 'nsync join'"
         with_whom = f"with {', '.join(member.others)}" if member.others else alone
         terminal.note(f"{member.instance} is in the federation {member.federation!r}, {with_whom}")
-        if is_sidecar():
+        if member.is_heir:
+            terminal.note("when the node runs, retire each old instance with 'nsync charter retire INSTANCE'")
+        elif is_sidecar():
             terminal.note("fill this sidecar with 'nsync import rucio URL' or 'nsync import records'")
     if serve:
         sys.stdout.flush()

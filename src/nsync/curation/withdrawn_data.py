@@ -176,7 +176,7 @@ def _read_answer(
 ) -> WithdrawalHolder:
     unknown = WithdrawalHolder(instance.name, CANNOT_TELL)
     if instance.is_closed:
-        return unknown._replace(why="it has left the federation")
+        return unknown._replace(why="it has left the federation, or is retired")
     if record is None or record.failures or record.contact_ms is None:
         return unknown._replace(why="it does not answer")
     holdings = None if record.compared is None else record.compared.withdrawn

@@ -43,6 +43,7 @@ class Joined(NamedTuple):
     """Names the other member organisations."""
     signed: Sequence[DocumentState]
     files: InstanceFiles
+    is_heir: bool = False
 
 
 def found(
@@ -214,7 +215,8 @@ def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document
         for organisation in charter.organisations
         if organisation.name != mine and not organisation.has_left
     ]
-    return Joined(site.wanted.name, charter.name, others, stored.states(known, made), site.files)
+    is_heir = roots.heir_of(known, mine) is not None
+    return Joined(site.wanted.name, charter.name, others, stored.states(known, made), site.files, is_heir)
 
 
 def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, Optional
 
-from sqlalchemy import select
+from sqlalchemy import select, text
 
 from nsync.clocks import wall_ms
 from nsync.core.charter import amendments, documents
@@ -35,6 +35,7 @@ from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
 from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.signing import SigningKey
 from nsync.store import schema
 from nsync.store.logs.append import tip_at
@@ -44,10 +45,24 @@ from nsync.store.peers.peer_progress import peer_progress
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
+from nsync.wording import counted
 
 CATCH_UP_S_MAX = 90.0
 """How long the command waits for the node to fetch the log of the instance."""
 POLL_S = 0.5
+
+_FILES_ONLY_THERE = text(
+    """
+    WITH gone AS (SELECT rse_id FROM rse_attr_map WHERE key = :origin AND value = :instance)
+    SELECT count(*) FROM (
+        SELECT DISTINCT r.scope, r.name FROM replicas r JOIN gone ON gone.rse_id = r.rse_id
+        WHERE NOT EXISTS (
+            SELECT 1 FROM replicas o
+            WHERE o.scope = r.scope AND o.name = r.name AND o.state = 'A' AND o.rse_id NOT IN (SELECT rse_id FROM gone)
+        )
+    ) files
+    """
+)
 
 
 def prepare(name: str, signing: Signing, dialogue: Dialogue, curator: Optional[str] = None) -> None:
@@ -182,11 +197,17 @@ def _retired_entry(
             if key.key != last_key.public
         }
         segments = _retraction(tx, last_key, rses, ends) if storage_gone and rses else []
+        last_replicas = connection.scalar(_FILES_ONLY_THERE, {"origin": ORIGIN, "instance": name}) if segments else 0
     amendments.close_keys(entry, ends)
     dialogue.note(f"What {name} has published stays valid. Nothing counts that it signs from now on.")
     listed = ", ".join(rse.rse for rse in rses)
     if segments:
-        dialogue.note(f"All members drop the replicas at its RSEs {listed}. No file is deleted.")
+        dialogue.note(
+            f"All members drop the replicas at its RSEs {listed}. No file is deleted. For this one change,"
+            f" {name} gets one more key, which is revoked at once."
+        )
+        if last_replicas:
+            dialogue.warn(f"NO REPLICA will be left of {counted(last_replicas, 'file')}, suspended data included")
         if instance.with_key(last_key.public) is None:
             entry["keys"].append(documents.key_entry(known.federation, name, last_key))
         end = Place(segments[-1].header.last, segments[-1].hash)

@@ -16,7 +16,7 @@ REASONS = {
     holds.UNCONFIRMED: "some came back from a backup or a log, and their holder has not found the bytes yet",
     holds.NOT_HELD: "their holder has not said that it holds them again",
     SILENT: "their holder has not been heard for too long",
-    LEFT: "their holder has left the federation",
+    LEFT: "their holder has left the federation, or is retired",
     FOUND_BAD: "a check has found them bad",
 }
 """Each text follows "these files do not count:". Readers try replicas in this order."""

@@ -215,7 +215,7 @@ def _notes(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
         fix = f"when it has ended, {again} makes a new one"
         yield MirrorProblem("expires", f"the rule for {named} has got a lifetime", fix, is_note=True)
     if named := _named(tx, mirror, _IS_RULED & ~IS_PUBLIC):
-        text = f"not public any more: {named}. The copies stay, and count against the budget"
+        text = f"not public any more: {named}. Any copies stay, and count against the budget"
         fix = (
             "'nsync log' shows who changed it. 'nsync did release' lets withdrawn data go, and"
             f" 'nsync mirror remove {mirror.name}' all copies"

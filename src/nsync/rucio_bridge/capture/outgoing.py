@@ -82,6 +82,7 @@ def at_private_rses(sums: Sums, expression: str) -> list[NotShared]:
     """Counts the own public files that are only at RSEs which `expression` does not select."""
     tx = sums.tx
     shared_at = set(shared_rses.selected(tx.session, expression))
+    shared_at.update(rse.id for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name)  # mirrors
     query = f"{Visibility(tx.session, Audience.OUTGOING).below_public_sql()} SELECT * FROM below"
     with using_indexes(tx.connection):
         types = {Did(external(scope), name): did_type for scope, name, did_type in tx.connection.execute(text(query))}

@@ -43,7 +43,7 @@ FIXES = {
         " document"
     ),
     codes.UNREADABLE: (
-        "{home} makes a replica available at an RSE that it shares; if the file is in an archive, {home} attaches"
+        "{home} or a mirror makes a replica available at a shared RSE; if the file is in an archive, {home} attaches"
         " the archive to open data"
     ),
 }

@@ -131,7 +131,12 @@ def _hide_inherited(tx: RucioTransaction, did: Did) -> None:
 
 def _show_inherited(tx: RucioTransaction, did: Did) -> None:
     row = tx.rows.read_states([did]).get(did)
-    if row is not None and row.opendata is not None:
+    if row is None:
+        raise ConfigError(
+            f"nothing is changed: this sidecar has no rows of {did}, since it was withdrawn or detached at another"
+            " instance. The curator can publish the data under a new name"
+        )
+    if row.opendata is not None:
         opendata.make_public(tx.session, [did])
 
 
@@ -207,8 +212,8 @@ def _require_right(tx: RucioTransaction, publisher: Publisher, did: Did) -> None
     if not tx.charter.is_home(tx.me, did.scope):
         who = "no member" if home is None else home.name
         raise ConfigError(
-            f"only the home of a DID can withdraw it, and {did} belongs to {who}; 'nsync did hide' takes a DID of"
-            " another organisation out of this Rucio"
+            f"only the home of a DID can withdraw it, and {did} belongs to {who}; an heir runs this on its sidecar."
+            " 'nsync did hide' takes a DID of another organisation out of this Rucio"
         )
     if not publisher.may_sign():
         raise ConfigError("nothing is changed, since this instance may not sign now; 'nsync status' says why")
