@@ -89,7 +89,7 @@ def allow(what: str, json_: bool) -> None:
     if json_:
         as_json({"allowed": what, "was_held_back": was_held_back})
     elif was_held_back:
-        click.echo(f"{what} is allowed; the node shares it now")
+        click.echo(f"{what} is allowed; the node shares it now, and later additions of any size too")
     else:
         click.echo(f"{what} is not held back now, and is allowed from now on")
 

@@ -134,9 +134,9 @@ class Bridge:
         with self.database.writing() as tx:
             passing = publish_limit.passing_scopes(tx, shared_scopes, self.publisher.publish_max)
             triggers.share(tx.connection, passing | granted_scopes.shared(tx))
-            publish_limit.request_review(tx)  # the limit may have changed
             self.publisher.keep_private(tx)
             if is_known := self.database.is_known(tx):
+                publish_limit.follow_option(tx, self.publisher.publish_max)
                 released_rows.note_if_new(tx.connection)
                 self.publisher.renew_shared_rses(tx)
             if not is_known or OwnStorage(tx.rows).reaching():

@@ -225,3 +225,19 @@ def test_allowing_one_publication_shares_no_other(pair):
         publish_limit.allow(tx, OPEN)
     settle(pair)
     assert_held(pair, SECRET)
+
+
+def test_undoing_a_mistake_file_by_file_publishes_nothing_of_it(pair):
+    atlas, _ = pair
+    add_dataset(atlas, "open", 1)
+    publish_box(atlas, "open")
+    settle(pair)
+    fill(atlas, "open", "secret", LIMIT + 1)
+    settle(pair)
+    atlas.edit("DELETE FROM contents WHERE child_name IN ('secret.f0', 'secret.f1')")
+    restart(atlas)
+    audited(pair)
+    assert_held(pair, OPEN)
+    atlas.edit("DELETE FROM contents WHERE child_name LIKE 'secret%'")
+    settle(pair)
+    assert_held(pair)

@@ -274,7 +274,7 @@ def test_a_kept_row_that_a_user_has_published_is_suspended_again_and_no_longer_r
     cms.edit("UPDATE dids_opendata SET state = 'P'")
     cms.work()
     compare(cms)
-    assert verdict(cms, D).cause == "parked"
+    assert verdict(cms, D).state == "incomplete"
     cms.bridge.retry_parked(cms.now_ms)
     compare(cms)
     assert states(cms) == {"d": "S"} and verdict(cms, D) is None

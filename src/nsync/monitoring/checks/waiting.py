@@ -73,7 +73,8 @@ def withdrawn_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files that their home has withdrawn."""
     advice = (
         "The home has withdrawn these files on purpose; 'nsync did withdrawn' shows its reason. To delete them, run"
-        " 'nsync did release --last-copies' with the DID of the rule"
+        " 'nsync did release --last-copies' with the DID of the rule. If the rule is on the withdrawn DID, also end it:"
+        " 'rucio rule update RULE --lifetime 1'"
     )
     return _kept(subject, lambda group: group.files, advice, withdrawn=True)
 

@@ -38,6 +38,7 @@ LOG = logging.getLogger(__name__)
 
 _ALLOWED = "allowed above publish_max"
 """Names the stored list of what the operator has allowed, each as [SCOPE] or [SCOPE, NAME]."""
+_LAST_LIMIT = "publish_max of held DIDs"
 _ROOTS = BoundRows("scope", "name")
 _WITH_MANY_LINKS = text(
     f"SELECT a, b FROM nsync_outbox WHERE kind IN ('{ATTACHMENT}', '{CONSTITUENT}')"
@@ -87,8 +88,12 @@ class PublishLimit:
         self._check_new_children(parents)
 
     def review(self) -> None:
-        """Lets go of the DIDs that the outbox names, and that are no longer public or no longer too
-        large. Call it before the drain, which shares what there is to share of them."""
+        """Lets go of the DIDs that the outbox names, and that are no longer public or have nothing
+        new left. Call it before the drain.
+
+        It is not enough that they are within the limit again: somebody who undoes a mistake file by
+        file would publish the last ones.
+        """
         if not self.held:
             return
         named = self._held_in_outbox()
@@ -97,9 +102,26 @@ class PublishLimit:
             states = rows.read_states({did, *rows.held_by([did])})
             if any(state.opendata == fields.PUBLIC for state in states.values()):
                 public.add(did)
-        passing = named - self.above_limit(public)
+        passing = (named - public) | self._without_new_content(public)
         self.held -= passing
         _let_go(self._tx, passing)
+
+    def _without_new_content(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` that are shared, with all their children and files."""
+        tx = self._tx
+        shown = dids.intersection(tx.catalogue.entries(dids))
+        if not shown:
+            return set()
+        is_shown = _is_shown_sql(tx, "c.child_scope", "c.child_name")
+        new_child = text(
+            f"SELECT 1 FROM contents c WHERE c.scope = :scope AND c.name = :name AND NOT {is_shown} LIMIT 1"
+        )
+        new_files, found = PublishLimit(tx, files_max=1)._count(shown), set()
+        for did in shown:
+            named = {"scope": internal(did.scope), "name": did.name}
+            if not new_files.get(did) and tx.connection.execute(new_child, named).first() is None:
+                found.add(did)
+        return found
 
     def above_limit(self, dids: set[Did], only_new_children: bool = False) -> set[Did]:
         """Returns those of `dids` that have too many files which are not shared yet."""
@@ -119,8 +141,10 @@ class PublishLimit:
         self._hold(self.above_limit(parents - self.held, only_new_children=True))
 
     def _hold(self, dids: set[Did]) -> None:
-        self.held |= dids
-        _list(self._tx.connection, dids, self._files_max)
+        if dids:
+            self.held |= dids
+            _list(self._tx.connection, dids, self._files_max)
+            named_values.write(self._tx.connection, _LAST_LIMIT, b"%d" % self._files_max)
 
     @cached_property
     def _exempt(self) -> set[Did]:
@@ -243,7 +267,7 @@ def held_back(connection: Connection) -> set[Fact]:
 
 def as_held_back(fact: Fact, files_max: int) -> Withheld:
     """Returns the row that lists a scope or a DID."""
-    reason = f"it has more than {files_max:,} new files ([nsync] publish_max), so they are not shared"
+    reason = f"it got more than {files_max:,} new files ([nsync] publish_max), so none of them is shared"
     return Withheld(fact, "", TOO_MANY, reason)
 
 
@@ -260,14 +284,15 @@ def allow(tx: RucioTransaction, fact: Union[Scope, Did]) -> bool:
     passing = {did for did in held if isinstance(did, Did) and (did == fact or fact in tx.rows.held_by([did]))}
     _add_allowed(connection, [[did.scope, did.name] for did in sorted({fact, *passing})])
     _let_go(tx, passing)
-    containers = held.intersection(tx.rows.held_by({fact, *passing}))  # they may have waited only for these
-    polling.capture_again(connection, containers, tx.me.name)
     return bool(passing)
 
 
-def request_review(tx: RucioTransaction) -> None:
-    """Lets the next drain count again what is held back."""
-    polling.capture_again(tx.connection, held_back(tx.connection), tx.me.name)
+def follow_option(tx: RucioTransaction, files_max: int) -> None:
+    """Lets go of the DIDs that are within the limit, if the operator has raised or removed it."""
+    limit = PublishLimit(tx, files_max)
+    if limit.held and (not files_max or files_max > int(named_values.read(tx.connection, _LAST_LIMIT) or 0)):
+        _let_go(tx, limit.held - limit.above_limit(limit.held))
+        named_values.write(tx.connection, _LAST_LIMIT, b"%d" % files_max)
 
 
 def _list(connection: Connection, facts: Iterable[Fact], files_max: int) -> None:

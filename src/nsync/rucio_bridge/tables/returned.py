@@ -46,7 +46,8 @@ def remember(session: Session, rows: Sequence[tuple[str, str, str]]) -> None:
 
 
 def listing(connection: Connection) -> list[Returned]:
-    """Returns the replicas that came back and that no rule locks, by dataset."""
+    """Returns the replicas that came back and that no rule locks, by dataset. A read-only RSE, as
+    an import makes it, takes no rule and needs none."""
     if connection.execute(select(_RETURNED.c.name).limit(1)).first() is None:
         return []
     sql = KeyedSql.of(connection)
@@ -55,7 +56,8 @@ def listing(connection: Connection) -> list[Returned]:
             (SELECT rse FROM rses WHERE id = c.rse_id), count(*)
         FROM {_RETURNED.name} s {sql.join("replicas", "c", f"{same('c', 'scope', 'name')} AND {RSE_ID} = s.rse_id")}
         {sql.join("contents", "p", "p.child_scope = s.scope AND p.child_name = s.name", is_outer=True)}
-        WHERE c.lock_cnt = 0 GROUP BY 1, 2, c.rse_id ORDER BY 1, 2, 3
+        WHERE c.lock_cnt = 0 AND c.rse_id IN (SELECT id FROM rses WHERE availability_write OR availability_delete)
+        GROUP BY 1, 2, c.rse_id ORDER BY 1, 2, 3
         """
     found = connection.execute(text(query))
     return [Returned(f"{scope}:{name}", rse, files) for scope, name, rse, files in found]
