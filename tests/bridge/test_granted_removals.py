@@ -7,9 +7,10 @@ from rucio.db.sqla.constants import DIDType
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
 from nsync.core.namespace.ops import Assert, Grant, encode_grant
 from nsync.rucio_bridge.drift.compare import DRIFT
-from tests.support.bridge.curating import columns_of, delete_meta, keys_of, set_meta
+from tests.support.bridge.curating import causes, columns_of, delete_meta, keys_of, set_meta
 from tests.support.bridge.drift import diff
 from tests.support.bridge.kept_copies import kept, mirror
+from tests.support.bridge.taking_back import publish
 from tests.support.databases.instances import settle
 from tests.support.scenarios import daemons
 
@@ -142,3 +143,19 @@ def test_daemons_remove_nothing_of_the_home(pair, daemon):
     settle(pair)
     assert without_replicas(atlas) == before
     assert {standing for standing, count in diff(cms).counts.items() if count} == {DRIFT}
+
+
+def test_a_grantee_reopens_open_data_changes_them_and_closes_them_again(federation):
+    pair = atlas, cms = fill(federation)
+    atlas.bridge.publish_ops([encode_grant(Grant("cms", SCOPE, "", ("attach", "close"), None))], atlas.now_ms)
+    record = Did(SCOPE, "record")
+    publish(atlas, record, [FILE])
+    settle(pair)
+    cms.set_open(*record.names, True)
+    cms.attach(*record.names, [(SCOPE, "f2")])
+    cms.detach(*record.names, [FILE.names])
+    settle(pair)
+    cms.set_open(*record.names, False)
+    settle(pair)
+    assert atlas.children(*record.names) == {"f2"} and not atlas.query("SELECT rule FROM nsync_conflict")
+    assert causes(pair, record) == ["", ""]

@@ -10,11 +10,12 @@ from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.opendata import claimed_name
+from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.charter import Instance, Organisation
 from nsync.core.charter.permissions import WAITING
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Key, Replica, fact_of, key_of
+from nsync.core.namespace.keys import Did, Fact, Key, Replica, fact_of, key_of
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -79,7 +80,20 @@ def requested_closes(state: Catalogue, me: Instance) -> list[bytes]:
         for did, entry in state.entries({key.fact for key in asked}).items()
         if isinstance(entry, DidEntry) and entry.closed
     }
+    if closed:
+        closed -= _reopened_by_grantees(state, me, asked)
     return [encode_op([Assert(key, True)]) for key in sorted(asked) if key.fact not in closed]
+
+
+def _reopened_by_grantees(state: Catalogue, me: Instance, close_keys: Collection[Key]) -> set[Fact]:
+    """Returns the collections whose last word is a grantee's reopening. Open data are shown as
+    closed all the same, but only a close of the home accepts their new content (R6.5)."""
+    reader, found = SlotReader(state.rulings), set()
+    for key, slots in state.slots(close_keys).items():
+        last = reader.maximal(slots)
+        if last and not any(slot.value or reader.organisation(slot.dot.author) == me.organisation for slot in last):
+            found.add(fact_of(key))
+    return found
 
 
 def _unseen_by(state: Catalogue, me: Instance, most: Optional[int] = None) -> Iterator[list[LogPosition]]:
