@@ -16,9 +16,9 @@ from typing import Optional
 
 from nsync.core.charter import amendments, roots
 from nsync.core.charter.charter import Instance, Organisation
-from nsync.core.charter.documents import Document, charter_body, manifest_body
+from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body
 from nsync.core.charter.known_documents import KnownDocuments
-from nsync.core.charter.prefixes import ListedEntry
+from nsync.core.charter.prefixes import ListedEntry, entries_of
 from nsync.core.charter.quorum import Quorum, roots_of
 from nsync.errors import ConfigError, NsyncError
 from nsync.federation import stored
@@ -40,13 +40,14 @@ def replace(
     """Makes `signing.roots` the root keys of `organisation`. `trusted` is the id of the last
     manifest before a theft. Raises ConfigError."""
     settings = config.read()
+    stolen = stolen or roots.awaits_review(stored.known(get_engine()), organisation)
     if stolen:  # the thief may have cut this node off, by revoking its key or changing its address
         _fetch_from_peers(settings, dialogue)
     known = stored.known(get_engine())
     wanted = set(signing.public_keys())
     states = []
     if _member(known, organisation).roots != wanted:
-        proposal = _sign_proposal(settings, known, organisation, signing, dialogue)
+        proposal = _sign_proposal(settings, known, organisation, stolen, signing, dialogue)
         known = stored.save(get_engine(), [proposal], settings.key_file, checked=known)
         states += stored.states(known, [proposal])
     member = _member(known, organisation)
@@ -55,6 +56,7 @@ def replace(
     elif states and signing.imported is not None and roots.needs_manifest(known, organisation):
         dialogue.note("A new root key must still sign a manifest: run this command again, with --export.")
     else:
+        stolen = stolen or roots.awaits_review(known, organisation)
         made = _after_theft(settings, known, member, trusted, dialogue) if stolen else _same_manifest(known, member)
         signed = sign(known, made, signing, settings.root_key, dialogue)
         known = stored.save(get_engine(), signed, settings.key_file)
@@ -79,7 +81,7 @@ def _member(known: KnownDocuments, organisation: str) -> Organisation:
 
 
 def _sign_proposal(
-    settings: Settings, known: KnownDocuments, organisation: str, signing: Signing, dialogue: Dialogue
+    settings: Settings, known: KnownDocuments, organisation: str, stolen: bool, signing: Signing, dialogue: Dialogue
 ) -> Document:
     """Returns the next charter, signed by the new keys that are here and by the own root key."""
     wanted, proposer = set(signing.public_keys()), settings.me.organisation
@@ -88,7 +90,7 @@ def _sign_proposal(
         if other.name != organisation and other.roots & wanted:
             raise ConfigError(f"--root names a root key of {other.name}; make a new one: 'nsync charter keygen FILE'")
     heir = proposer if _takes_over(settings, organisation, signing) else None
-    entry = roots.entry_with_roots(known, organisation, wanted, heir)
+    entry = roots.entry_with_roots(known, organisation, wanted, heir, stolen)
     charter = _open_proposal(known, entry) or amendments.charter_with(known, [entry])
     voting = signing
     if _default_root(settings) in roots_of(present):
@@ -116,13 +118,15 @@ def _default_root(settings: Settings) -> Optional[bytes]:
 
 
 def _open_proposal(known: KnownDocuments, entry: ListedEntry) -> Optional[Document]:
-    """Returns the stored proposal that makes just this change, with any heir or with none."""
-    open_ones = {proposal.document.hash: proposal.document for proposal in known.proposals}
-    without_heir = {field: value for field, value in entry.items() if field != roots.HEIR}
-    with_heirs = [{**entry, roots.HEIR: member.name} for member in known.charter().organisations]
-    for candidate in (entry, without_heir, *with_heirs):
-        if found := open_ones.get(amendments.charter_with(known, [candidate]).hash):
-            return found
+    """Returns the stored proposal that makes just this change, whatever it says of an heir or a
+    theft."""
+    for proposal in known.proposals:
+        if proposal.document.kind == CHARTER:
+            proposed = entries_of(proposal.document).get(entry["name"], {})
+            remarks = {field: proposed[field] for field in (roots.HEIR, roots.STOLEN) if field in proposed}
+            change = {field: value for field, value in entry.items() if field not in (roots.HEIR, roots.STOLEN)}
+            if amendments.charter_with(known, [{**change, **remarks}]).hash == proposal.document.hash:
+                return proposal.document
     return None
 
 
@@ -133,10 +137,12 @@ def _require_vote(
     signers = {*charter.signatures, *(SigningKey.load(Path(file)).public for file in files)}
     if deciding.isdisjoint(signers):
         options = " ".join(f"--root {root.hex()}" for root in sorted(wanted))
+        if roots.STOLEN in entries_of(charter)[organisation]:
+            options += " --stolen"
         raise ConfigError(
-            "a proposal needs the present root key of a member, and there is none here. If yours is offline, add"
-            " --export FILE. If it is lost, ask another member to run the line below, and then run your command"
-            f" again:\n  nsync charter roots {organisation} {options}"
+            "a proposal needs the present root key of a member, and root.key here is none. Move yours there, or add"
+            " --export FILE if it is offline. If it is lost, ask another member to run the line below, and then run"
+            f" your command again:\n  nsync charter roots {organisation} {options}"
         )
 
 
@@ -171,7 +177,7 @@ def _after_theft(
             dialogue.note(_described(manifest))
         raise ConfigError(
             f"the thief may have signed some of these manifests of {member.name}. Find the last one that is right,"
-            " and run this command again with --trust ID"
+            " and run this command again with --stolen --trust ID"
         )
     if member.name == settings.me.organisation and settings.me.author not in manifest_body(by_id[trusted]).authors:
         raise ConfigError(

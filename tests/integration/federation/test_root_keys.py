@@ -134,6 +134,8 @@ def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):
     assert nsync(bed.cms, "approve", "atlas", "--yes").returncode == 0
     listed = re.findall(r"^ID (\w+)", bed.says(bed.atlas, *command, code=1), re.MULTILINE)
     assert len(listed) == 3 and listed[0] == right
+    assert "--trust ID" in bed.roots(bed.atlas, bed.new, code=1)
+    assert "may be the thief's" in bed.says(bed.atlas, "key", "rotate", "--stolen", "--root", bed.new, code=1)
     assert "lacks the key of this instance" in bed.says(bed.atlas, *command, "--trust", listed[-1], code=1)
     assert "is in effect" in bed.says(bed.atlas, *command, "--trust", right)
     assert "is in effect" not in bed.says(bed.atlas, *command, "--trust", right)

@@ -12,6 +12,7 @@ from nsync.core.charter.documents import CHARTER, MANIFEST, Document, new_manife
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.prefixes import ListedEntry, proposed_changes
 from nsync.core.charter.quorum import Proposal
+from nsync.core.charter.roots import awaits_review
 from nsync.errors import ConfigError
 
 Ends = Mapping[AuthorId, Sequence[Place]]
@@ -52,7 +53,12 @@ def leaving(known: KnownDocuments, organisation: str, ends: Ends) -> ListedEntry
 
 def manifest_with(known: KnownDocuments, organisation: str, *entries: ListedEntry) -> Document:
     """Returns the next manifest of `organisation`, without signatures. `entries` replace those of
-    the same instances, or are added."""
+    the same instances, or are added. Raises ConfigError if that would confirm a thief's keys."""
+    if awaits_review(known, organisation):
+        raise ConfigError(
+            f"a root key of {organisation} was stolen, so its manifest may be the thief's. First run 'nsync charter"
+            f" roots {organisation} --root KEY --stolen'"
+        )
     before = known.manifest(organisation)
     instances = {**instance_entries(known, organisation), **{entry["name"]: entry for entry in entries}}
     number = 1 + (before.body["number"] if before is not None else 0)

@@ -19,15 +19,21 @@ from nsync.errors import ConfigError
 
 HEIR = "heir"
 """The field of a member's entry that names the member which holds its root keys."""
+STOLEN = "roots_stolen"
+"""The field which says that its last root keys were replaced because of a theft."""
 
 
 def entry_with_roots(
-    known: KnownDocuments, organisation: str, roots: Collection[bytes], heir: Optional[str]
+    known: KnownDocuments, organisation: str, roots: Collection[bytes], heir: Optional[str], stolen: bool = False
 ) -> ListedEntry:
     """Returns the entry of a member with exactly these root keys."""
     entry = {**_entry_in_effect(known, organisation), "roots": sorted(root.hex() for root in roots)}
     if heir is not None:
         entry[HEIR] = heir
+    if stolen or awaits_review(known, organisation):
+        entry[STOLEN] = True
+    else:
+        entry.pop(STOLEN, None)
     return entry
 
 
@@ -51,6 +57,12 @@ def needs_manifest(known: KnownDocuments, organisation: str) -> bool:
     if member is None or member.has_left or manifest is None:
         return False
     return not has_signed(manifest, member)
+
+
+def awaits_review(known: KnownDocuments, organisation: str) -> bool:
+    """Tells whether the manifest in effect may be a thief's, so that no new root key may build on
+    it."""
+    return needs_manifest(known, organisation) and STOLEN in _entry_in_effect(known, organisation)
 
 
 # ---- before a vote
