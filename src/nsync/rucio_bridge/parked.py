@@ -402,6 +402,13 @@ def _put(
     session.execute(insert(schema.parked), rows)
 
 
+def change_reason(session: Session, facts: Collection[Fact], reason: Reason) -> None:
+    """Gives parked facts another reason until their next retry."""
+    for chunk in chunks(sorted(map(key_column, facts))):
+        changed = schema.parked.update().where(_among(session, chunk))
+        session.execute(changed.values(reason=reason.text, code=reason.code.value))
+
+
 def release(session: Session, facts: Collection[Fact]) -> None:
     """Removes `facts` from the parked ones. What the operator hides stays hidden."""
     released: list[Fact] = []

@@ -278,3 +278,31 @@ def test_a_kept_row_that_a_user_has_published_is_suspended_again_and_no_longer_r
     cms.bridge.retry_parked(cms.now_ms)
     compare(cms)
     assert states(cms) == {"d": "S"} and verdict(cms, D) is None
+
+
+def test_an_undo_at_once_ends_the_advice_to_delete_what_does_not_come_back(federation):
+    pair = atlas, cms = federation[:2]
+    atlas.publish_dataset(*D.names)
+    settle(pair)
+    mirror(cms, D)
+    withdraw(atlas, D)
+    settle(pair)
+    atlas.edit("UPDATE dids_opendata SET state = 'S'")
+    withdraw(atlas, D, undo=True)
+    settle(pair)
+    assert not kept(cms)[str(F0)].withdrawn
+    cms.bridge.retry_parked(cms.now_ms)
+    assert not kept(cms)[str(F0)].withdrawn
+
+
+def test_a_sidecar_shares_inherited_data_again_that_no_public_collection_holds(federation, monkeypatch):
+    pair = atlas, cms = federation[:2]
+    atlas.publish_dataset(*D.names)
+    settle(pair)
+    change(atlas, D, detach=[F0])
+    settle(pair)
+    monkeypatch.setattr("nsync.rucio_bridge.operations.withdrawing.is_sidecar", lambda: True)
+    withdraw(atlas, F0)
+    assert withdraw(atlas, F0, undo=True).shared
+    audited(pair)
+    assert F0.name in cms.names(SCOPE)

@@ -75,6 +75,8 @@ class PartPlan(NamedTuple):
     returns_content: bool = False
     statements: Sequence[Statement] = ()
     """What the changeset states beside the rows: the withdrawal itself, or its end."""
+    shared_anyway: Collection[Did] = ()
+    """The DIDs that are shared with their content although nothing PUBLIC holds them."""
 
 
 WHOLE = PartPlan()

@@ -134,7 +134,7 @@ class Sharing:
         self.limit.check_attached(attached)  # first, so that a large child is held back, and not its parent
         self.limit.check_published(opened | audited)
         opened -= self.limit.held
-        start = FactSet(opened | audited)
+        start = FactSet(opened.union(audited, self._plan.shared_anyway))
         for part in attached.parts():
             start.update(child_of(link) for link in part if did_of(link) not in self.limit.held)
         if self.new_files is not None:

@@ -1,23 +1,30 @@
 """Lets each instance of a home learn from the logs what its organisation has withdrawn (R7.10).
 
 This matters to a restored database, to an heir, and to a second instance of the organisation.
+Other instances only follow the end of a withdrawal here.
 """
 
 from __future__ import annotations
 
 import logging
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Did, did_of
+from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import opendata
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
+from nsync.store.parked_codes import Reason, ReasonCode
+from nsync.store.sql.queries import chunks
 
 LOG = logging.getLogger(__name__)
+
+_UNDONE = Reason(ReasonCode.LOCAL, "its withdrawal is undone, but it is not back in the shared namespace")
 
 
 def follow_logs(tx: RucioTransaction) -> None:
     """Updates the local list of withdrawn DIDs, and suspends the open data that are new on it."""
+    _end_undone(tx)
     changed = {did for did in tx.catalogue.changed_withdrawals if tx.charter.is_home(tx.me, did.scope)}
     tx.catalogue.changed_withdrawals.clear()
     if not changed:
@@ -35,6 +42,17 @@ def follow_logs(tx: RucioTransaction) -> None:
     for did in listed - stated.keys():
         if _was_stated(tx, did):
             withdrawn.remove(tx.connection, did)
+
+
+def _end_undone(tx: RucioTransaction) -> None:
+    """Stops calling kept rows of other homes withdrawn, since operators delete their files for
+    that."""
+    foreign = {did for did in tx.catalogue.changed_withdrawals if not tx.charter.is_home(tx.me, did.scope)}
+    if not foreign - withdrawals.of(tx.catalogue, foreign).keys():
+        return
+    for facts in chunks([row.fact for row in parked.kept(tx.session) if row.code is ReasonCode.WITHDRAWN]):
+        covered = withdrawals.covering(tx.catalogue, set(map(did_of, facts)))
+        parked.change_reason(tx.session, [fact for fact in facts if did_of(fact) not in covered], _UNDONE)
 
 
 def _was_stated(tx: RucioTransaction, did: Did) -> bool:

@@ -87,18 +87,18 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
             if did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.PUBLIC_AGAIN):
                 return  # an undo was interrupted, and this one goes on with it
             raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists what is")
-        if _is_inherited(tx, did):
-            _show_inherited(tx, did)
+        unheld = _show_inherited(tx, did) if _is_inherited(tx, did) else []
         _capture(tx, did)
         polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
         # Reopened open data return whole: their state must come before the late attachments (R6.5).
-        if withdrawal_parts.is_large(tx.session, [did], publisher.links_max) and not tx.rows.reopened([did]):
+        is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
+        if is_large and not unheld and not tx.rows.reopened([did]):
             withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
             publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did], statements=statements))
             publisher.request_content(tx, {did})
         else:
             _capture_content(tx, did)
-            publisher.publish(tx, now_ms, plan=PartPlan(statements=statements))
+            publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=unheld))
 
     with database.reading() as tx:
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
@@ -129,15 +129,19 @@ def _hide_inherited(tx: RucioTransaction, did: Did) -> None:
         opendata.suspend(tx.session, [did])
 
 
-def _show_inherited(tx: RucioTransaction, did: Did) -> None:
+def _show_inherited(tx: RucioTransaction, did: Did) -> list[Did]:
+    """Makes open data PUBLIC again. Returns `did` if it is no open data: it must be shared as it
+    is, so that the curator can attach it again."""
     row = tx.rows.read_states([did]).get(did)
     if row is None:
         raise ConfigError(
             f"nothing is changed: this sidecar has no rows of {did}, since it was withdrawn or detached at another"
             " instance. The curator can publish the data under a new name"
         )
-    if row.opendata is not None:
-        opendata.make_public(tx.session, [did])
+    if row.opendata is None:
+        return [did]
+    opendata.make_public(tx.session, [did])
+    return []
 
 
 def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int) -> list[Statement]:
