@@ -182,7 +182,7 @@ def test_a_grantee_cannot_bring_a_withdrawn_did_back(either):
 
 def test_only_the_home_withdraws_and_only_what_is_shared(published):
     atlas, cms = published
-    with pytest.raises(ConfigError, match="belongs to atlas; 'nsync did hide'"):
+    with pytest.raises(ConfigError, match=r"belongs to atlas; .* 'nsync did hide'"):
         withdraw(cms, D)
     with pytest.raises(ConfigError, match="nothing to withdraw"):
         withdraw(atlas, Did(SCOPE, "mistyped"))

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from nsync.core.charter import departures
 from nsync.core.charter.amendments import changed_in, open_proposals, title
-from nsync.core.charter.charter import organisation_of
 from nsync.core.charter.documents import CharterBody
 from nsync.core.charter.listed_keys import unlisted_keys
 from nsync.core.charter.roots import heir_of, needs_manifest
@@ -60,8 +59,6 @@ def _failing(subject: Subject, what: str, answers: bool) -> Iterator[Fault]:
     for peer in _peers(subject):
         if peer.failing_s is not None and peer.answers is answers:
             text = f"the exchange with {peer.name} {what} for {age(peer.failing_s)}: {peer.reason}"
-            if not answers and organisation_of(peer.name) == subject.settings.me.organisation:
-                text += f". If it has stopped for good, run 'nsync charter retire {peer.name}'"
             yield Fault(text, f"nsync peer ping {peer.name}", who="" if answers or is_isolated else peer.name)
 
 
