@@ -32,6 +32,8 @@ from tests.support.waiting import TimedOut
 FILES_MAX = 3
 """Keeps datasets so small that two losses often meet the same file."""
 
+_CHARTER = "SELECT value FROM nsync_kept WHERE name = 'charter hashes'"
+
 
 class Copy(NamedTuple):
     at: RucioInstance
@@ -318,10 +320,12 @@ class History:
         operate(world.cms, "approve", "belle2", "--yes")
         world.wait(lambda: "of belle2 is in effect" in operate(world.belle2, *command))
         root.with_name("new.key").replace(root)
-        in_effect = "SELECT value FROM nsync_kept WHERE name = 'charter hashes'"
-        world.wait(lambda: len({row for at in self.members for row in world.query(at, in_effect)}) == 1)
+        world.wait(lambda: len(self._charters()) == 1)
         assert all(entries <= later for entries, later in zip(before, self._entries()))
         return "belle2"
+
+    def _charters(self) -> set[tuple[object, ...]]:
+        return {row for at in self.members for row in self.world.query(at, _CHARTER)}
 
     def _entries(self) -> list[set[tuple[object, ...]]]:
         shown = "SELECT scope, name, type FROM nsync_did WHERE type IS NOT NULL"
@@ -333,7 +337,10 @@ class History:
         self.rest()
         self.world.kill(self.world.atlas, "node", "storage")
         self.absent.add(self.world.atlas)
-        with heir_of_atlas(self.world):
+        with heir_of_atlas(self.world) as heir:
+            # A command fails if a manifest takes effect while it runs.
+            self.world.wait(lambda: self._charters() == set(map(tuple, heir.query(_CHARTER))))
+            self.world.wait_for_logs(self.members)
             return f"{self._remove(sorted(self._mirrors_at(self.members)))}; {self.count()}"
 
     def _without(self, gone: RucioInstance) -> str:
