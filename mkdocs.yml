@@ -97,7 +97,7 @@ nav:
       - reference/crdt.md
       - reference/api.md
       - reference/json.md
-      - REST API: repository/docs/developer/openapi.yaml.md
+      - reference/rest.md
   - Reference:
       - reference/commands.md
       - operator/reference.md

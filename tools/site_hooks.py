@@ -21,7 +21,7 @@ DOCS = ROOT / "docs"
 OUTSIDE = "repository/"
 IMAGES = (".png", ".svg")
 LANGUAGES = {".py": "python", ".yml": "yaml", ".yaml": "yaml", ".json": "json", ".sh": "sh"}
-BACKGROUND_PAGES = ("developer/", "reference/json.md", "repository/CHANGELOG.md")
+BACKGROUND_PAGES = ("developer/", "reference/json.md", "reference/rest.md", "repository/CHANGELOG.md")
 """The search ranks these below the pages for users."""
 
 _LINK = re.compile(r"(?P<before>\]\(|^\[[^\]]+\]: )(?P<path>[\w./-]+)(?=[#) ]|$)", re.MULTILINE)

@@ -3,18 +3,17 @@ info:
   title: nsync in Rucio's REST server
   version: 0.1.0
   description: |
-    These paths are below the address of a Rucio server that has nsync. Errors have the form of
-    Rucio's own: the headers `ExceptionClass` and `ExceptionMessage`, and the same as JSON.
-    A guest above her limit gets 429, and a question that finds no free thread gets 503. Both have
-    `Retry-After`. docs/user/finding_data.md explains the questions, and docs/operator/guests.md the
-    tokens and the limits.
+    The paths are relative to the address of a Rucio server that has nsync. Send a token in the header
+    `X-Rucio-Auth-Token`. Errors look like Rucio's own: they have the headers `ExceptionClass` and
+    `ExceptionMessage`, and the same keys in a JSON body. A client that exceeds its rate limit gets 429,
+    and a request that finds no free thread gets 503. Both responses have `Retry-After`.
 
-    The paths below `/nsync/public` need no login, and answer 403 unless the operator has turned
-    them on (docs/operator/readers.md). They show PUBLIC data only, and name scopes by their common
-    names. A private, a SUSPENDED and an absent DID get the same 404. Above the limit of readers
-    the answer is 429, and 503 if this member cannot answer, also if its database is too slow. A search
-    with `text` or `filters` then gets 408. Each member takes the `next` of another.
-    An answer has an `ETag`, and may be cached for 60 seconds.
+    The paths below `/nsync/public` need no login, but answer 403 unless the operator has turned them
+    on. They show only PUBLIC data, with the scope names that all members share. Private, SUSPENDED and
+    absent DIDs get the same 404. A retracted record with a tombstone gets 410, with `tombstone` in the
+    body. After a 503, ask another member: every member accepts the `next` cursor of any other. A search
+    with `text` or `filters` that takes too long gets 408. Responses have an `ETag`, and may be cached
+    for 60 seconds.
 security:
   - token: []
 paths:
@@ -50,7 +49,7 @@ paths:
   /nsync/did:
     get:
       operationId: show_did
-      summary: Shows a DID or a part of it, as the paths below do. No web server changes a name in the query.
+      summary: Shows a DID or a part of it, like the paths below. Prefer it, because web servers can alter a name that is part of a path.
       parameters:
         - {name: scope, in: query, required: true, schema: {type: string, minLength: 1}}
         - {name: name, in: query, required: true, schema: {type: string, minLength: 1}}
@@ -90,13 +89,13 @@ paths:
   /nsync/records:
     get:
       operationId: find_records
-      summary: Searches open data as `/nsync/public/records` does. It has SUSPENDED ones too, and this Rucio's names of scopes.
+      summary: Searches open data as `/nsync/public/records` does. It includes SUSPENDED records, and uses this Rucio's scope names.
       parameters: &search
         - name: text
           in: query
           schema: {type: string, maxLength: 4000}
-          description: Words that a record must all have, with the operators of docs/user/finding_data.md. A DOI counts as `doi`.
-        - &facet_experiment {name: facet.experiment, in: query, schema: {type: string}, description: 'A value that a record must have. Letter case and spaces do not count. Release 0.3.0 refuses facets and `counts`.'}
+          description: Words that a record must all have, with the same operators as `nsync query --text`. A DOI counts as `doi`.
+        - &facet_experiment {name: facet.experiment, in: query, schema: {type: string}, description: 'A value that a record must have. Letter case and spaces are ignored, in all facets.'}
         - &facet_type {name: facet.type, in: query, schema: {type: string}}
         - &facet_year {name: facet.year, in: query, schema: {type: string}}
         - &facet_energy {name: facet.energy, in: query, schema: {type: string}}
@@ -121,7 +120,7 @@ paths:
                 properties:
                   records: {type: array, items: {$ref: '#/components/schemas/summary'}}
                   next: &next {type: string, nullable: true, description: Null on the last page.}
-                  notes: {type: array, items: {type: string}, description: Sentences on what was not searched for as it was typed. Show them.}
+                  notes: {type: array, items: {type: string}, description: Notices about words that were not searched for as typed. Show them to the user.}
                   counts: {$ref: '#/components/schemas/counts'}
                   tombstone: {$ref: '#/components/schemas/tombstone'}
         default: {$ref: '#/components/responses/error'}
@@ -183,7 +182,7 @@ paths:
   /nsync/public/files:
     get:
       operationId: list_public_files
-      summary: Lists each file in a collection once, by the bytes of scope and name. A file lists itself.
+      summary: Lists each file in a collection once, in the byte order of scope and name. A file lists itself.
       security: []
       parameters: &paged
         - *scope
@@ -222,7 +221,7 @@ paths:
       summary: Lists the members, whose servers a reader can ask when this one is down.
       security: []
       parameters:
-        - {name: scope, in: query, schema: {type: string}, description: 'Limits `changes_pending` to the home of this scope, if it has one. Release 0.3.0 refuses it.'}
+        - {name: scope, in: query, schema: {type: string}, description: 'Limits `changes_pending` to the home of this scope, if it has one.'}
       responses:
         '200':
           description: The instances.
@@ -245,12 +244,12 @@ paths:
                           type: boolean
                           description: >
                             The answering member may lack changes of this instance: its node has not applied
-                            all that it knows of, or does not run. Release 0.3.0 lacks this key.
+                            all known changes, or is not running.
         default: {$ref: '#/components/responses/error'}
   /nsync/public/:
     get:
       operationId: show_search_page
-      summary: Shows the search for people. Errors are pages too.
+      summary: Shows the HTML search page. Errors are HTML too.
       security: []
       parameters:
         - {name: text, in: query, schema: {type: string}, description: 'Words, a DOI, a record id or a DID.'}
@@ -274,7 +273,7 @@ paths:
         - {name: name, in: query, schema: {type: string}}
         - {name: doi, in: query, schema: {type: string}}
         - {name: cite, in: query, schema: {type: string, enum: [bibtex, datacite]}, description: Gives only the citation.}
-        - {name: after_dataset, in: query, schema: {type: string}, description: Where the list of a container's datasets goes on.}
+        - {name: after_dataset, in: query, schema: {type: string}, description: The cursor for the next page of a container's datasets.}
         - *after
       responses:
         '200':
@@ -294,7 +293,7 @@ paths:
   /nsync/uploads/check:
     post:
       operationId: check_files
-      summary: Refuses what the names and sizes of files show to be impossible. Changes nothing.
+      summary: Validates the names and sizes of files before an upload, and changes nothing.
       description: The files have no checksums here.
       requestBody: &upload
         required: true
@@ -336,7 +335,7 @@ paths:
           headers:
             Nsync-Token-Forms:
               schema: {type: string}
-              description: The forms of guests' tokens that this server reads, `jwt, opaque`. Release 0.2.0 sends no such header, and reads only `jwt`.
+              description: The forms of guests' tokens that this server reads, `jwt, opaque`. A server without this header reads only `jwt`.
           content:
             application/json:
               schema:
@@ -373,7 +372,7 @@ paths:
     parameters: *login
     get:
       operationId: log_in
-      summary: Logs a user in as Rucio's `/auth/METHOD` does, and gives her a token for another instance.
+      summary: Logs a user in as Rucio's `/auth/METHOD` does, and returns a token for another instance.
       security: []
       parameters:
         - name: method
@@ -393,7 +392,7 @@ components:
       schema: {type: string}
       description: |
         Queries these instances now: names with commas between them, or `all`. Each line then has
-        `instances`, the names of those who say so. Without it, this instance answers from what it has.
+        `instances`, the names of the instances that returned it. Without it, this instance answers from what it has.
     common_names:
       name: common_names
       in: query
@@ -472,15 +471,15 @@ components:
                 properties:
                   organisation: {type: string}
                   whole: {type: boolean, description: It has all listed files at RSEs that can be read.}
-                  datasets: {type: integer, description: Of how many datasets it has all files.}
+                  datasets: {type: integer, description: The number of datasets that it holds completely.}
                   files: {type: integer, description: A file counts once for each dataset that it is in.}
                   medium: {type: string, nullable: true, enum: [disk, tape, mixed, null]}
-                  checked: {type: string, nullable: true, format: date-time, description: Since when each of its files has been checked.}
+                  checked: {type: string, nullable: true, format: date-time, description: Every file has been verified since this time.}
                   bad_files: {type: integer, description: 'Replicas that were found bad, and are not replaced yet.'}
-                  method: {type: string, nullable: true, enum: [read, opened, listed, null], description: The weakest of its checks.}
-                  not_counted: {type: string, nullable: true, description: Why replicas of it are no copy.}
-                  assumed: {type: boolean, description: It has not said that its replicas are held.}
-            incomplete: {type: string, nullable: true, description: Says that it has files which this member cannot list.}
+                  method: {type: string, nullable: true, enum: [read, opened, listed, null], description: The weakest method that was used to verify a file.}
+                  not_counted: {type: string, nullable: true, description: Why its replicas do not count as a copy.}
+                  assumed: {type: boolean, description: The organisation has not reported whether it protects its replicas from deletion.}
+            incomplete: {type: string, nullable: true, description: A message if the record has files that this member cannot list.}
             related:
               type: array
               description: The records that its document names. `scope`, `name` and `url` are null unless one is public here.
@@ -496,7 +495,7 @@ components:
                   recid: {type: string, nullable: true}
                   doi: {type: string, nullable: true}
             file: {allOf: [{$ref: '#/components/schemas/file'}], description: Only for a file without a login; it saves the request for its listing.}
-            within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is none itself.'}
+            within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is not a record itself.'}
             suspended: {type: array, items: {$ref: '#/components/schemas/did'}, description: What is SUSPENDED in it; empty without a login.}
     file:
       type: object
@@ -526,7 +525,7 @@ components:
       required: [rse, dataset]
       properties:
         create: {type: boolean, description: Makes the dataset if it is missing.}
-        bytes_before: {type: integer, minimum: 0, description: For the check; the sum of `bytes` of the earlier parts.}
+        bytes_before: {type: integer, minimum: 0, description: For `/nsync/uploads/check`; the sum of `bytes` of the earlier parts.}
         is_part: {type: boolean, description: For the POST; its answer then has the id `part`.}
         parts: {type: array, minItems: 1, maxItems: 100, items: {type: string}, description: For the PUT; in place of `files`.}
         rse: {type: string}

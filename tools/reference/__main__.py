@@ -17,12 +17,13 @@ SECTION = re.compile(rf"<!-- generated: ([\w ]*\w).*?{END}", re.DOTALL)
 
 def sections() -> dict[str, tuple[str, str]]:
     """Returns the source and the text of each section, by its name."""
-    from tools.reference import commands, python_api, tables  # Rucio reads its config when it is imported
+    from tools.reference import commands, python_api, rest, tables  # Rucio reads its config when it is imported
 
     checks = "src/nsync/monitoring/checks/table.py"
     return {
         "commands": ("the help texts in src/nsync/cli", commands.reference()),
         "Python API": ("the docstrings", python_api.reference()),
+        "REST routes": ("docs/developer/openapi.yaml", rest.reference()),
         "exit codes": ("src/nsync/exit_codes.py or the help texts", tables.exit_code_table()),
         "options": ("src/nsync/instance/option_table.py", tables.option_table()),
         "problems": (checks, tables.code_table(notes=False)),
