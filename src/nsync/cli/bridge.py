@@ -37,7 +37,7 @@ def install(dry_run: bool, drop: tuple[str, ...], json_: bool) -> None:
     Exit codes: 0 done, 1 failed.
     """
     if dry_run and drop:
-        raise click.UsageError("--drop needs no SQL of the tables' owner; leave out --dry-run")
+        raise click.UsageError("--drop has no SQL for the owner of the tables to run; leave out --dry-run")
     if dry_run:
         _print_sql(library.installation.install_sql(), json_)
         return
@@ -70,7 +70,7 @@ def audit(json_: bool) -> None:
     if json_:
         as_json({"asked": True})
     else:
-        click.echo("the node checks everything that may be shared")
+        click.echo("the node will audit everything that may be shared")
 
 
 @bridge.command(epilog=examples("nsync bridge allow atlas.raw", "nsync bridge allow atlas.open:run2"))
@@ -148,7 +148,7 @@ def remove(tables: bool, data: bool, dry_run: bool, yes: bool, json_: bool) -> N
     if found is not None:
         click.echo(f"removed: {_counts(found.removed) or 'nothing'}")
         for holder, count in sorted(found.left.items()):
-            click.echo(f"left: {count} DIDs, since local {holder} hold them")
+            click.echo(f"not removed: {count} DIDs, since local {holder} hold them")
     click.echo("the triggers and the nsync tables are removed" if tables else "the triggers are removed")
 
 

@@ -151,7 +151,9 @@ def show_charter(json_: bool) -> None:
     click.echo(f"federation {current.name!r}, version {current.version}, id {current.federation.hex()}")
     for organisation in current.organisations:
         if known.member(organisation.name) is None:
-            click.echo(f"{organisation.name}: admitted only on another line of the charter; its keys do not count here")
+            click.echo(
+                f"{organisation.name}: admitted only on another line of the charter; its keys are not valid here"
+            )
         else:
             _print_member(organisation, heir_of(known, organisation.name))
     for proposal in waiting:

@@ -177,7 +177,7 @@ def _print_list(found: Unresolved, all_: bool) -> None:
     else:
         _print_waiting(found.waiting)
     for batch, batch_facts in groupby(found.kept(), key=lambda parked_fact: parked_fact.batch):
-        click.echo(f"kept: with changeset {batch}")
+        click.echo(f"no longer shared, but still in this Rucio (batch '{batch}'):")
         _print_first((parked_fact.reason for parked_fact in batch_facts), all_)
     if found.has_unwritten:
         click.echo(

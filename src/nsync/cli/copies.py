@@ -183,7 +183,7 @@ NAMED_MAX = 3
 """Limits the bad files that are named for one RSE. `--json` has more."""
 PART_CHARS_MIN = 16
 """The width of the column that says how much a holder has. It is wider for large datasets."""
-CHECK_CHARS = 35
+CHECK_CHARS = 36
 """The width of the column with the age and the method of a check."""
 BAR_CHARS = 24
 """How long the bar of all datasets is."""
@@ -254,9 +254,9 @@ class CopyLines:
         """Returns the columns of a holder that has a `part` of `count` files or datasets."""
         width = max(PART_CHARS_MIN, len(f"{count} of {counted(count, unit)}"))
         medium = "-" if not holder.files else "disk+tape" if holder.medium == MIXED else holder.medium
-        checked = "-" if not holder.files else "never checked"
+        checked = "-" if not holder.files else "never verified"
         if holder.checked_ms is not None:
-            checked = f"checked {age((self._now_ms - holder.checked_ms) // 1000)} ago"
+            checked = f"verified {age((self._now_ms - holder.checked_ms) // 1000)} ago"
             if holder.method is not None:
                 checked += f", {holders.METHODS[holder.method]}"
         return f"  {holder.organisation:{self._width}}  {part:{width}}  {medium:9}  {checked:{CHECK_CHARS}}"
@@ -267,7 +267,7 @@ class CopyLines:
             named = [f"{file.scope}:{file.name} ({file.finding})" for file in at.check.bad[:NAMED_MAX]]
             more = f" and {rest} more" if (rest := at.check.bad_files - len(named)) > 0 else ""
             declared = at.check.bad_files - at.check.undeclared
-            yield f"{counted(count, 'bad file')}; its last check found {', '.join(named)}{more}"
+            yield f"{counted(count, 'bad file')}; its last verification found {', '.join(named)}{more}"
             if declared:
                 yield f"{declared} declared bad, for Rucio to replace"
             if at.check.undeclared:
@@ -275,11 +275,11 @@ class CopyLines:
         if at.reason not in ("", NO_GRANT):
             yield f"{counted(at.uncounted, 'file')} not counted: {REASONS[at.reason]}"
         if at.is_assumed:
-            yield f"assumed to be held, since {at.instance} has not said it; with nsync 0.3.0 it never does"
+            yield f"assumed to be held, since {at.instance} has not reported on it (nsync 0.3.0 never does)"
         if at.ungranted:
             effect = "others do not see" if at.instance == self._me else "this list does not count"
             yield (
-                f"{effect} {counted(at.ungranted, 'file')} there, as {at.instance} has no grant of replica; the home"
+                f"{effect} {counted(at.ungranted, 'file')} there, as {at.instance} has no replica grant; the home"
                 " gives it with [nsync] mirrors, or after a revocation with 'nsync grant add'"
             )
 

@@ -75,7 +75,10 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
         Console().print(_table(report))
     if keep:
         nsync, where = program(), shlex.quote(str(place))
-        say(f'left running; talk to it: eval "$({nsync} testbed env --dir {where} atlas)" && rucio opendata did list')
+        say(
+            f'the testbed is still running; to use it: eval "$({nsync} testbed env --dir {where} atlas)" && rucio'
+            " opendata did list"
+        )
         say(f"the page for readers: {layout.load(place).instances[0].page_url}")
         say(f"stop it: {nsync} testbed down --dir {where}")
     elif directory is None:

@@ -248,7 +248,7 @@ def confirm(tapes: tuple[str, ...], json_: bool) -> None:
     else:
         click.echo(f"replicas confirmed: {result.confirmed}, not confirmed: {result.unconfirmed}")
     if result.unconfirmed:
-        Terminal().warn("'nsync verify' has missing public files fetched again, if a rule asks for them")
+        Terminal().warn("'nsync verify' lets Rucio fetch missing public files again, if a rule asks for them")
         raise SystemExit(exit_codes.ATTENTION)
 
 

@@ -61,7 +61,7 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
             _print(findings, None)
             deletes = "" if keep_local_keys else "A repair also deletes keys that users here have added. "
             click.confirm(
-                f"{deletes}Write the catalogue's entries back where {findings.counts['drift']} fields or rows differ?",
+                f"{deletes}Restore the {findings.counts['drift']} fields or rows that differ from the catalogue?",
                 abort=True,
             )
         repaired = library.drift.repair(scope, keep_local_keys)
@@ -146,11 +146,11 @@ def _repair_lines(repaired: RepairResult) -> Sequence[str]:
 
 
 _STANDING_TEXTS = {
-    "drift": "changed here, although others decide about them",
+    "drift": "changed here, although they belong to other instances",
     "unheard": "changed here without a trigger",
     "unpublished": "not published yet",
     "outruled": "waiting for their home, or lost in a conflict",
     "withheld": "withheld",
-    "kept": "kept here, although they left the namespace",
+    "kept": "still here, although they left the namespace",
     "parked": "parked",
 }

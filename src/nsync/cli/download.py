@@ -135,7 +135,7 @@ def download(
                     for result in each:
                         report.add(result)
     except KeyboardInterrupt:
-        fail("interrupted; the same command goes on where this one has stopped", exit_codes.INTERRUPTED)
+        fail("interrupted; run the same command to resume", exit_codes.INTERRUPTED)
     if report.has_missing or job.incomplete:
         sys.exit(exit_codes.FAILED)
 

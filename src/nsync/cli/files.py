@@ -78,7 +78,9 @@ def files(
         fail("--by-dataset needs --fileset", exit_codes.USAGE)
     with Reader(url) as reader:
         if "file" in schemes and reader.is_anonymous:
-            fail("--scheme file needs an account: only your own instance may name your files", exit_codes.USAGE)
+            fail(
+                "--scheme file needs an account: only your own instance may give paths of local files", exit_codes.USAGE
+            )
         records = list({did_of(record): record for what in data for record in reader.records(what)}.values())
         listing = AddressListing(reader, schemes, filter_name)
         records = list(families.chosen(reader, records, with_parts, allow_suspended, warn, listing.say))
@@ -136,7 +138,7 @@ class AddressListing:
         offered = ", ".join(
             dict.fromkeys(scheme_of(address) if address.isprintable() else "unprintable" for address in addresses)
         )
-        why = f"its replicas have only such addresses: {offered}" if addresses else why_unreadable(file)
+        why = f"its replicas have only these kinds of address: {offered}" if addresses else why_unreadable(file)
         self.say(f"{did_of(file)} has no address: {why}")
         return None
 

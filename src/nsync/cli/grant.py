@@ -105,7 +105,9 @@ def list_(json_: bool) -> None:
     Console().print(table)
     keepers = sorted({grant.kept_by for grant in found if grant.kept_by and not grant.recorded.revocations})
     if keepers:
-        click.echo(f"kept: made by [nsync] mirrors at {', '.join(keepers)}, and revoked if that no longer allows it")
+        click.echo(
+            f"automatic: made by [nsync] mirrors at {', '.join(keepers)}, and revoked if that no longer allows it"
+        )
     for given in library.grants.not_renewed(found):
         click.echo(
             f"revoked by hand, so [nsync] mirrors does not renew it; to give it back: 'nsync grant add {given.to}"
@@ -116,7 +118,7 @@ def list_(json_: bool) -> None:
 def _state(grant: ListedGrant) -> str:
     if grant.recorded.revocations:
         return "revoked by hand" if grant.is_refused else "revoked"
-    return "ended" if grant.recorded.has_ended(wall_ms()) else "kept" if grant.kept_by else ""
+    return "ended" if grant.recorded.has_ended(wall_ms()) else "automatic" if grant.kept_by else ""
 
 
 def _grant_json(grant: ListedGrant) -> dict[str, Any]:

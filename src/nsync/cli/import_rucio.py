@@ -158,7 +158,7 @@ def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
             for report in rounds:
                 printer.end(report)
     except KeyboardInterrupt:
-        click.echo("Stopped. The same command goes on with the rest.", err=True)
+        click.echo("Stopped. Run the same command to resume.", err=True)
         sys.exit(exit_codes.INTERRUPTED)
     sys.exit(_exit_code(report))
 
@@ -299,7 +299,7 @@ class _RoundPrinter:
             yield f"Without a state at the source, and drafts here: {report.drafts}. To publish them, add --publish."
         if any(report.waiting):
             way = f": if the source is right, run 'nsync import source approve {options.source}'"
-            yield f"The removal of {report.waiting} needs your consent{'' if options.dry_run else way}"
+            yield f"The removal of {report.waiting} needs your approval{'' if options.dry_run else way}"
         if report.error is not None or report.is_empty:
             yield f"Error: {report.error or report.problem}"
 

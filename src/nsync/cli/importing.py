@@ -28,7 +28,7 @@ def list_(json_: bool) -> None:
         return
     for source in found:
         lines = [f"{source.name}  {source.url}", source.said(now_ms), source.problem]
-        waits = f"the removal of {source.waiting} {'waits for consent' if source.waits else 'is approved'}"
+        waits = f"the removal of {source.waiting} {'waits for approval' if source.waits else 'is approved'}"
         if any(source.waiting):
             lines.append(waits)
         click.echo("\n  ".join(map(printable, filter(None, lines))))
@@ -45,7 +45,10 @@ def approve(name: str, yes: bool) -> None:
     Run the import with --dry-run first, to see what would be removed.
     """
     record = library.remotes.approve(library.remotes.own_database(), name, Terminal(yes))
-    click.echo("Approved. " + ("The running import follows." if record.runs(wall_ms()) else "Run the import again."))
+    click.echo(
+        "Approved. "
+        + ("The running import will apply the removals." if record.runs(wall_ms()) else "Run the import again.")
+    )
 
 
 @click.command(epilog=examples("nsync import source forget rucio.example.org"))

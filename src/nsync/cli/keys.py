@@ -70,5 +70,5 @@ def relist(public: str, signing: Signing, terminal: Terminal, json_: bool) -> No
     Exit codes: 0 done, 1 failed.
     """
     if not is_public_key(public.lower()):
-        raise click.UsageError(f"{public!r} is no public key: 64 hexadecimal digits, as in 'nsync charter show'")
+        raise click.UsageError(f"{public!r} is not a public key: 64 hexadecimal digits, as in 'nsync charter show'")
     print_states(library.revocations.relist(bytes.fromhex(public), signing, terminal), json_)

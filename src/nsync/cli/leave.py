@@ -35,8 +35,9 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
     terminal.note(f"{departure.instance} has left. {departure.next_step}".rstrip())
     if departure.is_needed:
         terminal.note(
-            "Do NOT switch off for good yet: the members that stay are no majority, and may need another signature."
-            " Keep the root key, rucio.cfg and the database, and run 'nsync leave' again when they have approved."
+            "Do NOT switch off permanently yet: the members that stay are not a majority, and may need another"
+            " signature. Keep the root key, rucio.cfg and the database, and run 'nsync leave' again when they have"
+            " approved."
         )
     else:
         terminal.note(

@@ -46,7 +46,11 @@ def login(instance: Optional[str], json_: bool) -> None:
     for name, value in variables.items():
         click.echo(f"unset {name}" if value is None else f"export {name}={shlex.quote(value)}")
     if sys.stdout.isatty():
-        click.echo(f'Your shell has not read this. Type: eval "$({shlex.join(["nsync", *sys.argv[1:]])})"', err=True)
+        click.echo(
+            "These settings are not active in your shell. To activate them, run: eval"
+            f' "$({shlex.join(["nsync", *sys.argv[1:]])})"',
+            err=True,
+        )
     elif instance is not None:
         click.echo(f"'rucio' works at {instance} now; eval \"$(nsync login)\" takes you back", err=True)
 
@@ -90,7 +94,7 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     listed = {member["name"]: member for member in _get(client, "nsync/instances").json()}
     if instance not in listed or listed[instance]["me"]:
         others = choices(instance, [name for name, member in listed.items() if not member["me"]])
-        raise ConfigError(f"{instance!r} is no other instance of the federation; there are {others}")
+        raise ConfigError(f"{instance!r} is not another instance of the federation; choose from {others}")
     other = listed[instance]
     if other["rucio"] is None:
         raise ConfigError(

@@ -193,7 +193,7 @@ def user_text(error: Exception) -> Optional[str]:
     if "ConfigNotFound" in names:
         return "no rucio.cfg was found; set RUCIO_CONFIG to its path"
     if "ServerConnectionException" in names:
-        return "the Rucio server does not answer; does it run, and is rucio_host in rucio.cfg right?"
+        return "the Rucio server does not answer; is it running, and is rucio_host in rucio.cfg right?"
     if (isinstance(error, (configparser.Error, UnicodeError)) or "ConfigLoadingError" in names) and (
         why := why_unreadable()
     ):
@@ -206,9 +206,9 @@ def user_text(error: Exception) -> Optional[str]:
             " administrator must run the SQL that 'nsync bridge install --dry-run' prints (or 'remove --dry-run')"
         )
     if names & _OF_THE_DATABASE:
-        return f"the database refused this: {text}; 'nsync doctor' says whether it is as it should be"
+        return f"the database refused this: {text}; run 'nsync doctor' to check the installation"
     if isinstance(error, OSError) and error.filename is not None:
-        return f"{error.filename} cannot be used: {error.strerror}; check the path, and who may read and write there"
+        return f"{error.filename} cannot be used: {error.strerror}; check the path, and its permissions"
     return text if names & {"OSError", "RucioException"} else None
 
 

@@ -233,7 +233,7 @@ def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json
     if member.signed:
         print_states(member.signed, json_)
     if not json_:
-        alone = "alone here; invite others with 'nsync invite', or join another one with 'nsync join'"
+        alone = "as its only member; invite others with 'nsync invite', or join another federation with 'nsync join'"
         with_whom = f"with {', '.join(member.others)}" if member.others else alone
         terminal.note(f"{member.instance} is in the federation {member.federation!r}, {with_whom}")
         if member.is_heir:
@@ -246,4 +246,4 @@ def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json
     if service:
         library.instance_setup.start_service(member.files, terminal)
     else:
-        terminal.note(f"unless it runs, start the node: {library.instance_setup.how_to_start(member.files)}")
+        terminal.note(f"start the node, unless it is running: {library.instance_setup.how_to_start(member.files)}")

@@ -98,7 +98,7 @@ class AskingOnStderr(Terminal):
     def confirm(self, question: str) -> None:
         answer = self._yes or self.offer(question)
         if answer is None:
-            raise ConfigError("nothing is changed, since there is no terminal to ask at; add --yes")
+            raise ConfigError("nothing is changed, since there is no terminal to ask for confirmation; add --yes")
         if not answer:
             raise click.Abort
 

@@ -46,7 +46,7 @@ class Form(click.ParamType):  # type: ignore[type-arg]
         if not isinstance(value, str):
             return value
         if len(value) > CHARS_MAX:
-            self.fail(f"it has {len(value)} characters, and can have {CHARS_MAX}", param, ctx)
+            self.fail(f"it has {len(value)} characters, but the limit is {CHARS_MAX}", param, ctx)
         try:
             return self._read(_text(value))
         except ValueError as error:
@@ -58,13 +58,13 @@ class Seconds(click.FloatRange):
 
     def convert(self, value: Any, param: Optional[click.Parameter], ctx: Optional[click.Context]) -> Any:
         if math.isnan(found := super().convert(value, param, ctx)):
-            self.fail(f"{value!r} is no number of seconds", param, ctx)
+            self.fail(f"{value!r} is not a number of seconds", param, ctx)
         return found
 
 
 def _text(text: str) -> str:
     if re.search("[\0\ud800-\udfff]", text):
-        raise ValueError("has bytes that are no text in UTF-8; type it again, or check the locale of this terminal")
+        raise ValueError("has bytes that are not valid UTF-8; type it again, or check the locale of this terminal")
     return text
 
 
@@ -76,13 +76,13 @@ def did_named(text: str) -> Did:
 def _did(text: str) -> str:
     scope, colon, name = text.partition(":")
     if not (scope and colon and name):
-        raise ValueError("is no DID: write SCOPE:NAME")
+        raise ValueError("is not a DID: write SCOPE:NAME")
     return text
 
 
 def _did_or_doi(text: str) -> str:
     if doi.parse(text) is None and not all(text.partition(":")):
-        raise ValueError("is no DID: write SCOPE:NAME, or a DOI")
+        raise ValueError("is not a DID: write SCOPE:NAME, or a DOI")
     return text
 
 
@@ -159,8 +159,8 @@ def _future(text: str) -> datetime:
         return found
     year = now.year + 1
     raise ValueError(
-        f"is no time; write YEAR-MONTH-DAY as {year}-01-31 or {year}-01-31T18:00, which are in UTC, or with a time zone"
-        f" as {year}-01-31T18:00+01:00"
+        f"is not a valid time; write YEAR-MONTH-DAY as {year}-01-31 or {year}-01-31T18:00, which are in UTC, or with a"
+        f" time zone as {year}-01-31T18:00+01:00"
     )
 
 
@@ -172,8 +172,8 @@ def _plain_prefix(text: str, flag: str, example: str) -> str:
     if (meant := prefixes.meant_prefixes(text)) != [text]:
         right = " ".join(f"{flag} {prefix}" for prefix in meant or [example])
         raise ValueError(
-            "is no prefix. A prefix is the plain beginning of a name, without '*', ',' and white space. Repeat the"
-            f" option for several. Write{'' if meant else ', for example'}: {right}"
+            "is not a valid prefix. A prefix is the plain beginning of a name, without '*', ',' and white space."
+            f" Repeat the option for several. Write{'' if meant else ', for example'}: {right}"
         )
     return text
 
@@ -182,14 +182,16 @@ def _scope_prefix(text: str) -> str:
     if text.startswith("YOUR-PREFIX"):
         raise ValueError("is the placeholder of 'nsync invite'; write how your scopes begin, as --scope ska.")
     if wrong := re.search("[:'\"]|[^!-~]", _plain_prefix(text, "--scope", "ska.")):
-        raise ValueError(f"has {wrong[0]!r}, which no scope has; write how your scopes begin, as --scope ska.")
+        raise ValueError(
+            f"has {wrong[0]!r}, which is not allowed in a scope; write how your scopes begin, as --scope ska."
+        )
     return text
 
 
 def _doi_prefix(text: str) -> str:
     bare = re.sub(r"(?i)^(doi:|(https?://)?(dx\.)?doi\.org/)", "", _plain_prefix(text, "--doi", "10.5072/"))
     if not bare.startswith("10."):
-        raise ValueError("is no prefix of DOIs, which begin with '10.'; write it as --doi 10.5072/")
+        raise ValueError("is not a DOI prefix, which begins with '10.'; write it as --doi 10.5072/")
     return bare
 
 
@@ -202,8 +204,8 @@ def _name_prefix(text: str) -> str:
 def _new_instance(text: str) -> str:
     if not documents.INSTANCE_NAME.fullmatch(text) or len(text) > documents.NAME_LENGTH_MAX:
         raise ValueError(
-            f"should be a name such as ska or ska-test: up to {documents.NAME_LENGTH_MAX} small letters, digits and"
-            " hyphens, with a letter first"
+            f"should be a name such as ska or ska-test: up to {documents.NAME_LENGTH_MAX} lower-case letters, digits"
+            " and hyphens, with a letter first"
         )
     return text
 
@@ -257,7 +259,7 @@ def _root(text: str) -> str:
     if not re.fullmatch("[0-9a-f]{48,}", digits):
         return text
     if len(digits) != 2 * documents.KEY_BYTES:
-        raise ValueError(f"has {len(digits)} digits, and a public key has {2 * documents.KEY_BYTES}")
+        raise ValueError(f"has {len(digits)} digits, but a public key has {2 * documents.KEY_BYTES}")
     return digits
 
 
@@ -305,7 +307,7 @@ _AMOUNT = re.compile(rf"([0-9]+(?:\.[0-9]+)?) ?(?:([{_PREFIXES}])(I?)B?|B)")
 def bytes_in(text: str) -> int:
     """Reads a number with its unit: 1 kB is 1000 bytes, and 1 KiB 1024. Raises ValueError."""
     if (found := _AMOUNT.fullmatch(text.strip().upper())) is None:
-        raise ValueError("is no size; write a number and its unit, such as 500GB, 1.5TB or 2TiB")
+        raise ValueError("is not a valid size; write a number and its unit, such as 500GB, 1.5TB or 2TiB")
     number, prefix, is_binary = found.groups()
     count = int(Decimal(number) * (1024 if is_binary else 1000) ** (_PREFIXES.index(prefix) + 1 if prefix else 0))
     if not 1 <= count <= BYTES_MAX:

@@ -77,12 +77,14 @@ def show(name: str, json_: bool) -> None:
             f"last answer {ago(record.contact_ms, now_ms)}, round trip {round_trip}, clock"
             f" {clock_offset(record.offset_ms)}"
         )
-        click.echo(f"{size(record.bytes_in)} came from it, {size(record.bytes_out)} went to it")
+        click.echo(f"{size(record.bytes_in)} received from it, {size(record.bytes_out)} sent to it")
         if found.release:
             click.echo(f"it runs nsync {found.release}")
         if record.failures:
-            click.echo(f"fails since {ago(record.since_ms, now_ms)}, {record.failures} times in a row: {record.reason}")
-            click.echo(f"tried again {_in(record.next_try_ms, now_ms)}; 'nsync peer reset {name}' tries it now")
+            click.echo(
+                f"first failure {ago(record.since_ms, now_ms)}, {record.failures} failures in a row: {record.reason}"
+            )
+            click.echo(f"next attempt {_in(record.next_try_ms, now_ms)}; 'nsync peer reset {name}' tries it now")
         click.echo(f"its logs (reported {ago(record.heads_ms, now_ms)}):")
         for head in record.heads or ():
             click.echo(f"  {found.charter.name_of(head.author)} up to {head.seq} ({head.hash.hex()})")

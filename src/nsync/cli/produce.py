@@ -126,10 +126,10 @@ def produce(
     if no_bytes:
         click.echo("These files exist only in Rucio: nobody can download them.", err=True)
     if not is_complete:
-        click.echo(f"interrupted; go on with: {shlex.join(['nsync', *sys.argv[1:]])}", err=True)
+        click.echo(f"interrupted; resume with: {shlex.join(['nsync', *sys.argv[1:]])}", err=True)
         sys.exit(exit_codes.INTERRUPTED)
     if any(progress.failed for progress in producer.sites.values()):
-        click.echo("The same command tries again what failed.", err=True)
+        click.echo("Run the same command to retry what failed.", err=True)
         sys.exit(exit_codes.FAILED)
 
 
@@ -147,7 +147,7 @@ def _testbed_sites(directory: Path) -> list[Site]:
     testbed = layout.load(directory)
     if not testbed.running:
         raise ConfigError(
-            f"the testbed in {directory} does not run; start it with 'nsync testbed up --detach --dir {directory}'"
+            f"the testbed in {directory} is not running; start it with 'nsync testbed up --detach --dir {directory}'"
         )
     return [producer_site(instance) for instance in testbed.instances]
 

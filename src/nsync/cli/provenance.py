@@ -67,7 +67,7 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
         as_json(found.as_json())
         return
     if found.opendata == SUSPENDED:
-        click.echo(f"{found.did} is SUSPENDED: readers do not get it, and it is still shared")
+        click.echo(f"{found.did} is SUSPENDED: readers cannot access it, but it is still shared")
     for explanation in found.explanations:
         click.echo(explanation.text())
     for fact, reason in found.parked.items():

@@ -231,14 +231,14 @@ def _check(terms: QueryTerms, show: Optional[str], url: Optional[str], instance:
     """Ends the command if its arguments do not go together."""
     names = [terms.scope is not None, terms.doi is not None, terms.record_id is not None]
     mistakes = {
-        "* can stand only in the name of a DID; without a scope, all scopes are searched": "*" in (terms.scope or ""),
-        f"the pattern has {len(terms.name)} characters, and can have {NAME_CHARS_MAX}; write * for a part of it": (
+        "* is allowed only in the name of a DID; without a scope, all scopes are searched": "*" in (terms.scope or ""),
+        f"the pattern has {len(terms.name)} characters, but the limit is {NAME_CHARS_MAX}; write * for a part of it": (
             len(terms.name) > NAME_CHARS_MAX
         ),
         "--doi is empty; write a DOI such as 10.5072/atlas.d1": terms.doi is not None and not terms.doi.strip(),
         "--instance needs an account, and any member knows the records of all; leave it out, or leave out --from and"
         " unset NSYNC_FROM": url and instance,
-        "--text and --record-id search the records of all instances at your own one; leave out --instance": (
+        "--text and --record-id search the records of all instances at your own instance; leave out --instance": (
             instance and (terms.text or terms.record_id is not None) and not show
         ),
         "--facet searches the records of all instances; leave out --show and --instance": terms.facets
@@ -344,10 +344,10 @@ class _Asker:
         if terms.filters and self._finds(terms._replace(filters="")):
             for key in _keys_in(terms.filters)[:KEYS_MAX]:
                 if not self._finds(terms._replace(filters=f"{key!r}!=None")):
-                    advice = _NO_KEYS.get(key, "--show metadata lists the keys of one")
+                    advice = _NO_KEYS.get(key, "--show metadata lists the keys of a DID")
                     return f"no {what} that was searched has the key {key!r}; {advice}"
             advice = "; --facet takes any spelling" if set(FACETS).intersection(_keys_in(terms.filters)) else ""
-            return f"no {what} meets the filter; letter case counts in its values, and * stands for any text{advice}"
+            return f"no {what} matches the filter; values are case-sensitive, and * stands for any text{advice}"
         given = {
             f"the words {terms.text!r}": terms.text,
             **{f"the {facet} {value!r}": True for facet, value in terms.facets.items()},
@@ -397,7 +397,7 @@ def _advice(terms: QueryTerms) -> str:
     if terms.name.isdecimal():
         return f"; for a record id, write --record-id {terms.name}"
     if terms.name != "*":
-        return "; letter case counts in names, * stands for any text, and --text searches titles"
+        return "; names are case-sensitive, * stands for any text, and --text searches titles"
     return "; each word must occur, so try fewer" if " " in terms.text else ""
 
 

@@ -43,7 +43,7 @@ def name_filter(patterns: Optional[str], regexp: Optional[str] = None) -> Callab
     try:
         expression = re.compile(regexp or "")
     except (re.error, OverflowError) as error:
-        fail(f"{regexp!r} is no regular expression: {error}")
+        fail(f"{regexp!r} is not a regular expression: {error}")
     each = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
     each |= {pattern.replace("[", "[[]") for pattern in each}
     return lambda name: (

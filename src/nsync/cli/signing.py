@@ -26,7 +26,9 @@ def signs(command: Command) -> Command:
     def wrapped(*args: Any, roots: tuple[str, ...], yes: bool, **options: Any) -> None:
         signing = Signing(roots, options.pop("export"), options.pop("imported"), options.pop("sign_both", False))
         if signing.export is not None and signing.imported is not None:
-            raise click.UsageError("give --export first, and --import in its place when the file is signed")
+            raise click.UsageError(
+                "--export and --import cannot be combined; use --export first, and --import when the file is signed"
+            )
         try:
             command(*args, signing=signing, terminal=Terminal(yes), **options)
         except Exported as how_to_go_on:
@@ -35,8 +37,10 @@ def signs(command: Command) -> Command:
     for option in (
         json_option(),
         yes_option(),
-        click.option("--import", "imported", type=FILE, help="Take the signatures from FILE, which was exported."),
-        click.option("--export", type=FILE, help="Write what is to be signed to FILE, for 'nsync charter sign'."),
+        click.option("--import", "imported", type=FILE, help="Read the signatures from an exported and signed FILE."),
+        click.option(
+            "--export", type=FILE, help="Write the documents to FILE, to sign them offline with 'nsync charter sign'."
+        ),
         click.option(
             "--root",
             "roots",
@@ -55,8 +59,8 @@ def signs_charter(command: Command) -> Command:
     return click.option(
         "--sign-both",
         is_flag=True,
-        help="Sign although you have signed a competing version of the charter. First agree with all members that"
-        " nobody signs that one any more.",
+        help="Sign even if you have signed a competing version of the charter. First agree with all members that"
+        " nobody else will sign the competing version.",
     )(signs(command))
 
 

@@ -136,7 +136,7 @@ def up(
     variables = f"{program()} testbed env --dir {shlex.quote(str(directory))} {layout.NAMES[0]}"
     if not no_nodes:
         say(f'read without an account: eval "$({variables} --reader)" && nsync query')
-    say(f'talk to one: eval "$({variables})" && rucio whoami')
+    say(f'use an instance: eval "$({variables})" && rucio whoami')
 
 
 @testbed.command(epilog=examples("nsync testbed down"))

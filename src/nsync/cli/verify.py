@@ -34,13 +34,13 @@ PRINTED_MAX = 20
 
 def _share(text: str) -> float:
     if (found := re.fullmatch(r"([0-9]{1,3}(?:\.[0-9]+)?) ?%", text.strip())) is None or float(found[1]) > 100:
-        raise ValueError("is no share; write it in per cent, from 0% to 100%")
+        raise ValueError("is not a percentage; write a value from 0% to 100%")
     return float(found[1]) / 100
 
 
 def _period(text: str) -> float:
     if (found := re.fullmatch(r"([1-9][0-9]{0,5}) ?(s|min|h|d)", text.strip())) is None:
-        raise ValueError("is no period; write a number and its unit, such as 30d, 12h, 10min or 5s")
+        raise ValueError("is not a valid period; write a number and its unit, such as 30d, 12h, 10min or 5s")
     return float(int(found[1]) * request.UNITS_S[found[2]])
 
 
@@ -151,7 +151,7 @@ def verify(
     except KeyboardInterrupt:
         if continuous:
             return
-        click.echo(f"Interrupted. To go on: {wanted.command}", err=True)
+        click.echo(f"Interrupted. To resume: {wanted.command}", err=True)
         sys.exit(exit_codes.INTERRUPTED)
     if json_:
         as_json(_json(report))
@@ -268,15 +268,15 @@ def _print(report: VerifyReport) -> None:
 def _summary(report: VerifyReport) -> str:
     unchecked = sum(unchecked.files for unchecked in report.unchecked)
     if not (report.files or report.bad_files or unchecked):
-        return "no copy of public data here is to be checked"
+        return "there is no copy of public data to verify here"
     how = "by the storage's checksums and one byte of each (--read reads all)" if report.by_checksum else "by reading"
     counts = {
         "right": report.right,
         "bad": max(report.bad_files, report.files - report.right),
-        "not checked": unchecked,
+        "not verified": unchecked,
     }
     told = ", ".join(f"{count} {word}" for word, count in counts.items() if count)
-    checked = f"checked {report.files} {'file' if report.files == 1 else 'files'}"
+    checked = f"verified {report.files} {'file' if report.files == 1 else 'files'}"
     return f"{checked} ({size(report.bytes)}) {how}: {told}" if report.files else f"{checked}: {told}"
 
 

@@ -55,13 +55,21 @@ def state(_: Mapping[str, str]) -> dict[str, Any]:
 
 
 def holdings(_: Mapping[str, str]) -> dict[str, Any]:
-    """Returns the table of what each organisation holds and has checked, and that of the
+    """Returns the table of what each organisation holds and has verified, and that of the
     mirrors."""
     me, held, mirrors = library.holdings.report()
     names = sorted(held, key=lambda name: (name != me, name))
     return {
         "holders": {
-            "columns": ("organisation", "holds", "for others", "checked", "read in full", "oldest check", "bad files"),
+            "columns": (
+                "organisation",
+                "holds",
+                "for others",
+                "verified",
+                "read in full",
+                "oldest verification",
+                "bad files",
+            ),
             "rows": [_holder_row(_marked(name, me), held[name]) for name in names],
         },
         "mirrors": {

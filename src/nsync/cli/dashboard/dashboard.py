@@ -64,7 +64,10 @@ def dashboard(listen: tuple[str, int]) -> None:
     try:
         web.run_app(_app(host), host=host, port=port, access_log=None, print=lambda _: click.echo(f"open {url}"))
     except OSError as error:
-        fail(f"nothing can listen on {host}:{port}: {error.strerror}; choose another address or port with --listen")
+        fail(
+            f"the dashboard cannot listen on {host}:{port}: {error.strerror}; choose another address or port with"
+            " --listen"
+        )
 
 
 def _app(listen: str) -> web.Application:

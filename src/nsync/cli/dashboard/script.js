@@ -6,7 +6,7 @@ const REST_TIMES = 4  // the holdings can take seconds to read; the pause after 
 const ANSWER_MS_MAX = 30000
 const RESULTS_MIN = 20  // a search goes on by itself until it has found so many
 const NO_ANSWER = {  // by the name of the error of `fetch`
-  TypeError: "the dashboard has ended: start it with 'nsync dashboard'",
+  TypeError: "the dashboard has stopped: start it with 'nsync dashboard'",
   TimeoutError: "the database does not answer: 'nsync doctor' says more",
 }
 const STATES = {0: 'good', 3: 'waits', 4: 'bad'}  // the exit codes of `nsync status`
@@ -194,7 +194,7 @@ async function refreshHoldings() {
   try {
     const {holders, mirrors} = await ask('holdings')
     show('holders', holders.rows.length
-      ? [wideTable(holders), hint('By the last counts. Each organisation checks its own bytes, with ', 'nsync verify', '.')]
+      ? [wideTable(holders), hint('As last counted. Each organisation verifies its own bytes with ', 'nsync verify', '.')]
       : [make('p', 'nobody is known to hold any')])
     show('mirrors', mirrors.rows.length
       ? [wideTable(mirrors), hint('', 'nsync mirror list', ' says what each is for, and what holds it up.')]
