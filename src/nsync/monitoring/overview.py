@@ -80,7 +80,7 @@ CAUSES = {
     comparisons.REMOVED: ("rows were removed from Rucio", False),
     comparisons.EDITED: ("rows were edited in Rucio", False),
     comparisons.TAKEN: ("a local DID has its record id", False),
-    comparisons.NO_JSON: ("the database cannot keep its JSON", False),
+    comparisons.NO_JSON: ("the database cannot store its JSON", False),
 }
 """Words why a collection is incomplete, and tells whether its home must act. Otherwise the instance
 must act at which it is incomplete."""
@@ -207,7 +207,7 @@ class _Grouping:
         rows = self.tx.connection.execute(query.limit(READ_MAX + 1)).all() if self.counts["parked"] else []
         for row in rows[:READ_MAX]:
             who = waiting.who_can_unpark(row.batch, ReasonCode(row.code), self.me)
-            kind = ProblemKind("parked", who, "Parked: this Rucio cannot take it", command)
+            kind = ProblemKind("parked", who, "Parked: this Rucio cannot store it", command)
             case = _case(key_in(row), [("reason", row.reason), ("changeset", row.batch)])
             self._add(kind, case, row.reason, row.reason, row.batch)
         if len(rows) > READ_MAX:

@@ -58,7 +58,7 @@ def read_problem(protocols: Sequence[StorageProtocol], path: str) -> Optional[st
     if not ranked:
         return "it has no protocol for reading over the WAN"
     schemes = ", ".join(dict.fromkeys(protocol.scheme for protocol in ranked))
-    return f"it was not tried, since it has only {schemes}; nsync speaks only HTTP and WebDAV"
+    return f"it was not tried, since it has only {schemes}; this check supports only HTTP and WebDAV"
 
 
 def _below(prefix: str, path: str) -> str:

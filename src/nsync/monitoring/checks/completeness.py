@@ -34,7 +34,10 @@ def _advice(subject: Subject, verdict: comparisons.Verdict) -> str:
     if verdict.cause != comparisons.DIFFERS:
         return verdict.fix
     if here.waiting or not here.runs:
-        return "let this node catch up, and it compares again. If it does not advance, 'nsync doctor' says why"
+        return (
+            "wait until this node has caught up and repeated the comparison. If it does not advance, 'nsync doctor'"
+            " says why"
+        )
     if any(peer.failing_s is not None for peer in here.peers):
         return f"first repair the exchange with the peers, since changes may be missing here; then {verdict.fix}"
     return verdict.fix
@@ -57,8 +60,9 @@ def erased(subject: Subject) -> Iterator[Fault]:
     found = losses.erased(subject.connection, subject.now_ms)
     for did, ms in islice(found.items(), NAMED_MAX):
         yield Fault(
-            f"{did} was PUBLIC, and was erased from this Rucio {age((subject.now_ms - ms) // 1000)} ago. If nobody"
-            " wanted that, a daemon did it: put what is left of it into a new collection, and protect that with a rule"
+            f"{did} was PUBLIC, and was erased from this Rucio {age((subject.now_ms - ms) // 1000)} ago. If no user"
+            " erased it, a Rucio daemon did: put what is left of it into a new collection, and protect that with a"
+            " rule"
         )
     if (more := len(found) - NAMED_MAX) > 0:
         at_least = "at least " if len(found) == losses.ERASED_MAX else ""

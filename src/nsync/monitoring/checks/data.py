@@ -42,7 +42,10 @@ def retried_changesets(subject: Subject) -> Iterator[Fault]:
     """Finds the logs whose next changeset fails again and again (R7.1)."""
     for name, log in subject.report.logs.items():
         if not log.refused and (reason := retries.reason(subject.connection, log.author)) is not None:
-            yield Fault(f"the next changeset of {name} is tried again and again, and its later ones wait: {reason}")
+            yield Fault(
+                f"the next changeset of {name} fails repeatedly and is being retried, so its later changesets wait:"
+                f" {reason}"
+            )
 
 
 def damaged_segments(subject: Subject) -> Iterator[Fault]:
@@ -96,7 +99,7 @@ def unreadable_files(subject: Subject) -> Iterator[Fault]:
         with scope_names.in_effect(subject.connection):
             found = at_private_rses(current_sums(tx), settings.rse_expression)
     except ConfigError as error:
-        yield Fault(f"they were not checked: {error}", "nsync doctor")
+        yield Fault(f"this check could not run: {error}", "nsync doctor")
         return
     for unshared in found:
         yield Fault(

@@ -25,14 +25,14 @@ def node_down(subject: Subject) -> Iterator[Fault]:
     here = subject.summary
     if not here.runs and not here.has_left:
         seen = "it has never run here" if here.seen_s is None else f"last seen {age(here.seen_s)} ago"
-        yield Fault(f"the node does not run ({seen})")
+        yield Fault(f"the node is not running ({seen})")
 
 
 def rolled_back(subject: Subject) -> Iterator[Fault]:
     """Finds the nodes whose last transaction failed. A node reports only its own."""
     for failure in [subject.live.failure] if subject.live else subject.report.failures:
         if failure:
-            yield Fault(f"a transaction was rolled back, and is tried again: {failure}")
+            yield Fault(f"a transaction was rolled back, and will be retried: {failure}")
 
 
 def wrong_clock(subject: Subject) -> Iterator[Fault]:
@@ -86,7 +86,7 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
         text = f"nothing is published: the newest root keys of {member.name} have not listed the key of this instance"
         yield Fault(text, f"nsync key relist {me.key.hex()}")
     elif subject.has_left and member is not None and not member.has_left and (heir := heir_of(known, member.name)):
-        text = f"{me.name} is retired, and {heir} carries {member.name} on as its heir; stop this node"
+        text = f"{me.name} is retired, and {heir} has taken over {member.name} as its heir; stop this node"
         yield Fault(text, "nsync bridge remove --tables")
     elif subject.has_left:
         text = (
@@ -135,8 +135,8 @@ def other_lines(subject: Subject) -> Iterator[Fault]:
         )
     else:
         text += (
-            "Agree with the members on one line. Each that reports this then joins with a new invitation from that"
-            " line. If the members did not sign both lines, a root key is misused"
+            "Agree with the members on one line. Each member that reports this then joins with a new invitation from"
+            " that line. If the members did not sign both lines, a root key is misused"
         )
     yield Fault(text)
 
@@ -161,7 +161,7 @@ def void_keys(subject: Subject) -> Iterator[Fault]:
         if len(known) and not member.has_left and (keys := unlisted_keys(known, member.name)):
             yield Fault(
                 f"only replaced or foreign root keys have listed {some_of(sorted(key.hex() for key in keys))} for"
-                f" {member.name}, so nothing counts that is signed with it. If it is a key of {member.name}, that"
+                f" {member.name}, so nothing signed with it is valid. If it is a key of {member.name}, that"
                 " organisation runs 'nsync key relist KEY'; otherwise a root key is misused",
                 things=len(keys),
             )
@@ -219,4 +219,7 @@ def narrow_majority(subject: Subject) -> Iterator[Fault]:
 def waiting_documents(subject: Subject) -> Iterator[Fault]:
     """Finds a charter or manifest that is stored here, and not in effect."""
     if subject.report.documents_wait:
-        yield Fault("a new charter or manifest waits. Start the node, and see the check rucio_schema of 'nsync doctor'")
+        yield Fault(
+            "a new charter or manifest is not in effect yet. Start the node, and see the check rucio_schema of 'nsync"
+            " doctor'"
+        )

@@ -45,7 +45,7 @@ def missing_triggers(subject: Subject) -> Iterator[Fault]:
     """Finds triggers that are missing or switched off."""
     if missing := subject.missing_triggers:
         yield Fault(
-            f"what users of this Rucio change is not captured, as {len(missing)} triggers are missing or switched off:"
+            f"changes by users of this Rucio are not captured, as {len(missing)} triggers are missing or switched off:"
             f" {some_of(missing)}. If an unfinished 'nsync leave' has removed them, run it again, or install them"
         )
 
@@ -57,7 +57,8 @@ def bare_partitions(subject: Subject) -> Iterator[Fault]:
     lacking = partitions.installation(subject.connection, triggers.wanted(subject.connection))
     if names := sorted({name for name, _ in lacking}):
         yield Fault(
-            f"a statement that names one of these partitions is not captured, as they lack triggers: {some_of(names)}",
+            "an SQL statement that names one of these partitions is not captured, as they lack triggers:"
+            f" {some_of(names)}",
             things=len(names),
         )
 
@@ -141,8 +142,8 @@ def no_guests(subject: Subject) -> Iterator[Fault]:
         yield Fault("cannot find this Rucio server; 'nsync init --rucio URL' publishes its address")
     elif (problem := other_instances.ask_instances(url).problem) is not None:
         yield Fault(
-            f"cannot work at {url}, as this host sees it: {problem}. Start or restart the server. If it has another"
-            " address: 'nsync init --rucio URL'"
+            f"cannot work at {url}, when tested from this host: {problem}. Start or restart the server. If it has"
+            " another address: 'nsync init --rucio URL'"
         )
 
 
@@ -178,15 +179,15 @@ def no_readers(subject: Subject) -> Iterator[Fault]:
         if not (answer and answer.instance == me.name):
             yield Fault(f"are refused here; {turn_on}")
     elif answer is None or me.rucio is None:
-        yield Fault(f"cannot come here when another member is down; {publish} publishes the address")
+        yield Fault(f"cannot fail over to this instance when another member is down; {publish} publishes the address")
     elif answer.instance is None and not answer.is_off:
-        yield Fault(f"cannot read at {me.rucio}, as this host sees it: {answer.problem}. {needs}")
+        yield Fault(f"cannot read at {me.rucio}, when tested from this host: {answer.problem}. {needs}")
     elif answer.instance not in (None, me.name):
         yield Fault(f"reach {answer.instance!r} at {me.rucio}; publish your own server: {publish}")
     elif passed := _passed_by(
         me.rucio, [instance.rucio for instance in subject.settings.charter.instances if instance.rucio]
     ):
-        yield Fault(f"do not come here when another member is down, as {passed}; {publish} changes it")
+        yield Fault(f"do not fail over to this instance when another member is down, as {passed}; {publish} changes it")
 
 
 def _passed_by(own: str, published: Sequence[str]) -> Optional[str]:
@@ -195,7 +196,7 @@ def _passed_by(own: str, published: Sequence[str]) -> Optional[str]:
         is_alone = all(tls.is_loopback(urlsplit(url).hostname) for url in published)  # as in a testbed
         return None if is_alone else f"{own} is an address of this host only"
     if not own.startswith("https://") and any(url.startswith("https://") for url in published):
-        return f"{own} is without TLS"
+        return f"{own} does not use TLS"
     return None
 
 

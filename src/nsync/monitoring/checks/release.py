@@ -50,13 +50,13 @@ def _priorities(rows: Rows) -> Iterator[Fault]:
     if not release.zero_is_off():
         if without_null(rows.session):
             yield Fault(
-                f"release {release.installed()} can turn no operation of a protocol off, as the priorities in"
+                f"release {release.installed()} cannot disable an operation of a protocol, as the priorities in"
                 " rse_protocols are NOT NULL since Rucio 38; docs/operator/installing.md has the SQL that fixes it"
             )
     elif names := with_wan_priority_zero(rows.session, rows.shared_rse_ids()):
         yield Fault(
-            f"protocols of {', '.join(names)} are off for the WAN by priority 0, which later releases take for the"
-            " best one; turn them off for good before an upgrade (docs/operator/installing.md)"
+            f"protocols of {', '.join(names)} are off for the WAN by priority 0, which later releases treat as the"
+            " highest priority; turn them off permanently before an upgrade (docs/operator/installing.md)"
         )
 
 

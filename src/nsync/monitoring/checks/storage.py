@@ -81,12 +81,13 @@ def _why_no_source(
     with_fts = [rse for rse in near if rse.attributes.get(RseAttr.FTS)]
     if not with_fts:
         return (
-            "no local RSE at a distance has the attribute fts; run 'rucio rse attribute set RSE --key fts --value URL'"
+            "no local RSE that has a distance from there has the attribute fts; run 'rucio rse attribute set RSE --key"
+            " fts --value URL'"
         )
     taken = {row.scheme for rse in with_fts for row in targets[rse.id] if row.third_party_copy_write is not None}
     alike = release.similar_schemes()
     if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
-        return f"no local RSE takes third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
+        return f"no local RSE accepts third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
     return None
 
 

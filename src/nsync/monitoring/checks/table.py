@@ -97,7 +97,7 @@ _ROWS = (
                 doctor="configuration",
                 advice="The signing key or the TLS key cannot be used on this host."),
     HealthCheck("node-down", QUICK, federation.node_down,
-                "the node does not run",
+                "the node is not running",
                 fix="nsync serve", doctor="node and peers",
                 advice="No node runs, so peers are not checked. Run `nsync serve`."),
     HealthCheck("rolled-back", PROBE, federation.rolled_back,
@@ -106,7 +106,7 @@ _ROWS = (
                 advice="The node's last transaction failed and is being retried. Remove the cause that the message"
                        " names."),
     HealthCheck("retried-changeset", QUICK, data.retried_changesets,
-                "1 changeset is tried again and again", "{} changesets are tried again and again",
+                "1 changeset fails repeatedly", "{} changesets fail repeatedly",
                 fix="nsync doctor", doctor="transactions",
                 advice="A peer's changeset fails repeatedly, and the changesets that depend on it wait. The message"
                        " gives the cause. Pause the local job that changes the same fields, or end the transaction"
@@ -231,12 +231,12 @@ _ROWS = (
                 advice="Another instance could not read an intact copy of a file from your storage. Run `nsync"
                        " verify`."),
     HealthCheck("verify-stopped", QUICK, fixity.stopped_runs,
-                "a check of files has stopped", "{} checks of files have stopped",
+                "a verification of files has stopped", "{} verifications of files have stopped",
                 fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="checks of files",
                 advice="A verification found [too many bad files](verifying.md#too-many-bad-files), or did not"
                        " finish."),
     HealthCheck("unchecked-storage", QUICK, fixity.unchecked_storage,
-                "files at 1 RSE could not be checked", "files at {} RSEs could not be checked",
+                "files at 1 RSE could not be verified", "files at {} RSEs could not be verified",
                 fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="checks of files",
                 advice="During the last verification, a storage system was down, refused access, or could not be"
                        " queried."),
@@ -277,15 +277,15 @@ _ROWS = (
                 advice="Rows of your replicas were [restored](databases.md#backup-and-restore), or disagree with your"
                        " log. Run `nsync did confirm`."),
     HealthCheck("unprotected", QUICK, data.unprotected_replicas,
-                "1 dataset came back without a rule", "{} datasets came back without a rule",
+                "1 dataset reappeared without a rule", "{} datasets reappeared without a rule",
                 fix="rucio rule add", needs=Needs.KNOWN_RUCIO, doctor="restored replicas",
                 advice="Replicas were recovered after a restore, and no rule protects them. Add a rule."),
     HealthCheck("mirror-stuck", QUICK, mirrors.held_up,
-                "1 mirror is held up", "{} mirrors are held up",
+                "1 mirror is stalled", "{} mirrors are stalled",
                 fix="nsync mirror list", needs=Needs.KNOWN_RUCIO, doctor="mirrors",
                 advice="A [mirror](mirrors.md#what-holds-a-mirror-up) is stalled, or exceeds its budget."),
     HealthCheck("source-waits", QUICK, checks.waiting,
-                "removals of 1 source wait for your consent", "removals of {} sources wait for your consent",
+                "removals of 1 source wait for your approval", "removals of {} sources wait for your approval",
                 fix="nsync import source list", doctor="sources",
                 advice="[Removals](importing_rucio.md#removals) at an imported Rucio need your approval."),
     HealthCheck("source-fails", QUICK, checks.failing,
@@ -298,7 +298,7 @@ _ROWS = (
                 fix="nsync import source list", doctor="sources",
                 advice="An import was stopped, or the data of a followed source are older than a day."),
     HealthCheck("misnamed-rse", SLOW, data.misnamed_rses,
-                "a shared RSE has a name that others cannot take",
+                "a shared RSE has a name that others cannot use",
                 needs=Needs.KNOWN_RUCIO, doctor="rses",
                 advice="Other instances cannot use the name of a shared RSE, or `rse_expression` is malformed."
                        " Correct the name or the expression."),
@@ -341,11 +341,11 @@ _ROWS = (
                 fix="nsync did kept", needs=Needs.KNOWN_RUCIO, is_note=True, doctor="kept",
                 advice="A rule keeps files that others still offer."),
     HealthCheck("kept-row", QUICK, waiting.kept_rows,
-                "1 row has left the namespace and stays", "{} rows have left the namespace and stay",
+                "1 row has left the namespace but remains here", "{} rows have left the namespace but remain here",
                 fix="nsync conflict list", is_note=True, doctor="kept",
                 advice="Rows have left the shared namespace, and [stay](kept.md#rows-that-stay)."),
     HealthCheck("mirror-partial", QUICK, mirrors.partial,
-                "1 mirror differs from what it was added for", "{} mirrors differ from what they were added for",
+                "1 mirror differs from its definition", "{} mirrors differ from their definitions",
                 fix="nsync mirror list", needs=Needs.KNOWN_RUCIO, is_note=True, doctor="mirrors",
                 advice="A [mirror](mirrors.md) leaves data out, has lost a rule, or holds what is not public any"
                        " more."),

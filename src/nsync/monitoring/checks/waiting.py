@@ -30,7 +30,7 @@ def parked_facts(subject: Subject) -> Iterator[Fault]:
     if total and (count := total - parked.count_kept(subject.connection)) > 0:
         cause = parked.newest_cause(subject.connection)
         why = "" if cause is None else f". Last parked: {cause.changeset}: {cause.reason}"
-        yield Fault(f"this Rucio cannot take {count} of the shared facts{why}", things=count)
+        yield Fault(f"this Rucio cannot store {count} of the shared facts{why}", things=count)
 
 
 def parked_at_peers(subject: Subject) -> Iterator[Fault]:
@@ -40,7 +40,7 @@ def parked_at_peers(subject: Subject) -> Iterator[Fault]:
             batch, reason = peer.parked
             what = f"{batch}: {reason}" if reason else batch
             author_acts = POLICIES[code_from_peer(peer.parked_code, reason)].author_acts
-            text = f"{peer.name} has parked {what}. There may be more; ask there"
+            text = f"{peer.name} has parked {what}. There may be more; ask its operator"
             yield Fault(text, who="" if author_acts else peer.name)
 
 
@@ -50,7 +50,7 @@ def kept_rows(subject: Subject) -> Iterator[Fault]:
     named = parked.first_kept(subject.connection, NAMED_MAX) if count else []
     yield from map(Fault, named)
     if (more := count - len(named)) > 0:
-        yield Fault(f"{more} more rows left the shared namespace and stay here", things=more, is_rest=True)
+        yield Fault(f"{more} more rows left the shared namespace but remain here", things=more, is_rest=True)
 
 
 def last_copies(subject: Subject) -> Iterator[Fault]:
