@@ -207,5 +207,5 @@ def _is_unrouted(answer: Any) -> bool:
 def _not_of_rucio(answer: Any) -> ProtocolError:
     answer.close()
     return ProtocolError(
-        f"{answer.url.partition('?')[0]} does not answer as Rucio does; try again, or tell its operator"
+        f"{answer.url.partition('?')[0]} does not answer like a Rucio server; try again, or tell its operator"
     )

@@ -66,7 +66,9 @@ def local_paths(files: Sequence[WantedFile]) -> list[str]:
     while clashes := list(_clashes(files, [folded(path) for path in paths])):
         moved = {at: is_other_scope for at, is_other_scope in clashes if levels[at] < _DIGESTED}
         if not moved:
-            raise NsyncError(f"{files[clashes[0][0]].did!r} finds no path of its own; download it into another folder")
+            raise NsyncError(
+                f"{files[clashes[0][0]].did!r} cannot be given a unique local path; download it into another folder"
+            )
         for at, is_other_scope in moved.items():
             levels[at] += 2 if levels[at] == _WHOLE and not is_other_scope else 1
             paths[at] = _path(files[at], levels[at])

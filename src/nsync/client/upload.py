@@ -102,7 +102,7 @@ def run(target: UploadTarget, found: Sequence[FileToUpload], report: OnStored, p
 def _settings(target: UploadTarget) -> dict[str, Any]:
     settings = rsemanager.get_rse_info(target.rse, vo=target.vo)
     if not settings["deterministic"]:
-        raise InputValidationError(f"{target.rse} does not decide where files are stored; use 'rucio upload --pfn'")
+        raise InputValidationError(f"{target.rse} is not a deterministic RSE; use 'rucio upload --pfn'")
     return dict(settings)
 
 

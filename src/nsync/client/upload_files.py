@@ -83,7 +83,7 @@ def find(paths: Iterable[Union[str, Path]], on_skipped: Optional[OnSkipped]) -> 
             on_skipped(*entry)
     elif unfit:
         listed = some_of([f"{path!r} ({kind})" for path, kind in unfit])
-        raise UploadRefused(f"Rucio cannot hold {listed}; --skip uploads the rest")
+        raise UploadRefused(f"Rucio cannot store {listed}; --skip uploads the rest")
     if not found:
         raise UploadRefused("there is no file to upload")
     return sorted(found.values())

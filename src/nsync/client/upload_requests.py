@@ -47,8 +47,9 @@ class UploadRequests:
                 self._takes_parts = False
                 if len(files) > FILES_MAX or "create" in self._about:
                     raise UploadRefused(
-                        f"this server has nsync 0.2.0 or none. That takes at most {FILES_MAX} files at a time, and"
-                        " makes no dataset; split the upload and use 'rucio did add', or ask its operator to update"
+                        f"this server has nsync 0.2.0 or none. Such a server accepts at most {FILES_MAX} files at a"
+                        " time, and cannot create a dataset; split the upload and use 'rucio did add', or ask its"
+                        " operator to update"
                     ) from error
             report(len(part))
 
@@ -83,7 +84,7 @@ class UploadRequests:
             if "ExceptionClass" in last:
                 raise getattr(exception, last["ExceptionClass"], exception.RucioException)(last["ExceptionMessage"])
             if not last.get("done"):
-                raise TransportError("the server has not confirmed the files; run the upload again, it continues")
+                raise TransportError("the server has not confirmed the files; run the upload again to resume it")
 
     def _send(self, method: str, path: str = "", **fields: object) -> Any:
         return self._ask(method, path, json.dumps({**self._about, **fields}))

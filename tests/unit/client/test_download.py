@@ -82,7 +82,7 @@ def test_a_damaged_local_file_is_called_so_and_kept(world: MadeUpFederation) -> 
         Path("d/f").write_bytes(wrong)
         said = download("s:d", "--verify", code=1)["f"]
         assert said["state"] == "FAIL_VALIDATE" and "d/f is damaged" in said["reason"]
-        assert "is now f.old" in download("s:d")["f"]["reason"]
+        assert "was renamed to f.old" in download("s:d")["f"]["reason"]
     assert here() == {"d/f": b"right", "d/f.old": b"wrong", "d/f.old1": b"mine"}
     assert download("s:d")["f"]["state"] == "ALREADY_DONE" and world.atlas.asked("/data/f") == 3
 
@@ -236,7 +236,15 @@ def test_a_full_disk_ends_the_download_with_one_error(world: MadeUpFederation, m
     monkeypatch.setattr(disk.PartFile, "append", append)
     done = cli.run("download", "s:d", "--json", "--parallel", "1")
     assert (done.returncode, json.loads(done.stdout), here()) == (1, [], {})
-    assert "20 not finished" in done.stderr and done.stderr.count("has no more room") == 1
+    assert "20 not finished" in done.stderr and done.stderr.count("has no space left") == 1
+
+
+@pytest.mark.parametrize("command", ["download", "files"])
+def test_allow_suspended_is_not_advised_if_there_are_no_files(world: MadeUpFederation, command: str) -> None:
+    world.publish("s:gone", {}, state="SUSPENDED")
+    done = cli.run(command, "s:gone")
+    assert done.returncode == 1 and "SUSPENDED" in done.stderr and "has no files" in done.stderr
+    assert "--allow-suspended" not in done.stderr
 
 
 def test_suspended_data_inside_a_container_are_marked(world: MadeUpFederation) -> None:
@@ -283,7 +291,7 @@ def test_on_a_terminal_there_is_a_bar_and_ctrl_c_keeps_the_part(world: MadeUpFed
             release.set()
             os.close(ours)
     assert process.returncode == 130, shown
-    assert b"1 not finished" in shown and b"the same command goes on" in shown and b"Traceback" not in shown
+    assert b"1 not finished" in shown and b"run the same command to resume" in shown and b"Traceback" not in shown
     assert here() == {"d/f~part": LARGE[:300_000]}
 
 

@@ -129,7 +129,7 @@ def test_the_next_replica_goes_on(bed: MadeUpFederation, fs: Any, fault: str, en
         assert bed.cms.sent_bytes < 300_000, "what has come is not fetched again"
     assert fs.cat_file(A, 5, 9) == DATA[5:9]
     (said,) = caplog.messages
-    assert said.startswith(f"{A}: ATLAS_DISK: ") and said.endswith("; going on at CMS_DISK")
+    assert said.startswith(f"{A}: ATLAS_DISK: ") and said.endswith("; continuing at CMS_DISK")
 
 
 @pytest.mark.parametrize("sums", [{}, {"adler32": None, "md5": hashlib.md5(DATA).hexdigest().upper()}])

@@ -93,14 +93,14 @@ def test_each_way_to_name_a_record_finds_it(reader: Reader) -> None:
 @pytest.mark.parametrize(
     ("what", "error", "said"),
     [
-        (" ", WrongRequest, "nothing is named"),
+        (" ", WrongRequest, "no data were specified"),
         ("muons", WrongRequest, "'muons' has no scope; write SCOPE:NAME, a DOI or a record id"),
         ("atlas.open:", WrongRequest, "has no name"),
         ("atlas*:d1", WrongRequest, "has * in its scope"),
         ("s:" + "x" * 5000, WrongRequest, "has 5002 characters"),
         ("s:" + "é" * 900, WrongRequest, "make it shorter"),
-        ("s:\udcff", WrongRequest, "no text in UTF-8"),
-        ("9" * 30, WrongRequest, "too great for a record id"),
+        ("s:\udcff", WrongRequest, "not valid UTF-8"),
+        ("9" * 30, WrongRequest, "too large for a record id"),
         ("https://portal.example.org/record/7", WrongRequest, "is a link, but neither to a DOI"),
         ("8", WrongRequest, "atlas.open:a, atlas.open:b have the record id 8; name one"),
         ("9", DataNotFound, "no open data here have the record id 9"),
@@ -137,12 +137,12 @@ def test_a_list_of_another_length_is_an_error(bed: MadeUpFederation, length: int
 
 
 FAULTS = {
-    "breaks off its answer": Said(body=b"{}", cut_at=1),
+    "sent a truncated answer": Said(body=b"{}", cut_at=1),
     "refuses with 403: the routes are off": refusal(403, "AccessDenied", "the routes are off"),
     "has no public routes": Said(404, b"<html>"),
     "fails with 500: ?[2J": refusal(500, "RucioException", "\x1b[2J"),
     "answers with a web page": Said(body=b"<html>Log in</html>"),
-    "answers with no JSON": Said(body=b"[" * 100_000),
+    "does not answer with JSON": Said(body=b"[" * 100_000),
     "answers with JSON that is not nsync's": Said(body={"files": [{"scope": 1}], "instances": 3}),
     "is busy": Said(429, headers={"Retry-After": "3600"}),
     "redirects more than 5 times": Said(302, headers={"Location": "files"}),
@@ -159,7 +159,7 @@ def test_a_listing_goes_on_at_another_member(bed: MadeUpFederation, cause: str, 
         first, seen = next(files), True
         assert [file["name"] for file in (first, *files)] == NAMES
     (said,) = caplog.messages
-    assert said.startswith(f"{bed.cms.url} {cause}") and "; going on with http://127.0.0.1:" in said
+    assert said.startswith(f"{bed.cms.url} {cause}") and "; continuing with http://127.0.0.1:" in said
 
 
 @pytest.mark.parametrize("cause", FAULTS)
@@ -248,7 +248,7 @@ def test_only_the_home_may_show_what_a_member_lacks(bed: MadeUpFederation, what:
     del bed.cms.records[D1], bed.cms.files[D1]
     assert names(bed.cms.url, what) == NAMES
     del bed.atlas.records[D1]
-    with pytest.raises(DataNotFound, match="they were just withdrawn"):
+    with pytest.raises(DataNotFound, match="they were just suspended or withdrawn"):
         names(bed.cms.url, what)
 
 
@@ -260,7 +260,7 @@ def test_a_list_without_an_end_is_an_error(bed: MadeUpFederation, reader: Reader
         return route == "records" and Said(body={route: shown, "next": str(count % 2 if page == "round" else count)})
 
     bed.cms.fault = endless
-    with pytest.raises(ProtocolError, match="does not come to an end"):
+    with pytest.raises(ProtocolError, match="does not end"):
         list(reader.search())
 
 
@@ -283,7 +283,7 @@ def test_tls_is_verified_and_never_given_up(bed: MadeUpFederation, tmp_path: Pat
     try:
         with pytest.raises(TransportError, match=r"certificate that is not trusted.*set REQUESTS_CA_BUNDLE"):
             names(secure.url)
-        with pytest.raises(TransportError, match="does not speak TLS"):
+        with pytest.raises(TransportError, match="does not support TLS"):
             names(bed.cms.url.removeprefix("http://"))
         monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(certificate))
         assert names(secure.url) == NAMES

@@ -83,13 +83,13 @@ def test_ranges_are_right_from_a_server_that(kind: str, server: MadeUpServer) ->
     ("said", "kind", "words"),
     [
         (Said(404), FileAbsent, "DISK: it does not have the file"),
-        (Said(403, b"no"), AccessRefused, "refuses to give"),
+        (Said(403, b"no"), AccessRefused, "denies access to"),
         (Said(503, headers={"Retry-After": "0"}), StorageBusy, "out of service"),
         (Said(body=DATA, cut_at=3), StorageDown, "only a part"),
-        (from_byte(100, 10), ReplicaFailed, "another part"),
-        (Said(206, b"x"), ReplicaFailed, "another part"),
+        (from_byte(100, 10), ReplicaFailed, "a different part"),
+        (Said(206, b"x"), ReplicaFailed, "a different part"),
         (Said(302, headers={"Location": "file:///f"}), ReplicaFailed, "not followed"),
-        (Said(302, headers={"Location": "//[f"}), ReplicaFailed, "no address"),
+        (Said(302, headers={"Location": "//[f"}), ReplicaFailed, "not an address"),
         (Said(302, headers={"Location": "/f"}), ReplicaFailed, "more than 10 times"),
     ],
 )

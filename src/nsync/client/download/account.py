@@ -125,7 +125,7 @@ class AccountSources(ReplicaSources):
         try:
             return self._client._storage_token(rse)
         except RucioException as error:
-            log.warning(f"{rse} gets no token, since it is not known whose it is: {error}")
+            log.warning(f"{rse} gets no token, since its owner is unknown: {error}")
             return None
 
     def _preferred_impl(self, replica: Json) -> Optional[str]:
@@ -187,7 +187,9 @@ class AccountSources(ReplicaSources):
             except OSError:
                 raise
             except Exception as error:  # each kind of compression has its own
-                raise ReplicaFailed(f"{replica['rse']}: the archive does not give the file: {_line(error)}") from error
+                raise ReplicaFailed(
+                    f"{replica['rse']}: the file cannot be extracted from the archive: {_line(error)}"
+                ) from error
         return path
 
     def _whole(self, replica: Json) -> Path:
@@ -296,7 +298,7 @@ class TraceSender:
         self._waiting.put(None)
         self._thread.join(TRACE_ANSWER_S)
         if self._thread.is_alive():
-            log.warning(f"{self._url} is too slow to take all traces of this download; the files are not affected")
+            log.warning(f"{self._url} is too slow to accept all traces of this download; the files are not affected")
 
     def _run(self) -> None:
         with requests.Session() as session:

@@ -176,7 +176,7 @@ def _until_beyond(chunks: Iterator[bytes], count: int) -> Iterator[bytes]:
 
 def _locked(path: Path) -> BinaryIO:
     if path.is_symlink() or (path.exists() and (not path.is_file() or path.stat().st_nlink > 1)):
-        raise NotFetched("local", f"{path} is a link or no file; move it away")
+        raise NotFetched("local", f"{path} is a link or not a regular file; move it away")
     flags = os.O_RDWR | os.O_CREAT | getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_BINARY", 0)
     file = os.fdopen(os.open(path, flags, 0o666), "r+b", buffering=0)
     if not (_try_lock(file) and _is_at(file, path)):

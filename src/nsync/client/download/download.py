@@ -70,7 +70,7 @@ class Download:
         or_path: Callable[[str], bool] = lambda path: False,
     ) -> None:
         if limit is not None and limit < 1:
-            raise WrongRequest(f"the limit should be at least 1 file, and not {limit}")
+            raise WrongRequest(f"the limit should be at least 1 file, not {limit}")
         self._rses = [rses] if isinstance(rses, str) else list(rses)
         self._patience_s = patience_s
         self._reader, self._folder = reader, Path(directory)
@@ -121,7 +121,7 @@ class Download:
         """Goes through all files without waiting for storage, and then through the postponed
         ones."""
         if not 1 <= parallel <= PARALLEL_MAX:
-            raise WrongRequest(f"1 to {PARALLEL_MAX} files can be fetched at a time, and not {parallel}")
+            raise WrongRequest(f"1 to {PARALLEL_MAX} files can be fetched at a time, not {parallel}")
         workers = _Workers(min(parallel, self.length))
         patience = Patience(self._patience_s, sleep=workers.sleep)
         postponed: set[str] = set()

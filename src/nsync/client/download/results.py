@@ -20,14 +20,17 @@ class FileResult(NamedTuple):
     """Tells whether a file is here, and otherwise why not."""
 
     did: str
+    """The DID of the file, as `SCOPE:NAME`."""
     state: str
+    """A code for the outcome, as in the JSON of `nsync download`."""
     bytes: int
+    """The size of the file in bytes."""
     rses: tuple[str, ...]
     """Names the RSEs with a replica, in the order in which they are tried."""
     paths: tuple[Path, ...]
     """Where the file is, or would be: once for each wanted collection that has it."""
     suspended: bool
-    """Tells that it belongs to data that their publisher has withdrawn."""
+    """Whether it belongs to data that their publisher has suspended or withdrawn."""
     problem: Optional[str] = None
     """A code for why the file is missing; None if it is not."""
     reason: Optional[str] = None

@@ -87,7 +87,8 @@ class FileTransfer:
         except OSError as error:
             if error.errno in disk.FULL:
                 raise NsyncError(
-                    f"{self._folder} has no more room ({error.strerror}); make some, and the same command goes on"
+                    f"{self._folder} has no space left ({error.strerror}); free some space, and run the same command"
+                    " to resume"
                 ) from error
             state, problem, self._notes = results.FAILED, "local", [f"{self._paths[0]}: {error.strerror or error}"]
         rses, reason = tuple(replica["rse"] for replica in self._replicas), printable("; ".join(self._notes)) or None
@@ -260,7 +261,7 @@ class FileTransfer:
 
     def _note_kept(self, path: Path, kept: Optional[Path]) -> None:
         if kept:
-            self._notes.append(f"{path} was damaged or another file, and is now {kept.name}")
+            self._notes.append(f"{path} was damaged or had different content, and was renamed to {kept.name}")
 
 
 def _place_of(replica: Json) -> RsePfn:

@@ -61,7 +61,7 @@ class RangeReader:
         if used is not None:
             self._note(used, False)
         advice = "discard it, also from a cache, and use get() or simplecache, which try each replica"
-        return OSError(errno.EIO, printable(f"what was read of {file.did} is damaged: {difference}; {advice}"))
+        return OSError(errno.EIO, printable(f"the data read from {file.did} are damaged: {difference}; {advice}"))
 
     def _from_any_replica(
         self, file: KnownFile, read: Callable[[RsePfn], None], position: Callable[[], int] = int
@@ -81,7 +81,7 @@ class RangeReader:
             if place in failures:
                 continue
             if failures:
-                log.warning(printable(f"{file.did}: {[*failures.values()][-1]}; going on at {place[0]}"))
+                log.warning(printable(f"{file.did}: {[*failures.values()][-1]}; continuing at {place[0]}"))
             try:
                 return read_and_note(place)
             except ReplicaFailed as error:
@@ -120,9 +120,9 @@ class RangeReader:
             self._moved_bytes[file.did] = before + moved_bytes
         if before <= max(2 * file.size, WARNING_BYTES_MIN) < before + moved_bytes:
             log.warning(
-                f"reading parts of {printable(file.did)} has moved more than twice its size: they are read repeatedly,"
-                " its storage sends no ranges, or root:// is read without 'pip install xrootd'. To fetch it once, write"
-                " simplecache:: before nsync://"
+                f"reading parts of {printable(file.did)} has transferred more than twice its size: they are read"
+                " repeatedly, its storage does not support range requests, or root:// is read without 'pip install"
+                " xrootd'. To fetch it once, write simplecache:: before nsync://"
             )
 
     def _note(self, place: RsePfn, works: bool) -> None:

@@ -402,7 +402,7 @@ def _written(file: KnownFile, lpath: Any) -> Iterator[Any]:
         raise PermissionError(errno.EACCES, printable(f"the name of {file.did} leads out of the target folder"))
     for part in unfit_parts("/".join([file.did.partition(":")[2], *file.paths])):
         if f"/{Path(part).as_posix()}/" in f"/{path.as_posix()}/":
-            text = f"Windows cannot hold the name {part!r}; name another target, or use 'nsync download'"
+            text = f"Windows does not allow the name {part!r}; name another target, or use 'nsync download'"
             raise OSError(errno.EINVAL, printable(text))
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(f".nsync-{uuid.uuid4().hex}.part")

@@ -178,7 +178,7 @@ class AccountSource:
         try:
             shapes.check(value := answer.json(), shapes.ANSWERS[route])
         except ValueError as error:
-            raise ProtocolError(f"{self._client.host} answers with what is not nsync's JSON: {error}") from error
+            raise ProtocolError(f"{self._client.host} sent an answer that is not nsync's JSON: {error}") from error
         return dict(value)
 
     def _listed_files(self, did: str) -> tuple[list[FileInRucio], set[str]]:
@@ -218,7 +218,7 @@ class AccountSource:
 
     def _from_rucio(self, did: str) -> Json:
         if not (described := list(self._client.get_metadata(**named(did)))):
-            raise ProtocolError(f"{self._client.host} breaks off its answer about {did}; try again")
+            raise ProtocolError(f"{self._client.host} sent a truncated answer about {did}; try again")
         columns = described[0]
         files, withdrawn = self._listed_files(did)
         if columns.get("withdrawn"):

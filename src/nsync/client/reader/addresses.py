@@ -17,14 +17,14 @@ def base_url(text: str) -> str:
     """Returns SCHEME://HOST[:PORT][/PATH] of a server, also for a link to one of its public pages.
     Without a scheme, it is https."""
     bare = text.strip().removeprefix("<").removesuffix(">")
-    wrong = WrongRequest(f"{bare[:200]!r} is no address of a Rucio server; write https://HOST[:PORT]")
+    wrong = WrongRequest(f"{bare[:200]!r} is not an address of a Rucio server; write https://HOST[:PORT]")
     try:
         parts = urlsplit(bare if "://" in bare else f"https://{bare}")
         is_wrong = parts.port == 0 or not bare.isprintable() or " " in parts.path
     except ValueError:
         raise wrong from None
     if "@" in parts.netloc:
-        raise WrongRequest("the address has a user's name; leave it out, since open data are read without a login")
+        raise WrongRequest("the address contains a user name; leave it out, since open data are read without a login")
     if is_wrong or parts.scheme not in ("http", "https") or not _HOST.fullmatch(parts.netloc.lower()):
         raise wrong
     return f"{parts.scheme}://{parts.netloc.lower()}{_ROUTES.sub('', parts.path).rstrip('/')}"

@@ -41,4 +41,4 @@ class MembersBehind(TransportError):
 
 
 class DataSuspended(NsyncError):
-    """Reports data that their publisher has withdrawn, and that were not asked for explicitly."""
+    """Reports data that their publisher has suspended or withdrawn, unless they were allowed."""

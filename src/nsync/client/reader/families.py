@@ -77,7 +77,7 @@ def chosen(
                     on_missing(printable(f"{did_of(record)} is incomplete: its part {_label(part)} is not public here"))
 
 
-def remarks_on(record: Json, takes_parts: bool, advice: str = "add --with-parts to take them") -> Iterator[str]:
+def remarks_on(record: Json, takes_parts: bool, advice: str = "add --with-parts to include them") -> Iterator[str]:
     """Yields what a reader of a record's files may have expected, and does not get."""
     if not takes_parts and (parts := _related(record, PART)):
         named = f"{counted(len(parts), 'part')} ({some_of(list(map(_label, parts)))})"

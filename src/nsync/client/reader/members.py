@@ -90,7 +90,7 @@ class Members:
             for member in self._untried(failures):
                 if failures:
                     last = next(reversed(failures))
-                    log.warning("%s %s; going on with %s", last, failures[last], member)
+                    log.warning("%s %s; continuing with %s", last, failures[last], member)
                 try:
                     if must_be_whole:
                         self._check_current(member, _scope_in(query), is_substitute=bool(_lacked(failures)))
@@ -140,7 +140,7 @@ class Members:
                 continue
             homes = {record["home"] for record in records_in(answer)}
             if self._organisation(member) in homes:
-                log.warning("%s does not show these data; going on with their home, %s", first, member)
+                log.warning("%s does not show these data; continuing with their home, %s", first, member)
                 self._prefer(member)
                 return answer
             if homes:
@@ -148,10 +148,12 @@ class Members:
         lacking = [first, *(member for member in others if member not in failures and member not in having)]
         for member, homes in having.items():
             if homes.issubset(map(self._organisation, lacking)):
-                raise DataNotFound(f"{member} shows these data, but their home does not: they were just withdrawn")
+                raise DataNotFound(
+                    f"{member} shows these data, but their home does not: they were just suspended or withdrawn"
+                )
             raise MembersBehind(
                 f"{member} shows these data, {first} does not, and their home does not answer: they are new, or were"
-                " just withdrawn; try again later"
+                " just suspended or withdrawn; try again later"
             )
         self._check_absence(lacking, failures, _scope_in(query))
         return None

@@ -25,7 +25,7 @@ def items(page: Json, key: str, following: Callable[[str], Json]) -> Iterator[Js
         empty = 0 if first else empty + 1
         repeats = (first and first == before) or hash(page["next"]) in cursors
         if repeats or empty > EMPTY_PAGES_MAX or len(cursors) > PAGES_MAX:
-            raise ProtocolError(f"the server's list of {key} does not come to an end; try another member")
+            raise ProtocolError(f"the server's list of {key} does not end; try another member")
         yield from page[key]
         if page["next"] is None:
             return

@@ -21,7 +21,7 @@ def query_of(asked: Mapping[str, Any]) -> str:
     """Returns the query of a URL, without the parameters that are None."""
     query = urlencode({key: value for key, value in asked.items() if value is not None})
     if len(query) > QUERY_BYTES_MAX:
-        raise InvalidName(f"the request has {len(query)} bytes, and can have {QUERY_BYTES_MAX}; make it shorter")
+        raise InvalidName(f"the request has {len(query)} bytes, but the limit is {QUERY_BYTES_MAX}; make it shorter")
     return query
 
 
@@ -115,7 +115,9 @@ class PublicSource:
         except DataNotFound:
             if found := self._members.ask_home("record", query, lambda record: [record]):
                 return found
-        raise DataNotFound(f"{did} is not among the public data: it does not exist, is private, or was withdrawn")
+        raise DataNotFound(
+            f"{did} is not among the public data: it does not exist, is private, or was suspended or withdrawn"
+        )
 
     def _listed(self, route: str, query: str, is_known: bool = False, must_be_whole: bool = False) -> Iterator[Json]:
         def following(after: str) -> Json:

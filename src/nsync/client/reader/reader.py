@@ -173,7 +173,7 @@ class Reader:
         if not dids and asked.kind is WantedKind.PATTERN:
             raise DataNotFound(f"no {'public record' if self.is_anonymous else 'DID'} matches {asked.text}")
         if not dids:
-            withdrawn = "; they may have been withdrawn" if self.is_anonymous else ""
+            withdrawn = "; they may have been suspended or withdrawn" if self.is_anonymous else ""
             raise DataNotFound(f"no open data here have the {kind} {asked.text}{withdrawn}")
         if len(dids) > 1 and asked.kind is not WantedKind.PATTERN:
             raise WrongRequest(printable(f"{some_of(dids)} have the {kind} {asked.text}; name one as SCOPE:NAME"))
@@ -206,8 +206,8 @@ def why_unreadable(file: Json) -> str:
 def _miscounted(record: Json, listed: str) -> TransportError:
     return TransportError(
         printable(
-            f"{did_of(record)} has {record['length']} files, but {listed} were listed: it has just changed, a member is"
-            " late, or the list was cut; try again"
+            f"{did_of(record)} has {record['length']} files, but {listed} were listed: it has just changed, a member"
+            " is behind, or the list was truncated; try again"
         )
     )
 

@@ -93,7 +93,7 @@ class Requester:
         except net.AnswerRefused as error:
             raise MemberFailed(str(error)) from error
         except requests.exceptions.ChunkedEncodingError as error:
-            raise MemberFailed("breaks off its answer") from error
+            raise MemberFailed("sent a truncated answer") from error
         except (OSError, ValueError) as error:
             raise MemberFailed(_why_unreachable(error)) from error
 
@@ -148,7 +148,7 @@ def _understood(answer: Any, route: str) -> Json:
         raise _refusal(answer, value if isinstance(value, dict) else {}, route)
     if value is None:
         is_page = body.lstrip().startswith(b"<")
-        raise MemberFailed("answers with a web page, such as that of a login" if is_page else "answers with no JSON")
+        raise MemberFailed("answers with a web page, such as a login page" if is_page else "does not answer with JSON")
     try:
         shapes.check(value, shapes.ANSWERS[route])
     except ValueError as error:
@@ -170,9 +170,13 @@ def _refusal(answer: Any, said: Json, route: str) -> Exception:
     if status == 400 and kind in ("InvalidObject", "DIDFilterSyntaxError", "UnsupportedOperation"):
         return WrongRequest(sentence)
     if status == 408 and kind:
-        return MemberTimedOut(f"gives up: {sentence}" if route == "records" else "gives up: its database is too slow")
+        return MemberTimedOut(
+            f"cancelled the query: {sentence}"
+            if route == "records"
+            else "cancelled the query: its database is too slow"
+        )
     if status == 404:
-        return MemberFailed("has no public routes: it is no Rucio server with nsync 0.3 or later")
+        return MemberFailed("has no public routes: it is not a Rucio server with nsync 0.3 or later")
     if status == 429 or (status == 503 and "Retry-After" in answer.headers):
         retry_s = net.retry_after_s(answer.headers)
         return MemberFailed("is busy", 1.0 if retry_s is None else retry_s)
@@ -191,15 +195,15 @@ def _why_unreachable(wrapped: BaseException) -> str:
     error = net.root_cause(wrapped)
     if isinstance(error, ssl.SSLCertVerificationError):
         return (
-            f"has a certificate that is not trusted ({error.verify_message}); if its authority is missing here, set"
-            " REQUESTS_CA_BUNDLE to its file, or X509_CERT_DIR to the folder of the grid's authorities"
+            f"has a certificate that is not trusted ({error.verify_message}); if its CA certificate is missing here,"
+            " set REQUESTS_CA_BUNDLE to its file, or X509_CERT_DIR to the folder of the grid's CA certificates"
         )
     if isinstance(error, CertificateError):
         return f"has a certificate for another name: {printable(str(error)[:SENTENCE_CHARS_MAX])}"
     if isinstance(error, ssl.SSLError) and error.library == "X509":
         return "cannot be verified, since the file in REQUESTS_CA_BUNDLE holds no certificate"
     if isinstance(error, ssl.SSLError):
-        return f"does not speak TLS ({error.reason}); if it has no certificate, write http:// before its name"
+        return f"does not support TLS ({error.reason}); if it has no certificate, write http:// before its name"
     text = printable(net.cause_text(error)[:SENTENCE_CHARS_MAX])
     if isinstance(wrapped, requests.exceptions.ProxyError):
         return f"cannot be reached through the proxy: {text}"

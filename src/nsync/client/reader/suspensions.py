@@ -1,4 +1,4 @@
-"""Keeps readers from data that their publisher has withdrawn."""
+"""Keeps readers from data that their publisher has suspended or withdrawn."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from nsync.client.reader.errors import DataSuspended
 from nsync.client.reader.shapes import Json, did_of, printable
 from nsync.errors import some_of
 from nsync.records.description import tombstone_reason
+from nsync.records.relations import PART, related_of
 
 log = logging.getLogger("nsync.client")
 
@@ -18,22 +19,27 @@ def suspension(record: Json) -> Optional[str]:
     if record["state"] == "SUSPENDED":
         return suspended_sentence(did_of(record), tombstone_reason(record.get("document")))
     if inside := list(map(did_of, record["suspended"])):
-        return printable(
-            f"{did_of(record)} holds SUSPENDED data, which their publisher has withdrawn: {some_of(inside)}"
-        )
+        return printable(f"{did_of(record)} holds SUSPENDED data: {some_of(inside)}")
     return None
 
 
 def suspended_sentence(did: str, reason: str) -> str:
     """Says that a record is SUSPENDED, with the reason of its tombstone if it has one."""
-    sentence = f"{did} is SUSPENDED: its publisher has withdrawn it"
+    sentence = f"{did} is SUSPENDED by its publisher"
     return printable(f"{sentence} (reason: {reason})" if reason else sentence)
 
 
 def check_suspension(record: Json, is_allowed: bool, how: str = "--allow-suspended") -> None:
-    """Raises DataSuspended for withdrawn data. If they are allowed, it logs a warning."""
+    """Raises DataSuspended for SUSPENDED data. If they are allowed, it logs a warning."""
     if (sentence := suspension(record)) is None:
         return
     if not is_allowed:
-        raise DataSuspended(f"{sentence}; to read the files all the same, add {how}")
+        if _is_empty(record):
+            raise DataSuspended(f"{sentence}; it has no files that can be read here")
+        raise DataSuspended(f"{sentence}; to read the files anyway, add {how}")
     log.warning(sentence)
+
+
+def _is_empty(record: Json) -> bool:
+    """Tells whether a record has neither files nor parts, as after its home has withdrawn it."""
+    return record["length"] == 0 and not any(other["relation"] == PART for other in related_of(record))

@@ -39,12 +39,12 @@ def parse(what: str, as_doi: bool = False) -> WantedData:
     """Returns what `what` names. With `as_doi` any text is a DOI, as it is for Rucio."""
     text = checked(what).strip()
     if not text:
-        raise InvalidName(f"nothing is named; {_FORMS}")
+        raise InvalidName(f"no data were specified; {_FORMS}")
     if (bare := doi.parse(text)) or as_doi:
         return WantedData(WantedKind.DOI, bare or text)
     if re.fullmatch("[0-9]+", text):
         if int(text) > RECORD_ID_MAX:
-            raise InvalidName(f"{text} is too great for a record id; {_FORMS}")
+            raise InvalidName(f"{text} is too large for a record id; {_FORMS}")
         return WantedData(WantedKind.RECORD_ID, str(int(text)))
     if re.match("(?i)https?://", text):
         return _linked(text)
@@ -54,9 +54,9 @@ def parse(what: str, as_doi: bool = False) -> WantedData:
 def checked(text: str) -> str:
     """Returns a text that can be sent to a server."""
     if len(text) > CHARS_MAX:
-        raise InvalidName(f"{text[:30]!r}… has {len(text)} characters, and can have {CHARS_MAX}")
+        raise InvalidName(f"{text[:30]!r}… has {len(text)} characters, but the limit is {CHARS_MAX}")
     if re.search("[\0\ud800-\udfff]", text):
-        raise InvalidName(f"{text!a} has bytes that are no text in UTF-8; type it again")
+        raise InvalidName(f"{text!a} has bytes that are not valid UTF-8; type it again")
     return text
 
 
@@ -67,7 +67,7 @@ def _named(text: str) -> WantedData:
     if not scope or not name:
         raise InvalidName(f"{text!r} has no {'name' if scope else 'scope'}; {_FORMS}")
     if "*" in scope:
-        raise InvalidName(f"{text!r} has * in its scope; it can stand only in the name")
+        raise InvalidName(f"{text!r} has * in its scope; * is allowed only in the name")
     return WantedData(WantedKind.PATTERN if "*" in name else WantedKind.DID, text)
 
 

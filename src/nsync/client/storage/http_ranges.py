@@ -144,7 +144,7 @@ class HttpFile:
         else:
             part = self._part_in(answer.headers.get("Content-Range", ""))
             if part.start > ranges[0].start:
-                raise ReplicaFailed(f"{self._host} sends another part of the file than was asked for")
+                raise ReplicaFailed(f"{self._host} sends a different part of the file than requested")
             self._copy(answer, ByteRange(part.start, min(part.end, ranges[-1].end)), wanted)
 
     def _take_unpacked(self, wanted: WantedRanges) -> None:
@@ -169,7 +169,7 @@ class HttpFile:
                 wanted.moved_bytes += self._size  # without ranges, measuring takes a pass of its own
             self._measure()
         elif answer.length_remaining != self._size:
-            raise ReplicaFailed(f"{self._host} sends something else than the file, such as an error page")
+            raise ReplicaFailed(f"{self._host} sends something other than the file, such as an error page")
         if missing := wanted.missing():
             self._copy(answer, ByteRange(0, missing[-1].end), wanted)
 
@@ -197,7 +197,7 @@ class HttpFile:
         elif found:
             check_size(int(found[3]), self._size)
         if not found or not int(found[1]) <= int(found[2]) < self._size:
-            raise ReplicaFailed(f"{self._host} sends another part of the file than was asked for")
+            raise ReplicaFailed(f"{self._host} sends a different part of the file than requested")
         return ByteRange(int(found[1]), int(found[2]) + 1)
 
     def _measure(self) -> None:

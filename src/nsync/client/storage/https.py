@@ -60,8 +60,8 @@ SMALL_BODY_BYTES = 1 << 16
 """Limits an unwanted body that is read to keep its connection."""
 
 _STATUS = {
-    401: (AccessRefused, "it wants a login"),
-    403: (AccessRefused, "it refuses to give the file"),
+    401: (AccessRefused, "it requires a login"),
+    403: (AccessRefused, "it denies access to the file"),
     404: (FileAbsent, "it does not have the file"),
 }
 _BUSY = (429, 502, 503, 504)
@@ -335,13 +335,13 @@ class Connections:
     def _distrust(self, host: str, why: str) -> None:
         text = f"the certificate of {host} cannot be verified ({why})"
         if os.environ.get(net.STORAGE_CA):
-            raise AccessRefused(f"{text} with the authorities in {net.STORAGE_CA}")
+            raise AccessRefused(f"{text} with the CA certificates in {net.STORAGE_CA}")
         if self._is_strict and not _is_loopback(host):
-            raise AccessRefused(f"{text}; put its authority into the folder X509_CERT_DIR")
+            raise AccessRefused(f"{text}; put its CA certificate into the folder X509_CERT_DIR")
         with self._lock:
             if host not in self._unverified:
                 if self._policy is HttpPolicy.STORAGE and not self._is_strict:
-                    _log.warning(f"{text}; it is read all the same. Set {net.STORAGE_CA} to refuse such storage.")
+                    _log.warning(f"{text}; the storage is read anyway. Set {net.STORAGE_CA} to refuse such storage.")
                 peer = re.escape(urlsplit(self._proxy_for(host) or host).hostname or "")
                 warnings.filterwarnings("ignore", f"Unverified HTTPS request is being made to host '{peer}'")
                 self._unverified.add(host)
@@ -436,7 +436,7 @@ def _position(answer: Any, start: int, host: str) -> tuple[int, Optional[int]]:
     if answer.status == 206:
         found = re.fullmatch(r"bytes (\d{1,20})-(\d{1,20})/(\d{1,20}|\*)", answer.headers.get("Content-Range", ""))
         if not found or int(found[1]) > start:
-            raise ReplicaFailed(f"{host} sends another part of the file than was asked for")
+            raise ReplicaFailed(f"{host} sends a different part of the file than requested")
         return int(found[1]), int(found[2]) + 1 if found[3] == "*" else int(found[3])
     raise _refusal(answer, host)
 
@@ -493,7 +493,7 @@ def _failure(host: str, error: BaseException) -> ReplicaFailed:
     if isinstance(error, (exceptions.TimeoutError, exceptions.ProxyError)):  # also a refused connection
         return StorageDown(f"{host} does not answer ({why})")
     if isinstance(error, ValueError):
-        return ReplicaFailed(f"{host} cannot be asked ({why})")
+        return ReplicaFailed(f"{host} cannot be queried ({why})")
     if isinstance(cause, ssl.SSLError) and "ALERT" in str(cause):
-        return AccessRefused(f"{host} refuses the connection; it may want a valid X.509 proxy ({why})")
+        return AccessRefused(f"{host} refuses the connection; it may require a valid X.509 proxy ({why})")
     return Interrupted(f"the connection to {host} broke ({why})")

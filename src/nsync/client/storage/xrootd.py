@@ -62,7 +62,7 @@ class XrootdLogin(NamedTuple):
     def url(self, pfn: str) -> str:
         """Returns an address with the options for this login. Raises ReplicaFailed."""
         if "?" in pfn or not pfn.isprintable():
-            raise ReplicaFailed(f"XRootD would take a part of {pfn!r} for options")
+            raise ReplicaFailed(f"XRootD would interpret a part of {pfn!r} as options")
         return f"{pfn}?xrd.wantprot={self.ways}"
 
     def x509_variables(self) -> dict[str, str]:
@@ -295,7 +295,7 @@ class _CommandFile:
 
 def _failure(url: str, code: int, errors: bytes) -> ReplicaFailed:
     """Returns the failure of a command. Its exit code is that of Status::GetShellCode."""
-    said = " ".join(errors[:1000].decode(errors="replace").split()) or f"XRootD's command ends with {code}"
+    said = " ".join(errors[:1000].decode(errors="replace").split()) or f"XRootD's command exited with code {code}"
     if answer := re.search(r"Server responded with an error: \[(\d+)\]", said):
         kind = _SERVER_SAYS.get(int(answer[1]), ReplicaFailed)
     elif code == _NO_ANSWER.start // 100 + 50 or "expired" in said:

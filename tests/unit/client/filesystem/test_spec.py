@@ -222,7 +222,7 @@ class TestFsspec(abstract.AbstractGetTests, abstract.AbstractFixtures):
 
 @pytest.mark.parametrize(
     ("platform", "name", "said"),
-    [("win32", "aux.txt", "cannot hold"), ("win32", "a<b", "cannot hold"), ("darwin", "readme", "would both be")],
+    [("win32", "aux.txt", "does not allow"), ("win32", "a<b", "does not allow"), ("darwin", "readme", "would both be")],
 )
 def test_get_refuses_names_that_the_system_cannot_hold(bed, fs, tmp_path, monkeypatch, platform, name, said):
     publish(bed, {"README": b"a", name: b"b"})

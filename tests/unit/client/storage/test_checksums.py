@@ -73,6 +73,6 @@ def test_a_file_that_is_read_in_pieces_is_compared_at_its_end(bed: MadeUpFederat
             file.seek(0)
             return b"".join(file)
 
-    with pytest.raises(OSError, match="what was read of s:f is damaged: its md5"):
+    with pytest.raises(OSError, match="the data read from s:f are damaged: its md5"):
         lines()
     assert lines() == RIGHT, "the second try takes the other replica"
