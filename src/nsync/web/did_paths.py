@@ -61,7 +61,7 @@ def did_in(scope_name: str) -> tuple[str, ...]:
     except ValueError as error:
         raise InvalidObject(str(error)) from error
     if any("\0" in text for text in found):
-        raise InvalidObject("the request has a character that no name has")
+        raise InvalidObject("the request has a character that is not allowed in names")
     return found
 
 

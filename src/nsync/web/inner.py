@@ -45,6 +45,6 @@ def ask_rucio(path: str, body: Optional[Any] = None, **changes: Any) -> flask.Re
             raw += piece
             if len(raw) > ANSWER_BYTES_MAX or time.monotonic() > until_s:
                 answer.close()
-                raise InvalidObject("there is too much to answer in one piece; use the command 'rucio'")
+                raise InvalidObject("the result is too large for one response; use the command 'rucio'")
         answer.set_data(bytes(raw))
     return answer

@@ -57,7 +57,7 @@ database."""
 QUERY_S_MAX = 3
 """How long PostgreSQL works on one query of a check or a search. An instance that queries
 another one waits longer, so that it gets the error."""
-TOO_LONG = "this takes too long; name a scope, and how the names begin"
+TOO_LONG = "the query takes too long; name a scope, and how the names begin"
 SETTINGS = (
     f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'; SET LOCAL jit = off; "
     "SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL plan_cache_mode = force_custom_plan"
@@ -117,7 +117,7 @@ def admit(token: str) -> tuple[Guest, str]:
         here = host(session.connection())
         visitor = tokens.check(here.charter, here.me, token)
         if visitor.name in banned(session.connection()):
-            raise NotAuthorised(f"{visitor.name} is banned ('nsync guest unban' ends that)")
+            raise NotAuthorised(f"{visitor.name} is banned ('nsync guest unban' lifts the ban)")
         account = InternalAccount(account_of(visitor.instance.name))
         is_known = _is_usable(session, account, visitor.instance.name)
     turns.begin(GuestName(visitor.instance.name, visitor.account))
@@ -171,7 +171,7 @@ def _is_usable(session: Session, account: InternalAccount, instance: str) -> boo
             f" account attribute set {account} --key {ATTRIBUTE} --value {instance}'"
         )
     if found.status != AccountStatus.ACTIVE:
-        raise NotAuthorised(f"account {account} is {found.status.name} ('rucio account update --unban' ends that)")
+        raise NotAuthorised(f"account {account} is {found.status.name} ('rucio account update --unban' lifts the ban)")
     return True
 
 

@@ -89,7 +89,7 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
     `account`."""
     try:
         if str(validate_auth_token(own)["account"]) != account:
-            raise CannotAuthenticate(f"the token is not of account {account}")
+            raise CannotAuthenticate(f"the token does not belong to account {account}")
         with reading() as session:
             charter, me, key = host(session.connection())
     except ConfigError as error:
@@ -151,7 +151,7 @@ def why_jwt(host: Instance) -> Optional[str]:
         form = known.decode()
     else:
         return (
-            f"your own instance cannot ask {host.name} which tokens it reads ({received.problem}); tell your operator"
+            f"your own instance cannot ask {host.name} which tokens it accepts ({received.problem}); tell your operator"
         )
     return None if form == OPAQUE else f"{host.name} runs nsync 0.2.0; ask its operator to update"
 

@@ -41,5 +41,5 @@ def set_banned(account: str, instance: str, is_banned: bool, dialogue: Dialogue)
         seen = {*accounts.banned(connection), *accounts.last_tokens(connection)}
         changed = accounts.ban(connection, name, is_banned)
     if name not in seen:  # a ban can come before the first visit
-        dialogue.warn(f"{name} has not worked here lately{hint(name, seen)}")
+        dialogue.warn(f"{name} has not used this instance recently{hint(name, seen)}")
     return changed

@@ -160,7 +160,7 @@ def _read_body(route: Route) -> Any:
     try:
         body = json.loads(raw) if raw else None
     except (ValueError, RecursionError) as error:
-        raise InvalidObject(f"the body is no JSON: {error}") from error
+        raise InvalidObject(f"the body is not valid JSON: {error}") from error
     body = route.allowed(body) if isinstance(body, dict) else body
     _replace_body(body)
     return body

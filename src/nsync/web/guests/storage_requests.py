@@ -54,7 +54,7 @@ def list_addresses(call: Call) -> None:
     call.need("upload", dids)
     settings = _settings(call, rse)
     if not settings["deterministic"]:  # Rucio would look up replicas, also private ones
-        raise AccessDenied(f"{rse} does not decide where files are stored; ask its operator for a deterministic RSE")
+        raise AccessDenied(f"{rse} is not deterministic; ask its operator for a deterministic RSE")
     files = [did._asdict() for did in dids]
     call.answer = flask.jsonify(addresses(settings, files, arguments.get("scheme"), arguments.get("operation")))
 
@@ -70,7 +70,7 @@ def list_replicas(call: Call) -> None:
 
 def _refuse_lan(domain: object) -> None:
     if domain not in (None, "wan", "all"):
-        raise AccessDenied("users of other instances get only addresses of the WAN; leave out the domain, or say wan")
+        raise AccessDenied("users of other instances get only WAN addresses; leave out the domain, or use wan")
 
 
 def _seen_rse(call: Call) -> str:

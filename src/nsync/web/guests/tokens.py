@@ -106,7 +106,7 @@ def check(charter: Charter, me: Instance, token: str) -> Visitor:
         encoded = jwt.get_unverified_header(token)["cert"]
         certificate = read_certificate(charter, urlsafe_b64decode(encoded), int(time.time()), LEEWAY_S)
         if certificate is None:
-            raise NotAuthorised("no valid key of a member has signed its certificate, or the certificate has ended")
+            raise NotAuthorised("no valid key of a member has signed its certificate, or the certificate has expired")
         home = certificate.instance
         if home.name == me.name:
             raise NotAuthorised("it is for users of other instances, and this is their own")

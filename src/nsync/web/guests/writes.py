@@ -76,7 +76,7 @@ def _check_names(dids: Iterable[DidName], are_files: bool = True) -> None:
     storage takes two slashes for one, which does no harm to collections."""
     for did in dids:
         if name_problem("name", did.name) is not None or (are_files and "//" in did.name):
-            raise InvalidObject(f"users of other instances cannot create {did}: its name is no plain path")
+            raise InvalidObject(f"users of other instances cannot create {did}: its name is not a plain path")
 
 
 def _check_owner(call: Call, given: Mapping[str, Any]) -> None:
@@ -115,7 +115,7 @@ def add_rule(call: Call) -> None:
     call.see(dids, by_grants=False)
     for did, row in call.rights.rows(dids, _DID.did_type, _DID.constituent).items():
         if row.did_type != DIDType.FILE or row.constituent:
-            raise AccessDenied(f"{did} is no single file; users of other instances make rules for files only")
+            raise AccessDenied(f"{did} is not a single file; users of other instances make rules for files only")
     rule = _checked_rule(call, {key: value for key, value in call.body.items() if key in RULE})
     call.body = {**rule, "account": call.me, "dids": call.body["dids"]}
 

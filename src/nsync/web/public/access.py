@@ -52,7 +52,7 @@ _STATUS = {
 }
 """The errors that answer a request. Any other one is a failure of this member."""
 _OFF = "this server shows nothing without a login; its operator can set '[nsync] public = true', or ask another member"
-_TOO_LONG = "this takes too long; name a scope, or add a word to the search"
+_TOO_LONG = "the query takes too long; name a scope, or add a word to the search"
 
 
 class _Refused(Exception):
@@ -165,7 +165,7 @@ def check_values() -> None:
     """Raises InvalidObject if a parameter of the request is too long, or is no text."""
     for key, value in flask.request.args.items(multi=True):
         if "\0" in value:
-            raise InvalidObject("the request has a character that no name has")
+            raise InvalidObject("the request has a character that is not allowed in names")
         if len(value) > VALUE_CHARS_MAX:
             raise InvalidObject(f"{key[:20]!r} has {len(value)} characters; at most {VALUE_CHARS_MAX} are allowed")
 

@@ -51,7 +51,7 @@ def content(view: PublicView, scope: str, name: str, after: str = "", limit: int
 
 def _read(after: str) -> Did:
     if after and ":" not in after:
-        raise InvalidObject("after should be the value of next in the page before")
+        raise InvalidObject("the parameter 'after' should be the value of 'next' from the previous page")
     return Did(*after.partition(":")[::2])
 
 

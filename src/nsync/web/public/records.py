@@ -54,7 +54,7 @@ COUNTED_MAX = 1000
 ALL_COUNTED_MAX = 10_000
 """The same for the list of all records, from which a reader learns which values there are."""
 
-_SECOND_TRY = "no record has just what was typed; these have its words apart, or words that begin so"
+_SECOND_TRY = "no record matches exactly; these records contain the words separately, or words that begin with them"
 
 _ROW = schema.record.c
 
@@ -66,7 +66,7 @@ def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
         text, wanted_doi = "", text
     after = ranking.Cursor.read(args["after"]) if args.get("after") else ranking.Cursor()
     if after is None or (after.rank and not text):
-        raise InvalidObject("after should be the value of next in the page before")
+        raise InvalidObject("the parameter 'after' should be the value of 'next' from the previous page")
     if args.get("counts", "false") not in ("true", "false"):
         raise InvalidObject("counts should be true or false")
     asked, limit, connection = _parsed(text), limit_in(args, PAGE), view.session.connection()
@@ -211,9 +211,9 @@ def _indexed(view: PublicView) -> Select[Any]:
 def _conditions(view: PublicView, args: Mapping[str, str]) -> list[ColumnElement[bool]]:
     type_, number = args.get("type", "all").lower(), args.get("record_id", "")
     if type_ not in sql.TYPES:
-        raise InvalidObject(f"{type_[:20]!r} is no type; use {', '.join(sql.TYPES)}")
+        raise InvalidObject(f"{type_[:20]!r} is not a valid type; use {', '.join(sql.TYPES)}")
     if number and not (re.fullmatch("[0-9]{1,19}", number) and int(number) <= fields.NUMBER_MAX):
-        raise InvalidObject(f"{number[:30]!r} is no record id; it should be a whole number")
+        raise InvalidObject(f"{number[:30]!r} is not a record id; it should be a whole number")
     chosen = {facet: args[parameter] for parameter, facet in FACET_PARAMETERS.items() if args.get(parameter)}
     return [
         *(ranking.has_facet(view.session.connection(), facet, value) for facet, value in chosen.items()),

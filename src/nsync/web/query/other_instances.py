@@ -103,7 +103,7 @@ def reply_in(received: Received) -> Reply:
     if received.problem is not None:
         return Reply(problem=received.problem)
     if not received.body.strip() and "json" not in received.headers.get("Content-Type", ""):
-        return Reply(problem="its answer is empty, and not one of Rucio")
+        return Reply(problem="its answer is empty, so it is not from a Rucio server")
     if received.body.count(b"\n") > LINES_MAX:
         return Reply(problem=f"its answer has more than {LINES_MAX} lines")
     try:

@@ -33,7 +33,7 @@ def read_lines(raw: bytes) -> list[Line]:
     lines = [json.loads(line) for line in raw.splitlines() if line.strip()]
     for line in lines:
         if not isinstance(line, dict) or not all(isinstance(line.get(key), str) for key in ("scope", "name")):
-            raise ValueError("a line is about no DID")
+            raise ValueError("a line does not describe a DID")
         f"{line['scope']}:{line['name']}".encode()  # raises UnicodeEncodeError for half characters
     return lines
 
@@ -51,7 +51,7 @@ def check_page(reply: Reply, after: Optional[DidName], limit: int) -> Reply:
     least = limit if reply.has_more else 0
     if least <= len(reply.lines) <= limit and all(a < b for a, b in zip(dids, dids[1:])):
         return reply
-    return Reply(problem="its answer is wrong: the DIDs are not in order, or do not follow the page before")
+    return Reply(problem="its answer is wrong: the DIDs are not in order, or do not follow the previous page")
 
 
 def merge(replies: Mapping[str, Reply]) -> list[Line]:

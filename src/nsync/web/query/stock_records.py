@@ -82,7 +82,7 @@ def _shown(session: Session) -> Select[Any]:
     wanted = "public" if flask.request.path.startswith("/opendata/public/") else flask.request.args.get("state")
     if wanted is not None:
         if wanted.upper() not in OpenDataDIDState.__members__:
-            raise InvalidObject(f"{wanted[:20]!r} is no state; use public or suspended")
+            raise InvalidObject(f"{wanted[:20]!r} is not a valid state; use public or suspended")
         states = [state for state in states if state.name == wanted.upper()]
     swaps, scope = stored_swaps(session.connection()), type_coerce(OPEN.c.scope, String)
     common = case(swaps, value=scope, else_=scope) if swaps else scope

@@ -161,7 +161,7 @@ def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
         try:
             lines = read_lines(answer.get_data())
         except ValueError as error:
-            raise InvalidObject(f"{given} is no name that can be queried here") from error
+            raise InvalidObject(f"{given} is not a name that can be queried here") from error
         lines = [{**line, "scope": asker.swaps.get(line["scope"], line["scope"])} for line in lines]
         return Reply([{**line, **_details(asker, common)} for line in lines] if part == "meta" else lines)
 
@@ -214,7 +214,7 @@ def _asker(*parameters: str) -> Asker:
     if others := sorted(args.keys() - allowed):
         raise InvalidObject(f"there is no parameter {others[0]!r}; there are {', '.join(allowed)}")
     if any("\0" in value for value in args.values()):
-        raise InvalidObject("the request has a character that no name has")
+        raise InvalidObject("the request has a character that is not allowed in names")
     if args.get("common_names", "false") not in ("true", "false"):
         raise InvalidObject("common_names should be true or false")
     account, guest = accounts.logged_in(token)
@@ -257,11 +257,11 @@ def _wanted(asker: Asker) -> Wanted:
     args = flask.request.args
     type_, limit = args.get("type", "all").lower(), args.get("limit", str(DIDS_MAX))
     if type_ not in sql.TYPES:
-        raise InvalidObject(f"{type_!r} is no type; use {', '.join(sql.TYPES)}")
+        raise InvalidObject(f"{type_!r} is not a valid type; use {', '.join(sql.TYPES)}")
     if not re.fullmatch("[1-9][0-9]{0,3}", limit) or int(limit) > DIDS_MAX:
         raise InvalidObject(f"limit is {limit!r}; it should be 1 to {DIDS_MAX}")
     if len(args.get("name", "")) > fields.NAME_CHARS_MAX:
-        raise InvalidObject(f"the pattern has {len(args['name'])} characters; no name has {fields.NAME_CHARS_MAX + 1}")
+        raise InvalidObject(f"the pattern has {len(args['name'])} characters; the limit is {fields.NAME_CHARS_MAX + 1}")
     scope, after = args.get("scope"), args.get("after", "")
     return Wanted(
         None if scope is None else _common_name(asker, scope),

@@ -55,9 +55,9 @@ def find(session: Session, upload: Upload) -> Missing:
         did = ":".join(name)
         _refuse_other(did, row, given[name])
         if replicas.get(name, ReplicaState.AVAILABLE.value) != ReplicaState.AVAILABLE.value:
-            raise DataIdentifierAlreadyExists(f"{did} is just being copied to {upload.rse}")
+            raise DataIdentifierAlreadyExists(f"{did} is currently being copied to {upload.rse}")
         if row.availability == DIDAvailability.LOST.value and name not in attached:
-            raise UnsupportedOperation(f"{did} is LOST, and Rucio attaches no such file; give yours another name")
+            raise UnsupportedOperation(f"{did} is LOST, and Rucio cannot attach a lost file; give yours another name")
         given[name] = {**given[name], "adler32": row.adler32, "md5": row.md5, "is_archive": row.is_archive}
     new, stored, loose = (
         [one for name, one in given.items() if name not in its] for its in (known, replicas, attached)

@@ -176,7 +176,7 @@ def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]
     if has_parts:
         where.insert(0, "--with-parts")
     commands = {
-        "Download and check the files": shlex.join(["nsync", "download", "--true-names", *where]),
+        "Download and verify the files": shlex.join(["nsync", "download", "--true-names", *where]),
         "List their addresses, for ROOT or coffea": shlex.join(["nsync", "files", *where]),
     }
     for file in [row for row in rows if row["name"].endswith(".root") and row["replicas"]][:1]:

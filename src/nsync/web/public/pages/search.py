@@ -19,7 +19,7 @@ _HEADINGS = {
     400: "This request is not understood",
     403: "This server shows no public pages",
     404: "There is no such public record",
-    408: "This takes too long",
+    408: "The request takes too long",
     429: "Too many requests at once",
 }
 
