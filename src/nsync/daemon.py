@@ -210,7 +210,7 @@ class _Daemon:
             new_settings = await asyncio.get_running_loop().run_in_executor(None, self._read_again)
         except Exception as error:
             LOG.error(
-                "the new settings cannot be read, so the node keeps the old ones: %s",
+                "the new settings cannot be read, so the node continues with the old ones: %s",
                 error,
                 exc_info=not isinstance(error, (NsyncError, configparser.Error)),
             )

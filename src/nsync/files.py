@@ -21,9 +21,9 @@ def read_text(path: Path) -> str:
     try:
         return decoded(path.read_bytes())
     except OSError as error:
-        raise ConfigError(f"{path} cannot be read: {error.strerror}; check the path, and who may read it") from error
+        raise ConfigError(f"{path} cannot be read: {error.strerror}; check the path, and its permissions") from error
     except UnicodeDecodeError as error:
-        raise ConfigError(f"{path} is no text in UTF-8 or UTF-16 (at byte {error.start}); save it as UTF-8") from error
+        raise ConfigError(f"{path} is not valid UTF-8 or UTF-16 (at byte {error.start}); save it as UTF-8") from error
 
 
 def behind_links(path: Path) -> Path:
@@ -41,7 +41,7 @@ def replace(path: Path, data: bytes) -> None:
     target = behind_links(path)
     try:
         if path.exists() and not path.is_file():
-            raise ConfigError(f"{path} cannot be written: it is no plain file")
+            raise ConfigError(f"{path} cannot be written: it is not a regular file")
         is_shared = target.exists() and target.stat().st_nlink > 1
         if is_shared or not _replaced(target, data):
             with target.open("r+b") as file:

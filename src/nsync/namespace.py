@@ -217,7 +217,7 @@ class Namespace:
 
         me, _ = self._database.signer()
         if not isinstance(interval, (int, float)) or not 0 < interval < math.inf:
-            raise ValueError(f"interval={interval!r} is no positive number of seconds")
+            raise ValueError(f"interval={interval!r} is not a positive number of seconds")
         if tls_cert is None and self._files is not None and me.tls:
             tls_cert, tls_key = self._files.directory / "tls.pem", self._files.directory / "tls.key"
         context = tls.listener_context(me, Path(tls_cert) if tls_cert else None, Path(tls_key) if tls_key else None)
@@ -254,7 +254,9 @@ class Namespace:
             raise ConfigError("only a namespace of Namespace.join can rotate its key, and not while it gossips")
         with self.gossip(**gossip) as running:
             if errors := [report.error for report in running.sync() if report.error]:
-                raise TransportError(f"the key stays, since a peer may have more that it signed: {'; '.join(errors)}")
+                raise TransportError(
+                    f"the key was not rotated, since a peer may have more that it signed: {'; '.join(errors)}"
+                )
         with self._database.writing() as tx:
             joining.list_new_key(tx, self._files, self._database.signer()[0])
         self.log.charter, self._database.key = tx.charter, joining.newest_key(tx.charter, self._files)
@@ -270,7 +272,7 @@ class Namespace:
         """Yields each change after the cursor `since`, and ends when none has come for `wait`
         seconds. Without a cursor, the first change has all that is shown."""
         if isinstance(wait, bool) or not isinstance(wait, (int, float)) or not wait >= 0:
-            raise ValueError(f"wait={wait!r} is no number of seconds; math.inf waits until the namespace is closed")
+            raise ValueError(f"wait={wait!r} is not a number of seconds; math.inf waits until the namespace is closed")
         if self._database.closed.is_set():
             raise ValueError("the namespace is closed")
         if wait and self._database.moment is not None:
@@ -353,7 +355,7 @@ class Namespace:
         with self._database.reading() as tx:
             wanted, entry = _shown(tx, did)
             if entry.identity.type != fields.FILE:
-                raise ValueError(f"did={str(wanted)!r} is no file; ask for each of its files()")
+                raise ValueError(f"did={str(wanted)!r} is not a file; ask for each of its files()")
             return reading.urls(tx.catalogue, wanted)
 
     def rses(self) -> dict[Rse, RseEntry]:

@@ -221,13 +221,15 @@ class RedirectChain:
             url = urljoin(self.url, location)
             source, target = urlsplit(self.url), urlsplit(url)
         except ValueError:
-            raise AnswerRefused(f"redirects to {shown}, which is no address") from None
+            raise AnswerRefused(f"redirects to {shown}, which is not an address") from None
         if rule is Redirects.NONE or target.scheme not in ("http", "https"):
             raise AnswerRefused(f"redirects to {shown}, which is not followed")
         if rule is Redirects.KEEP_TLS and source.scheme == "https" and target.scheme != "https":
             raise AnswerRefused(f"redirects to {shown}, which is not https")
         if rule is Redirects.SAME_HOST and target.hostname != source.hostname:
-            raise AnswerRefused(f"redirects to {target.hostname!r}, which was not called; try it with 'curl -L'")
+            raise AnswerRefused(
+                f"redirects to {target.hostname!r}, which is not the requested host; try it with 'curl -L'"
+            )
         if self._followed == self._policy.redirects_max:
             raise AnswerRefused(f"redirects more than {self._followed} times")
         self.url = url

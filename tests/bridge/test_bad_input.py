@@ -194,7 +194,7 @@ def test_what_no_honest_author_could_send_is_refused(
 ) -> None:
     refusals = deliver(atlas, *frames)
     assert len(refusals) == 1 and refusals[0].text.startswith(text), refusals
-    assert f"refused a segment that cms brought: {text}" in caplog.text
+    assert f"refused a segment that cms sent: {text}" in caplog.text
     assert {name for scope, name in names(atlas) if scope == "cms"} <= {"d1"}
 
 
@@ -216,7 +216,7 @@ def test_who_comes_again_with_what_is_refused_fills_no_log(
     for _ in range(50):
         assert atlas.bridge.peer_log.receive([frame], "cms").refusals
     atlas.bridge.peer_log.receive([frame], "lhcb")
-    assert [record.getMessage().split(" brought")[0] for record in caplog.records] == [
+    assert [record.getMessage().split(" sent")[0] for record in caplog.records] == [
         f"refused a segment that {n}" for n in ("cms", "lhcb")
     ]
     monkeypatch.setattr(peer_log, "REFUSED_TOLD_S", 0)

@@ -349,7 +349,7 @@ def test_a_change_that_cannot_be_signed_yet_is_not_overwritten(members):
 
 
 @with_triggers
-@pytest.mark.parametrize("cause", ["not published yet", "locked for"])
+@pytest.mark.parametrize("cause", ["not published yet", "locked the rows"])
 def test_a_changeset_that_is_retried_is_a_problem_and_others_go_on(members, monkeypatch, cause):
     atlas, cms, belle2 = members
     monkeypatch.setattr(row_locks, "WAITS_MS", (1, 1))

@@ -209,5 +209,5 @@ def test_a_private_dataset_is_not_taken_for_the_parked_record_of_its_name(federa
         assert upkeep.scopes_with_content(tx, ["atlas"]) == set()
         with pytest.raises(ConfigError, match="parked or missing"):
             selection.resolve(tx, ["cms.private:twin"])
-        with pytest.raises(ConfigError, match="lies in nothing that is PUBLIC"):
+        with pytest.raises(ConfigError, match="is in nothing that is PUBLIC"):
             selection.resolve(tx, ["atlas:only-shared"])

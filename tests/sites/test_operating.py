@@ -17,7 +17,7 @@ def test_after_sighup_the_options_take_effect_unless_one_is_wrong(new_site):
     site.found()
     configure(site.config, nsync={"shared_scopes": site.scope, "bulk": "many"})
     site.node.send_signal(signal.SIGHUP)
-    wait_for(lambda: "keeps the old ones: [nsync] bulk = many" in site.logs(), site)
+    wait_for(lambda: "continues with the old ones: [nsync] bulk = many" in site.logs(), site)
     configure(site.config, nsync={"bulk": "100", "private_metadata": "note_*"})
     site.node.send_signal(signal.SIGHUP)
     wait_for(lambda: site.shares("not-public"), site)
@@ -48,7 +48,7 @@ def test_the_commands_say_what_is_to_be_done(new_site):
 
     configure(ska.config, nsync={"rse_expression": "OpenData=True&"})
     said = doctor(ska)
-    assert "[nsync] rse_expression = OpenData=True& is none that Rucio understands" in said
+    assert "[nsync] rse_expression = OpenData=True& is not a valid RSE expression" in said
     assert f"cannot work at {ska.rucio_url}" in said, "Apache does not run"
 
     ska.as_owner(f"REVOKE ALL ON dids_opendata_record FROM {ROLE}")

@@ -115,7 +115,7 @@ def test_cut_and_damaged_bytes_are_refused():
     data = sealed(CONTENT)
     for index, byte in enumerate(data):
         for damaged in (data[:index], data[:index] + bytes([byte ^ 1]) + data[index + 1 :]):
-            with pytest.raises(ProtocolError, match="no delta"):
+            with pytest.raises(ProtocolError, match="not a valid delta"):
                 Delta.from_bytes(damaged)
 
 

@@ -42,5 +42,5 @@ def test_a_replaced_file_keeps_its_links_owner_and_mode(link: Callable[[Path, Pa
 
 def test_only_a_plain_file_is_replaced(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
-    with pytest.raises(ConfigError, match="no plain file"):
+    with pytest.raises(ConfigError, match="not a regular file"):
         files.replace(tmp_path / "pipe", b"")

@@ -83,13 +83,15 @@ class Delta:
         """Reads what `to_bytes` has returned. Raises ProtocolError for malformed bytes."""
         body, checksum = data[:-CHECKSUM_BYTES], data[-CHECKSUM_BYTES:]
         try:
-            _require(_checksum(body) == checksum, "the checksum is wrong, so they may be cut or damaged")
+            _require(_checksum(body) == checksum, "the checksum is wrong, so they may be truncated or damaged")
             number, kind, logs = _array(msgpack.unpackb(body, use_list=False))
             _require(number == FORMAT, f"this nsync reads only format {FORMAT}")
             _require(kind in (SET, MAP), "they describe neither a set nor a map")
             return cls(kind, _decode_logs(logs))
         except _MSGPACK_ERRORS as error:
-            raise ProtocolError(f"these {len(data)} bytes are no delta: {str(error) or 'invalid msgpack'}") from error
+            raise ProtocolError(
+                f"these {len(data)} bytes are not a valid delta: {str(error) or 'invalid msgpack'}"
+            ) from error
 
 
 # ---- keys and values
@@ -147,7 +149,7 @@ def _decode_logs(encoded: object) -> list[LogPart]:
     # A write may refer to any log, so all authors are read before the first write.
     logs, encoded_writes = [], []
     for author, base, last, writes in map(_array, _array(encoded)):
-        _require(isinstance(author, str), "an author is no text")
+        _require(isinstance(author, str), "an author is not a string")
         _require(type(last) is int and last > 0 and _is_within(base, 0, last), "a version is out of range")
         logs.append(LogPart(author.encode(), base, last, ()))
         encoded_writes.append(writes)

@@ -128,7 +128,7 @@ def did_in(text: str) -> Did:
             if scope not in names.scopes(tx.connection, tx.charter):  # one can be called "doi"
                 return _with_doi(tx, text, bare)
     if not (scope and name and can_be_stored(text)):
-        raise NoStatements(f"{text!r} is no DID: write SCOPE:NAME, or a DOI")
+        raise NoStatements(f"{text!r} is not a DID: write SCOPE:NAME, or a DOI")
     return Did(scope, name)
 
 
@@ -187,7 +187,7 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
     home, missing = tx.charter.home(did.scope), names.no_did(tx.connection, tx.charter, did)
     row = tx.rows.read([did]).get(did)
     if isinstance(row, DidEntry) and tx.charter.is_home(tx.me, did.scope) and row.opendata != PUBLIC:
-        state = "SUSPENDED" if row.opendata == SUSPENDED else "DRAFT, or no open data,"
+        state = "SUSPENDED" if row.opendata == SUSPENDED else "DRAFT, or not open data,"
         return (
             f"no statement about {did} is applied here: it is {state} in this Rucio, and was never shared. It is shared"
             " when it, or a collection that holds it, is PUBLIC, or when its scope is in [nsync] shared_scopes. If that"

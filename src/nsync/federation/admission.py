@@ -66,8 +66,8 @@ class Admission:
                     raise
                 return
             self._dialogue.note(
-                f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and should"
-                f" compare your root key by another way: {', '.join(entry['roots'])}"
+                f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and"
+                f" should compare your root key through another channel: {', '.join(entry['roots'])}"
             )
 
     def wait(self, theirs: KnownDocuments, entry: dict[str, Any], wait_s: float = math.inf) -> KnownDocuments:

@@ -152,12 +152,12 @@ def _about_replicas(revoked: Grant, others: Sequence[ListedGrant]) -> Iterator[s
     alike = [other for other in others if other.recorded.grant.to == to and other.recorded.grant.scope == scope]
     left = [other for other in alike if "replica" in other.recorded.grant.verbs]
     for grant in left:
-        kept = f", which [nsync] mirrors at {grant.kept_by} keeps" if grant.kept_by else ""
-        yield f"{to} may still state replicas in {scope}, by the grant {grant.recorded.name}{kept}."
+        kept = f", which [nsync] mirrors at {grant.kept_by} maintains" if grant.kept_by else ""
+        yield f"{to} may still publish replicas in {scope}, by the grant {grant.recorded.name}{kept}."
     if not left:
         yield (
-            f"The replicas that {to} has stated in {scope} stay listed, also if it deletes them: it cannot retract them"
-            " now. They no longer count as copies."
+            f"The replicas that {to} has published in {scope} stay listed, also if it deletes them: it cannot retract"
+            " them now. They no longer count as copies."
         )
     if revoked == mirror_grants.grant_for(to, scope):
         yield f"[nsync] mirrors does not renew this grant. To give it back: 'nsync grant add {to} {scope} replica'"

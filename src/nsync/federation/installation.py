@@ -168,4 +168,4 @@ def _require_no_node(engine: Engine) -> None:
     with engine.connect() as connection:
         migrations.require_current(connection)
         if any(node.runs(wall_ms()) for node in running_nodes.load(connection)):
-            raise ConfigError("a node runs on this database; stop it first, since it would bring the data again")
+            raise ConfigError("a node runs on this database; stop it first, since it would write the data again")

@@ -45,7 +45,7 @@ PUBLIC_QUESTION = (
 )
 MIRRORS_QUESTION = (
     "Let all other members, also later ones, offer their copies of your PUBLIC data as mirrors? You must trust them:"
-    " Rucio's checksums do not find a forged file."
+    " Rucio's checksums do not detect a forged file."
 )
 
 PUBLISH_MAX = 1_000_000
@@ -145,7 +145,7 @@ def _port_of(url: str) -> int:
         parts = urlsplit(url)
         return parts.port or {"http": 80, "https": 443}[parts.scheme]
     except (ValueError, KeyError) as error:  # an older nsync may have signed it
-        raise ConfigError(f"{url!r} is no address of a node; give --url https://HOST[:PORT]") from error
+        raise ConfigError(f"{url!r} is not an address of a node; give --url https://HOST[:PORT]") from error
 
 
 def _idle_prefixes(prefixes: Collection[str], scopes: Collection[str]) -> Iterator[str]:

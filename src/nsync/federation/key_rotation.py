@@ -71,8 +71,8 @@ def rotate(
         old = keys.replace(stolen, kept)
         if stolen:
             dialogue.note(
-                "Branches that this database has not signed are void, unless you kept them. If one is yours, as after"
-                " a restore, 'nsync key rotate --keep SEQ:HASH' brings it back"
+                "Branches that this database has not signed are void, unless you named them with --keep. If one is"
+                " yours, as after a restore, 'nsync key rotate --keep SEQ:HASH' brings it back"
             )
             return Rotation(keys.signed)
         if signing.imported is not None:

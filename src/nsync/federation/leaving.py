@@ -200,8 +200,8 @@ def _require_peers(settings: Settings, authors: Collection[bytes]) -> None:
     """Raises ConfigError unless every peer answers, and has the whole logs of `authors`."""
     if (lacking := await_peers(settings, authors)) is not None:
         raise ConfigError(
-            f"not left yet: {lacking}. Let the node run, and run this again. If a member is gone for good, the others"
-            " first find an heir for it (docs/operator/ending.md), or expel it: 'nsync charter expel NAME'"
+            f"not left yet: {lacking}. Let the node run, and run this again. If a member is permanently gone, the"
+            " others first find an heir for it (docs/operator/ending.md), or expel it: 'nsync charter expel NAME'"
         )
 
 

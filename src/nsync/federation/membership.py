@@ -144,7 +144,7 @@ def _confirm_line(mine: KnownDocuments, theirs: KnownDocuments, dialogue: Dialog
     for member in mine.lines.versions[mine.charter_chain()[-1]].present:
         there = theirs.member(member.name)
         if there is None or there.has_left:
-            dialogue.warn(f"{member.name} is no member on the line of this invitation")
+            dialogue.warn(f"{member.name} is not a member on the line of this invitation")
         elif there.roots != member.roots:
             roots = ", ".join(sorted(root.hex() for root in there.roots))
             dialogue.warn(f"{member.name} has OTHER ROOT KEYS on the line of this invitation: {roots}")

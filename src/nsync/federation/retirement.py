@@ -110,7 +110,9 @@ def _check_names(settings: Settings, name: str, curator: Optional[str]) -> None:
         if curating.organisation == organisation or curating.is_closed:
             raise ConfigError(f"--curator {curator}: name an active instance of another member, with a Rucio server")
     if name == me.name:
-        raise ConfigError(f"{name} is this instance; run this at the one that carries on (docs/operator/ending.md)")
+        raise ConfigError(
+            f"{name} is this instance; run this at the instance that takes over (docs/operator/ending.md)"
+        )
     if organisation != me.organisation:
         raise ConfigError(
             f"only an instance of {organisation} can retire {name}, and this is {me.name}. An heir runs this on its"
@@ -199,7 +201,7 @@ def _retired_entry(
         segments = _retraction(tx, last_key, rses, ends) if storage_gone and rses else []
         last_replicas = connection.scalar(_FILES_ONLY_THERE, {"origin": ORIGIN, "instance": name}) if segments else 0
     amendments.close_keys(entry, ends)
-    dialogue.note(f"What {name} has published stays valid. Nothing counts that it signs from now on.")
+    dialogue.note(f"What {name} has published stays valid. Anything that it signs from now on is void.")
     listed = ", ".join(rse.rse for rse in rses)
     if segments:
         dialogue.note(
@@ -214,7 +216,7 @@ def _retired_entry(
         amendments.close_keys(entry, {author_id(last_key.public): [end]})
     elif rses:
         dialogue.note(
-            f"The replicas at its RSEs {listed} stay listed, but count as no copy. --storage-gone removes them."
+            f"The replicas at its RSEs {listed} stay listed, but do not count as copies. --storage-gone removes them."
         )
     return entry, segments
 

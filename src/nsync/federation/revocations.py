@@ -40,7 +40,7 @@ def by_author(charter: Charter, keys: Sequence[InstanceKey], kept: Iterable[Plac
                 ends = "; ".join(str(end) for key in keys for end in branch_ends(connection, charter, key.author))
                 raise ConfigError(
                     f"--keep {place.text()}: no segment of an old key ends there, and nothing was signed. Correct it,"
-                    f" or wait until a peer has brought it. The branches here: {ends or 'none'}"
+                    f" or wait until a peer has sent it. The branches here: {ends or 'none'}"
                 )
             found.setdefault(author, []).append(place)
     return found
@@ -81,7 +81,10 @@ def _to_drop_from(
         branches = Branches(connection, charter)
         mistaken = [key for key in listing if branches.missing(key.author, [place])]
         for key in mistaken or listing:
-            dialogue.note(f"Of the key {key.key.hex()}, all is void that leads to no remaining position. It signed:")
+            dialogue.note(
+                f"Every branch of the key {key.key.hex()} that does not lead to a remaining position is void. The key"
+                " signed:"
+            )
             for end in branch_ends(connection, charter, key.author):
                 dialogue.note(f"  {end}")
     return mistaken or listing
@@ -99,9 +102,9 @@ def relist(public: bytes, signing: Signing, dialogue: Dialogue) -> list[Document
             raise ConfigError("this host still signs with that key; run 'nsync key rotate', which keeps what it signed")
         amendments.close_keys(entry, lapsed)
     elif public in unlisted_keys(known, organisation):
-        dialogue.warn(f"what this key has signed will count as the word of {organisation}; be sure that it is yours")
+        dialogue.warn(f"what this key has signed will be attributed to {organisation}; make sure that the key is yours")
     else:
-        dialogue.note("this key is listed as it should be; nothing is signed")
+        dialogue.note("this key is listed correctly; nothing is signed")
         return []
     return _sign_manifest(settings, known, [entry], signing, dialogue)
 
@@ -118,7 +121,7 @@ def final_ends(connection: Connection, known: KnownDocuments, organisation: str,
     """Returns where the logs of an organisation end if it leaves now: at what is valid here."""
     for found in not_in_effect(connection, known):
         if found.instance.organisation == organisation:
-            dialogue.warn(f"{found.text}. If you go on now, all that is applied of this key stays valid for ever")
+            dialogue.warn(f"{found.text}. If you continue, every applied change of this key stays valid for ever")
     branches = Branches(connection, known.charter())
     ends = applied_ends(connection, branches.charter)
     for key in _keys(known, organisation):

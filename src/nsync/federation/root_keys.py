@@ -140,7 +140,7 @@ def _require_vote(
         if roots.STOLEN in entries_of(charter)[organisation]:
             options += " --stolen"
         raise ConfigError(
-            "a proposal needs the present root key of a member, and root.key here is none. Move yours there, or add"
+            "a proposal needs the present root key of a member, and root.key here is not one. Move yours there, or add"
             " --export FILE if it is offline. If it is lost, ask another member to run the line below, and then run"
             f" your command again:\n  nsync charter roots {organisation} {options}"
         )

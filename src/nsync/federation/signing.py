@@ -99,7 +99,7 @@ def _require_listed(known: KnownDocuments, document: Document, keys: Sequence[Si
     listed = roots_of([*known.charter().organisations, *charter_body(document).organisations])
     if listed.isdisjoint(key.public for key in keys):
         raise ConfigError(
-            f"nothing is signed: {keys[0].public.hex()} is no root key of a member, and may have been replaced."
+            f"nothing is signed: {keys[0].public.hex()} is not a root key of a member, and may have been replaced."
             " 'nsync charter show' lists the root keys; name the file of yours with --root"
         )
 
@@ -146,8 +146,8 @@ def _by_present_roots(known: KnownDocuments, signed: list[Document]) -> list[Doc
         if member is not None and member.roots.isdisjoint(document.signatures):
             roots = ", ".join(sorted(root.hex() for root in member.roots))
             raise ConfigError(
-                f"{amendments.title(document)}: nobody who decides about it has signed it. The root keys of"
-                f" {member.name} are {roots}; name the file of one with --root"
+                f"{amendments.title(document)}: no authorised root key has signed it. The root keys of {member.name}"
+                f" are {roots}; name the file of one with --root"
             )
     return signed
 
@@ -188,7 +188,7 @@ def read_export(path: Path) -> tuple[KnownDocuments, list[Document]]:
         if not to_sign or not all(_fits(document, known, to_sign[0]) for document in to_sign):
             raise ConfigError("its documents do not fit together")
     except ConfigError as error:
-        raise ConfigError(f"{path} was changed after --export, or is of a newer nsync: {error}") from error
+        raise ConfigError(f"{path} was changed after --export, or comes from a newer nsync: {error}") from error
     return known, to_sign
 
 
@@ -220,6 +220,8 @@ def write_export(path: Path, known: Iterable[Document], to_sign: Iterable[Docume
         try:
             _exported(path)
         except ConfigError as error:
-            raise ConfigError(f"{path} exists, and is no earlier export; name another file, or remove it") from error
+            raise ConfigError(
+                f"{path} exists, and is not an earlier export; name another file, or remove it"
+            ) from error
     value = {"known": [document.plain() for document in known], "to_sign": [document.plain() for document in to_sign]}
     files.replace(path, f"{json.dumps(value, indent=1)}\n".encode())

@@ -46,23 +46,34 @@ class Settings:
     """Holds the settings of a node."""
 
     me: Instance
+    """This instance, as its manifest lists it."""
     charter: Charter
+    """The charter that was in effect when the settings were read."""
     key: SigningKey
+    """The private key with which this instance signs."""
     key_file: Path
+    """The file that holds the signing key."""
     host: str
+    """The address on which the node listens for peers."""
     port: int
+    """The port on which the node listens for peers."""
     source_address: Optional[str]
+    """The local IP address for connections to peers; None lets the system choose."""
     shared_scopes: tuple[str, ...]
+    """The scopes that are published as a whole."""
     scope_map: Mapping[str, str]
     """The scopes of other organisations that have another name in this Rucio, with these
     names."""
     rse_expression: str
+    """Selects the RSEs whose replicas are published."""
     polling: Optional[PollingSettings]
     """How Rucio's tables are polled for changes; None if triggers capture them."""
     audit_interval_s: float
     """How often everything is audited. With 0, this happens only on request."""
     sleep_time_s: float
+    """The longest pause of an idle node before it looks for work, in seconds."""
     gossip_interval_s: float
+    """The interval between regular exchanges with peers, in seconds."""
     metrics: Optional[tuple[str, int]]
     """The address that serves Prometheus metrics; None for no metrics."""
     tls: Optional[ssl.SSLContext]
@@ -76,7 +87,9 @@ class Settings:
     private_metadata: tuple[str, ...] = ()
     """The keys of metadata that never leave this Rucio."""
     storage: StorageSettings = StorageSettings()  # noqa: RUF009 - a tuple
+    """The settings for the RSEs of other instances, and for transfers from them."""
     egress: EgressProxy = DIRECT
+    """The proxy for outgoing connections, and the hosts that bypass it."""
     mirrors: Optional[tuple[str, ...]] = None
     """Names who may mirror the public data of this organisation; None if the option is not set."""
     copies_min: int = 0
@@ -388,7 +401,9 @@ def read_readers_port() -> Optional[ReadersPort]:
     if not (listen and options.flag("public")):
         return None
     if (certificate is None) != (key is None):
-        raise ConfigError(f"[nsync] {READERS_CERTIFICATE} and {READERS_KEY}: set both, or none where a proxy ends TLS")
+        raise ConfigError(
+            f"[nsync] {READERS_CERTIFICATE} and {READERS_KEY}: set both, or neither if a proxy terminates TLS"
+        )
     context = tls.server_context(certificate, key, "readers_") if certificate and key else None
     return ReadersPort(*options.address(READERS_LISTEN, listen), context)
 

@@ -66,7 +66,9 @@ def restore(engine: Engine, key_file: Path) -> None:
     if (found.digest, found.anchor) != (stored.digest, stored.anchor):
         with writing(engine) as connection:
             documents.store(connection, merged(documents.known(connection), key_file))
-        LOG.warning("this database was older than the charter and manifests beside %s, and has got them", key_file)
+        LOG.warning(
+            "this database was older than the charter and manifests beside %s, and was updated from them", key_file
+        )
 
 
 def merged(stored: KnownDocuments, key_file: Path) -> KnownDocuments:
@@ -99,5 +101,5 @@ def _copied(stored: KnownDocuments, path: Path) -> KnownDocuments:
         text = files.read_text(path) if path.exists() else "[]"
         return stored if text == stored.text() else KnownDocuments.read(text, verify)
     except ConfigError as error:
-        LOG.warning("%s is ignored, and the node writes it anew: %s", path, error)
+        LOG.warning("%s is ignored, and the node rewrites it: %s", path, error)
         return KnownDocuments()

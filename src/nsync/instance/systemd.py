@@ -74,7 +74,9 @@ def unit_text(config: Path, key: Path) -> str:
 def verify_unit_text(config: Path, key: Path, arguments: Sequence[str]) -> str:
     """Returns the unit that runs `nsync verify` with these arguments."""
     command = f"verify {_words(arguments)}"
-    return _unit(config, key, (*_INHERITED, *_FOR_STORAGE), "nsync, checks of the copies here", command, "Nice=10\n")
+    return _unit(
+        config, key, (*_INHERITED, *_FOR_STORAGE), "nsync, verification of the local copies", command, "Nice=10\n"
+    )
 
 
 def import_unit_text(config: Path, key: Path, arguments: Sequence[str]) -> str:

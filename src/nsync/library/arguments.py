@@ -27,13 +27,13 @@ def did(given: Name, argument: str = "did") -> Did:
     if isinstance(given, str):
         scope, _, name = given.partition(":")
         if not (scope and name):
-            raise ValueError(f"{argument}={given!r} is no DID: write scope:name")
+            raise ValueError(f"{argument}={given!r} is not a DID: write scope:name")
         return Did(scope, name)
     if isinstance(given, Did):
         return given
     if isinstance(given, Mapping) and "scope" in given and "name" in given:
         return Did(scope_name(given["scope"]), text(given["name"], "name"))
-    raise TypeError(f"{argument}={fields.show(given)} is no DID: write scope:name, or a dict with scope and name")
+    raise TypeError(f"{argument}={fields.show(given)} is not a DID: write scope:name, or a dict with scope and name")
 
 
 def scope_name(given: Any) -> str:
@@ -44,7 +44,7 @@ def scope_name(given: Any) -> str:
 def text(given: Any, argument: str) -> str:
     """Returns a text, without any subclass. Raises TypeError."""
     if not isinstance(given, str):
-        raise TypeError(f"{argument}={fields.show(given)} is no text")
+        raise TypeError(f"{argument}={fields.show(given)} is not a string")
     return str(given)
 
 
@@ -54,7 +54,7 @@ def choice(given: Any, argument: str, choices: Collection[str]) -> str:
     for known in choices:
         if known.upper() == word:
             return known
-    raise ValueError(f"{argument}={given!r} is none of {', '.join(choices)}")
+    raise ValueError(f"{argument}={given!r} is not one of {', '.join(choices)}")
 
 
 def did_types(given: Any) -> str:
@@ -67,7 +67,7 @@ def did_types(given: Any) -> str:
 def number(given: Any, argument: str) -> int:
     """Returns a whole number, also one of numpy. Raises TypeError."""
     if isinstance(given, bool) or not hasattr(given, "__index__"):
-        raise TypeError(f"{argument}={fields.show(given)} is no whole number")
+        raise TypeError(f"{argument}={fields.show(given)} is not a whole number")
     return operator.index(given)
 
 

@@ -231,7 +231,9 @@ class _Session:
         try:
             await listener.start(host, port, self._options.tls)
         except OSError as error:
-            raise ConfigError(f"cannot listen on {host}:{port}: {error.strerror}; does it gossip already?") from error
+            raise ConfigError(
+                f"cannot listen on {host}:{port}: {error.strerror}; is this namespace gossiping already?"
+            ) from error
         return listener
 
     # ---- steps
@@ -248,7 +250,7 @@ class _Session:
             except (NsyncError, SQLAlchemyError) as error:
                 self._gossip.word = self._told = None
                 if str(error) != logged:
-                    LOG.error("nothing is applied; this is tried again until it works: %s", logged := str(error))
+                    LOG.error("nothing is applied; retrying until it succeeds: %s", logged := str(error))
             await wait_for_event(self._woken, STEP_S)
 
     async def _work(self) -> None:
@@ -325,7 +327,7 @@ def _address(url: str, options: GossipOptions) -> tuple[str, int]:
         return host.strip("[]"), int(port)
     own = urlsplit(url)
     if own.scheme == "https" and options.tls is None:
-        raise ConfigError(f"peers call {url}: give tls_cert and tls_key, or listen if a proxy ends TLS")
+        raise ConfigError(f"peers call {url}: give tls_cert and tls_key, or listen if a proxy terminates TLS")
     if own.scheme == "http" and own.port is None:
         raise ConfigError(f"{url} has no port; give trial_charter the urls of the instances")
     is_local = own.scheme == "http" or tls.is_loopback(own.hostname)

@@ -67,7 +67,7 @@ def _flattened(said: Iterable[Said]) -> Iterator[Union[OpContent, Deferred]]:
         elif isinstance(item, Iterable) and not isinstance(item, (str, bytes, Mapping, Did)):
             yield from _flattened(item)
         else:
-            raise TypeError(f"{fields.show(item)} is no statement; make one with nsync.dataset, nsync.file, …")
+            raise TypeError(f"{fields.show(item)} is not a statement; make one with nsync.dataset, nsync.file, …")
 
 
 class _Stretch:

@@ -28,12 +28,16 @@ PAGE_DIDS = 1000
 
 
 class FileReplica(NamedTuple):
-    """Describes a replica. `path` lies below the prefix of its RSE's protocols."""
+    """Describes a replica."""
 
     did: Did
+    """The file."""
     rse: Rse
+    """The RSE that stores the replica."""
     path: str
+    """The path below the prefix of the RSE's protocols."""
     state: str
+    """The state of the replica, such as "AVAILABLE"."""
 
 
 def entries(database: LibraryDatabase, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, Optional[DidEntry]]]:

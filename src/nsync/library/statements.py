@@ -143,7 +143,7 @@ def set_metadata(did: Name, key: Union[str, Mapping[str, Any]], value: Any = ...
     """Returns the statements that set one key of a DID's metadata, or each key of a dict. A shared
     column of Rucio needs a value of its type. Any other key takes any JSON value."""
     if isinstance(key, Mapping) != (value is ...):
-        raise TypeError("give set_metadata a key and a value, or only a dict")
+        raise TypeError("set_metadata() needs a key and a value, or only a dict")
     about, found = arguments.did(did), []
     for name, given in key.items() if isinstance(key, Mapping) else [(key, value)]:
         field = _field(name)
@@ -177,7 +177,7 @@ def opendata(
     if meta is not None:
         found += _setting(about, fields.OPENDATA_META, _json(meta, "meta"), "meta")
     if not found:
-        raise TypeError("give opendata a state, such as 'PUBLIC', or a doi, a record_id or meta")
+        raise TypeError("opendata() needs a state, such as 'PUBLIC', or a doi, a record_id or meta")
     return found
 
 
@@ -241,9 +241,9 @@ def rse(name: str, *urls: str, rse_type: str = "DISK", availability_read: bool =
     """Returns the statements that this instance has an RSE. `urls` are the addresses of its folder,
     the best first, by root, https or http."""
     if not _RSE_NAME.fullmatch(arguments.text(name, "name")):
-        raise ValueError(f"name={name!r} is no name of an RSE: write capitals and digits, as in SITE_DISK")
+        raise ValueError(f"name={name!r} is not a valid RSE name: write capitals and digits, as in SITE_DISK")
     if not urls:
-        raise TypeError("give rse the urls at which its files can be read")
+        raise TypeError("rse() needs the urls at which its files can be read")
     try:
         protocols = addresses.protocols_at([addresses.parse(arguments.text(url, "urls")) for url in urls])
     except ValueError as error:
@@ -277,7 +277,7 @@ def replica(did: Name, rse: Union[str, Rse], path: Optional[str] = None) -> Asse
     if path is None:
         (path,) = hashed_paths(key.did.scope, [key.did.name])
     elif "://" in arguments.text(path, "path") or "/../" in f"/{path}/":
-        raise ValueError(f"path={path!r} is no path below the folder of the RSE")
+        raise ValueError(f"path={path!r} is not a path below the folder of the RSE")
     return Assert(key, path.lstrip("/"))
 
 
@@ -317,13 +317,13 @@ def grant(instance: str, scope: str, *what: str, prefix: str = "", until: Option
     "remove", or single verbs such as "replica". It covers the names that begin with `prefix`, and
     its home revokes it at `until`. Only the home of the scope can publish it."""
     if not what:
-        raise TypeError(f"give grant what it allows: {', '.join(VERB_SETS)}")
+        raise TypeError(f"grant() needs the rights to give: {', '.join(VERB_SETS)}")
     verbs: set[str] = set()
     for word in what:
         word = arguments.choice(word, "what", dict.fromkeys((*VERB_SETS, *VERBS)))
         verbs.update(VERB_SETS.get(word, [word]))
     if until is not None and (not isinstance(until, datetime) or until.tzinfo is None):
-        raise TypeError(f"until={until!r} is no datetime with a time zone")
+        raise TypeError(f"until={until!r} is not a datetime with a time zone")
     until_ms = None if until is None else int(until.timestamp() * 1000)
     return Grant(instance, arguments.scope_name(scope), prefix, tuple(sorted(verbs)), until_ms)
 

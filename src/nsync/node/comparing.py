@@ -87,7 +87,7 @@ class Comparing:
 
     def job(self) -> Job:
         """Returns the job. It signs inventories, so it begins after the peers are met."""
-        text = f"public collections were not compared or counted; this is tried again in {LOOK_S:g} s"
+        text = f"public collections were not compared or counted; retrying in {LOOK_S:g} s"
         on_error = ErrorPolicy(text, Pause(LOOK_S, LOOK_S, QUIET_S), logging.ERROR, self._note_failure)
         return Job(self._step, on_error, self._changed, begins_after=self._working.meet_peers, once=self.catch_up)
 

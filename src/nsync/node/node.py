@@ -167,7 +167,7 @@ class Node:
             port = await listener.start(settings.host, settings.port, settings.tls)
         except OSError as error:
             where = f"{settings.host}:{settings.port}"
-            raise ConfigError(f"[nsync] listen = {where}: {error.strerror}; does a node run here already?") from error
+            raise ConfigError(f"[nsync] listen = {where}: {error.strerror}; is a node running here already?") from error
         if settings.metrics is not None:
             metrics.serve(*settings.metrics)
         LOG.info("%s listens on %s:%d for the federation %r", me.name, settings.host, port, settings.charter.name)

@@ -85,7 +85,7 @@ class Observing:
             await self._threads.run(self._beat)
             return pause
 
-        on_error = ErrorPolicy("no heartbeat of this node is in Rucio's table, until this is over", pause)
+        on_error = ErrorPolicy("this node cannot write its heartbeat into Rucio's table", pause)
         return Job(step, on_error, repeats_in_run_once=True)
 
     def _beat(self) -> None:
@@ -117,7 +117,9 @@ class Observing:
             await self._in_status_thread(self.write_record)
             return pause
 
-        return Job(step, ErrorPolicy("nobody can see that this node runs", pause, logging.DEBUG), self._failure_changed)
+        return Job(
+            step, ErrorPolicy("the node cannot record that it is running", pause, logging.DEBUG), self._failure_changed
+        )
 
     def write_record(self, ended: bool = False) -> None:
         """Writes the record in the nsync tables."""

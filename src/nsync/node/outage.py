@@ -55,7 +55,7 @@ class OutageLog(logging.Filter):
             now_s = self._now_s()
             if self._began_s is None:
                 self._began_s = self._told_s = now_s
-                LOG.error("the database does not answer: %s; the node waits, and then goes on by itself", reason)
+                LOG.error("the database does not answer: %s; the node waits, and then resumes automatically", reason)
             elif now_s - self._told_s >= REMIND_S:
                 self._told_s = now_s
                 LOG.error("the database has not answered for %.0f s: %s", now_s - self._began_s, reason)

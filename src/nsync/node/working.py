@@ -79,7 +79,7 @@ class Working:
 
     def job(self) -> Job:
         """Returns the job."""
-        text = f"a transaction was rolled back and is tried again in {FAILED_PAUSE_S:g} s"
+        text = f"a transaction was rolled back and will be retried in {FAILED_PAUSE_S:g} s"
         on_error = ErrorPolicy(text, Pause(FAILED_PAUSE_S), logging.ERROR, self._note_failure)
         return Job(self._step, on_error, begins_after=self.meet_peers, once=self._retry_all_parked)
 
@@ -208,7 +208,7 @@ class Working:
                 return
         with self._bridge.database.writing() as tx:
             if count := left_uploads.end(tx.session, wall_ms()):
-                LOG.warning("%d files were never uploaded whole; Rucio's dark reaper deletes what is left", count)
+                LOG.warning("%d files were never uploaded completely; Rucio's dark reaper deletes what is left", count)
 
     # ---- the log, the metrics and the gossip
 

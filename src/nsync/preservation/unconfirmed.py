@@ -41,7 +41,7 @@ def faults(subject: Subject) -> Iterator[Fault]:
         amount = f"{'at least ' if count == COUNT_MAX else ''}{counted(count, 'own replica')}"
         yield Fault(
             f"this Rucio and the log of this instance have disagreed about {amount}, such as {scope}:{name} at {rse},"
-            " as they do after a restore. These are no copies until their bytes are found",
+            " as they do after a restore. These do not count as copies until their bytes are found",
             things=count,
         )
 
@@ -84,7 +84,7 @@ def _require_tapes(tx: RucioTransaction, names: Collection[str]) -> None:
     tapes = [rse.name for rse in own if local_copies.never_asked(rse) == local_copies.TAPE]
     for name in names:
         if name not in tapes:
-            raise ConfigError(f"{name!r} is no tape of this instance; it has {choices(name, tapes)}")
+            raise ConfigError(f"{name!r} is not a tape RSE of this instance; it has {choices(name, tapes)}")
 
 
 def _pages(database: RucioDatabase) -> Iterator[list[AddressedCopy]]:

@@ -52,7 +52,7 @@ def protocols_at(folders: Sequence[FileAddress]) -> tuple[StorageProtocol, ...]:
     protocols = []
     for rank, address in enumerate(folders, 1):
         if address.scheme not in SCHEMES or not address.host:
-            raise ValueError(f"{address.server} is no server of root, https or http")
+            raise ValueError(f"{address.server} is not a root, https or http server")
         prefix = ("//" if address.scheme == "root" else "/") + as_folder(address.path)
         protocols.append(
             StorageProtocol(

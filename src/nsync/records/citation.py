@@ -17,7 +17,7 @@ from nsync.records.relations import related_of
 
 TEXT_AUTHORS_MAX = 10
 """Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
-SUSPENDED = "SUSPENDED: its publisher has withdrawn this record"
+SUSPENDED = "SUSPENDED: its publisher has suspended this record"
 """Marks the citation of a record that is no longer public."""
 
 _USUAL_LICENCES = (
@@ -39,22 +39,35 @@ class Citation:
     """Holds what is cited of one record. A text that the record does not have is empty."""
 
     did: str
+    """The DID of the record, as `SCOPE:NAME`."""
     doi: str
+    """The DOI of the record."""
     record_id: Optional[int]
+    """The record id in the open-data portal; None if it has none."""
     is_suspended: bool
+    """Whether the record is SUSPENDED."""
     title: str
+    """The title of the record."""
     subtitle: str
+    """The additional title of the record."""
     creators: tuple[Creator, ...]
     """The collaborations, and then the authors."""
     year: str
+    """The year of publication."""
     publisher: str
+    """The name of the publisher."""
     version: str
+    """The version of the data."""
     kind: str
     """The curators' word for what it is, such as Dataset or Software."""
     licence: str
+    """The name of the licence."""
     licence_url: str
+    """The URL of the licence text."""
     keywords: tuple[str, ...]
+    """The keywords in the record's document."""
     abstract: str
+    """The description of the record."""
     size: Optional[int]
     """Counts the bytes of its files; None if they are not all known."""
     related: tuple[tuple[str, str, str], ...] = ()

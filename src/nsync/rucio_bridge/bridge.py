@@ -326,7 +326,7 @@ class Bridge:
         """Lets the next retry show a hidden DID again. Raises ConfigError if it is not hidden."""
         with self.database.writing() as tx:
             if not parked.unhide(tx.session, did):
-                raise ConfigError(f"{did} is not hidden here; 'nsync did list --here hidden' lists what is")
+                raise ConfigError(f"{did} is not hidden here; 'nsync did list --here hidden' lists the hidden DIDs")
 
     def accept(self, batch: str) -> None:
         """Accepts `batch` partially: the next retry writes each fact that fits, and the others stay

@@ -333,7 +333,7 @@ def accept(session: Session, batch: str) -> int:
     query = select(func.count(), func.min(_PARKED.kind)).where(_PARKED.batch == batch)
     facts, kind = session.execute(query).tuples().one()
     if not facts:
-        raise ConfigError(f"nothing is parked as {batch!r}; 'nsync conflict list' has the names of what is")
+        raise ConfigError(f"nothing is parked as {batch!r}; 'nsync conflict list' lists the parked batches")
     if BatchKind(kind) is not BatchKind.WHOLE:
         raise ConfigError(why_not_accepted(batch, BatchKind(kind)))
     _make_partial(session, Batch(batch))

@@ -101,7 +101,7 @@ class Publisher:
         if reason is not None and reason != self._why_not_signing:
             LOG.error("nothing more is published here: %s", reason)
         elif reason is None and self._why_not_signing is not None:
-            LOG.info("what users do is published again")
+            LOG.info("local changes are published again")
         self._why_not_signing = reason
         return reason is None
 

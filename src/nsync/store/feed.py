@@ -55,7 +55,7 @@ class FeedCursor(NamedTuple):
         """Reads what `str` makes. Raises ValueError."""
         found = re.fullmatch(r"\ufeff?\s*([0-9]{1,18})-([0-9a-f]{16})\s*", text) if isinstance(text, str) else None
         if found is None:
-            raise ValueError(f"since={text!r} is no cursor; give the cursor of a change, or None to read all")
+            raise ValueError(f"since={text!r} is not a valid cursor; give the cursor of a change, or None to read all")
         return cls(int(found[1]), bytes.fromhex(found[2]))
 
     def __str__(self) -> str:

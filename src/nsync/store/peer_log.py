@@ -106,7 +106,7 @@ class PeerLog:
             left_out = {document.digest for document in found} - documents.texts(connection).keys() if reasons else ()
         self._refused = dict.fromkeys(left_out, time.monotonic() + REFUSED_DOCUMENT_S)
         for reason in (*refused, *reasons):
-            LOG.warning("refused a charter or manifest that a peer brought: %s", reason)
+            LOG.warning("refused a charter or manifest that a peer sent: %s", reason)
         return is_new
 
     def ask_to_join(self, request: bytes, now_ms: int) -> None:

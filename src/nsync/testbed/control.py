@@ -87,7 +87,7 @@ def kill(layout: Layout, name: str, role: str) -> None:
     _check_running(layout)
     process = _process(layout, name, role)
     if process is None or not process.alive():
-        raise ConfigError(f"the {role} of {name} does not run; see 'nsync testbed status --dir {layout.directory}'")
+        raise ConfigError(f"the {role} of {name} is not running; see 'nsync testbed status --dir {layout.directory}'")
     parent = psutil.Process(process.pid)
     parent.suspend()  # gunicorn would replace a killed worker, and the new one would keep the port
     family = [*parent.children(recursive=True), parent]
@@ -130,7 +130,8 @@ def _process(layout: Layout, name: str, role: str) -> Optional[ProcessId]:
 def _check_running(layout: Layout) -> None:
     if not layout.running:
         raise ConfigError(
-            f"the testbed in {layout.directory} does not run; start it with 'nsync testbed up --dir {layout.directory}'"
+            f"the testbed in {layout.directory} is not running; start it with 'nsync testbed up --dir"
+            f" {layout.directory}'"
         )
 
 

@@ -16,7 +16,7 @@ def check(policy_package: Optional[str] = None) -> None:
     """Raises ConfigError if something is missing."""
     if sys.platform != "linux":
         raise ConfigError(
-            "the testbed needs Linux: nodes dial from loopback addresses of their own; run it in a container or a VM"
+            "the testbed needs Linux: nodes connect from loopback addresses of their own; run it in a container or a VM"
         )
     # nsync installs a file below `rucio`, so this folder can be there without the package.
     missing = [name for name in _PACKAGES if (found := find_spec(name)) is None or found.origin is None]

@@ -333,7 +333,10 @@ class Exchange:
         changed, and this is no failure."""
         if not await self._hello(await self._log.heads()) and self.peer_heads == before:
             self._fail(
-                ProtocolError(f"{self._client.name} announces less than it has: it stores nothing of what it lacks")
+                ProtocolError(
+                    f"{self._client.name} announces less than it has: it stored none of the segments that it seemed to"
+                    " lack"
+                )
             )
 
     def _fail(self, failure: NsyncError) -> None:

@@ -83,6 +83,7 @@ class SyncReport(NamedTuple):
     """Says what one exchange did."""
 
     peer: str
+    """The name of the other instance."""
     pulled: int
     """How many segments from the peer were new here."""
     pushed: int
@@ -424,12 +425,12 @@ class PeerLink:
             state = state.succeeded(now_ms)
         self.state = state
         if error and state.failures == FAILURES_UNLOGGED + 1:
-            logger.warning("peer %s: %s (%s; tried again until it works)", name, error, _last_answer(before, now_ms))
+            logger.warning("peer %s: %s (%s; retrying until it succeeds)", name, error, _last_answer(before, now_ms))
         elif error:
             logger.debug("peer %s: %s (next try in %d ms)", name, error, state.pause_ms(now_ms))
         elif before.since_ms is not None and exchange.answered and before.failures > FAILURES_UNLOGGED:
             seconds = (now_ms - before.since_ms) // 1000
-            logger.info("peer %s: in order again after %d failures in %d s", name, before.failures, seconds)
+            logger.info("peer %s: recovered after %d failures in %d s", name, before.failures, seconds)
 
 
 def _last_answer(state: PeerState, now_ms: int) -> str:

@@ -310,7 +310,7 @@ def test_a_watch_whose_connection_was_ended_looks_again(
 ) -> None:
     caplog.set_level("INFO", "nsync.rucio_bridge.capture.outbox_watch")
     asyncio.run(_killed(atlas))
-    assert caplog.text.count("are found by the poll") == 1 and "wake the node again" in caplog.text
+    assert caplog.text.count("polls for them") == 1 and "changes in Rucio again" in caplog.text
 
 
 async def _killed(atlas: PostgresInstance) -> None:

@@ -223,7 +223,7 @@ def test_rows_from_a_backup_are_no_copy_until_their_bytes_are_found(either, mach
 
     database = again.bridge.database
     assert unconfirmed.confirm(database, Dialogue(), outside=InProcess(again, down=["cms"])) == (0, 3)
-    with pytest.raises(ConfigError, match="no tape"):
+    with pytest.raises(ConfigError, match="not a tape"):
         unconfirmed.confirm(database, Dialogue(), ["DISK"])
     assert unconfirmed.confirm(database, Dialogue(), outside=InProcess(again)) == (3, 0)
     assert agreed([atlas, again]).copies == 2 and not mirrors.problems(again)
@@ -281,7 +281,7 @@ def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either)
     assert reasons(agreed([atlas, cms])) == {"cms DISK": "ending"}
     runs.tidy(cms.bridge.database, wall_ms() + runs.LEASE_MS + 1)
     assert agreed([atlas, cms]).copies == 2
-    with pytest.raises(ConfigError, match="stood still"):
+    with pytest.raises(ConfigError, match="was stalled"):
         killed.renew()
 
     mirrors.remove(cms, second_too=True)

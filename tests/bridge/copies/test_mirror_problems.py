@@ -45,7 +45,7 @@ def test_each_step_that_a_transfer_lacks_is_named_until_the_file_is_here(either:
     cms.edit(f"UPDATE requests SET updated_at = {LONG_AGO}")
     assert only_problem(cms) == (
         "no-daemon",
-        "atlas:a: no conveyor-submitter is at work; start the daemon rucio-conveyor-submitter",
+        "atlas:a: no conveyor-submitter is running; start the daemon rucio-conveyor-submitter",
     )
     with cms.session() as session:
         heartbeat.live(submitter.DAEMON_NAME, "localhost", 1, session=session)
@@ -160,13 +160,13 @@ def mirroring(prepared_sqlite: Prepared, tmp_path_factory: pytest.TempPathFactor
     [
         ({}, "there is no mirror 'm' to change; this instance has taken"),
         ({"name": None}, "say what to mirror"),
-        ({"name": None, "scope": "atlas", "rse_expression": None}, "say where to keep the copies"),
+        ({"name": None, "scope": "atlas", "rse_expression": None}, "say where to store the copies"),
         ({"name": "taken", "scope": "atlas"}, "mirror taken is for atlas:a, which cannot be changed"),
         ({"scope": "atlas", "organisation": "belle2"}, "belongs to atlas, not to belle2"),
         ({"scope": "atlas", "rse_expression": "ATLAS_DISK"}, "selects only RSEs of other instances"),
-        ({"scope": "atlas", "rse_expression": "DISK &"}, "is no RSE expression"),
+        ({"scope": "atlas", "rse_expression": "DISK &"}, "is not an RSE expression"),
         ({"scope": "atlas", "budget": 19}, "no dataset fits into 19 B: the smallest has 20 B"),
-        ({"filter": "bytes=many"}, "is no value for bytes"),
+        ({"filter": "bytes=many"}, "is not a valid value for bytes"),
     ],
 )
 def test_what_cannot_work_is_refused_and_changes_nothing(mirroring: Instance, typed: dict, said: str) -> None:

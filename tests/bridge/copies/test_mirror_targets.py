@@ -69,12 +69,12 @@ def test_a_target_is_refused_until_the_conveyor_has_a_way_there(federation: list
     storage.restart(cms, StorageSettings(daemons.FTS))
     check_refused("SE has oidc_support.*X.509")
     storage.set_attribute(cms, "oidc_support", None)
-    check_refused("by file, which SE does not take")
+    check_refused("by file, which SE does not accept")
 
     both = [storage.protocol(scheme, tpc=1, prefix="/hop/") for scheme in ("file", "https")]
     storage.add_rse(cms, *both, name="HOP")
     daemons.allow_transfers(cms)
-    check_refused("by file, which SE does not take")
+    check_refused("by file, which SE does not accept")
     storage.set_attribute(cms, "available_for_multihop", True, "HOP")
     add_only(cms, "atlas:a", rse_expression="SE")
     assert any(transfer.destination.startswith("davs://") for transfer in daemons.submitter(cms))

@@ -53,10 +53,12 @@ def test_after_a_failed_transfer_all_copies_are_read_again(pair):
     storage.update(atlas.instance, "CMS_SE", availability_read=False)
     assert atlas.fetch() == [] and atlas.query("SELECT state FROM rules") == [("S",)]
     storage.update(atlas.instance, "CMS_SE", availability_read=True)
-    assert "could not fetch it: CMS_SE has a right copy" in (why := atlas.verify().bad[0].why) and "--boost-rule" in why
+    assert (
+        "could not fetch it: CMS_SE has an intact copy" in (why := atlas.verify().bad[0].why) and "--boost-rule" in why
+    )
 
     del cms.shelf.files["SE", file]
-    assert "no other copy was found right (at CMS_SE it is missing too)" in atlas.verify().bad[0].why
+    assert "no other intact copy was found (at CMS_SE it is missing too)" in atlas.verify().bad[0].why
     atlas.shelf.files["SE", file] = content(file)  # from a backup
     report = atlas.verify()
     assert (report.right, report.bad, atlas.status()) == (4, (), {})
@@ -113,7 +115,7 @@ def test_a_sidecar_declares_nothing_although_rucio_could_repair(pair, monkeypatc
     before = atlas.rucio_rows()
     monkeypatch.setitem(get_config()["nsync"], "sidecar", "0a1b")
     (bad,) = atlas.verify().bad
-    assert "a sidecar declares nothing" in bad.why and not bad.declared and atlas.rucio_rows() == before
+    assert "a sidecar cannot declare" in bad.why and not bad.declared and atlas.rucio_rows() == before
 
 
 def test_no_row_changes_unless_rucio_can_repair(pair):

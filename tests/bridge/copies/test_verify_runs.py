@@ -57,7 +57,7 @@ def test_a_killed_run_goes_on_within_a_dataset(either, small_pages):
         killed_after(atlas, 3)
         read_files(atlas)
         atlas.instance.now_ms += DAY_MS
-        assert "'nsync verify --threads=1' has stopped 24 h ago" in atlas.status()["verify-stopped"]
+        assert "'nsync verify --threads=1' stopped 24 h ago" in atlas.status()["verify-stopped"]
         report = atlas.verify()
         assert set(read_files(atlas)) == {large[1], *large[6:]}
         assert (report.files, report.right, report.bad_files) == (12, 11, 1) and list(atlas.status()) == ["bad-file"]
@@ -141,8 +141,8 @@ def test_it_checks_what_is_named_and_all_of_a_plan_that_is_cut(pair, monkeypatch
     assert atlas.verify("atlas:b").files == 1 and read_files(atlas) == [files[1]]
     assert atlas.verify(threads=1).files == 5 and read_files(atlas) == [files[0], *files[2:], files[1]]
     for names, wanted, words in (
-        (["atlas:a"], {}, "no RSE that was asked for has a copy"),
-        ([], {"rses": ("ATLAS_SE",)}, "is no RSE of this instance"),
+        (["atlas:a"], {}, "no selected RSE has a copy"),
+        ([], {"rses": ("ATLAS_SE",)}, "is not an RSE of this instance"),
     ):
         with pytest.raises(ConfigError, match=words):
             cms.verify(*names, **wanted)

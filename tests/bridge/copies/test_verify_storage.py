@@ -61,7 +61,7 @@ def test_no_file_is_declared_while_one_that_was_right_is_missing_too(pair):
     (other,), (file,) = atlas.publish("other", 1), mirrored(atlas, cms, count=1)
     atlas.verify()
     atlas.lose(file, other)
-    assert "the storage may be out of order" in atlas.verify("atlas:d").bad[0].why
+    assert "the storage may be down" in atlas.verify("atlas:d").bad[0].why
     atlas.shelf.files["SE", other] = content(other)
     assert found(atlas.verify("atlas:d")) == [(file, "missing", True)]
 

@@ -85,16 +85,16 @@ def test_each_holder_is_listed_with_what_it_lacks(three):
     assert listed(three[1]) == (
         [
             "atlas.open:damaged no copy 3 files, 30 B",
-            "atlas 2 of 3 files disk checked 3 days ago, all bytes read DISK",
-            "DISK: 1 bad file; its last check found atlas.open:damaged.f1 (damaged)",
+            "atlas 2 of 3 files disk verified 3 days ago, all bytes read DISK",
+            "DISK: 1 bad file; its last verification found atlas.open:damaged.f1 (damaged)",
             "DISK: 1 not declared bad, so not repaired; 'nsync verify' there says why",
             "atlas.open:empty no files",
             "atlas.open:part 1 copy 3 files, 30 B",
-            "atlas all files disk never checked DISK",
-            "cms 2 of 3 files disk checked 3 days ago, all bytes read DISK",
+            "atlas all files disk never verified DISK",
+            "cms 2 of 3 files disk verified 3 days ago, all bytes read DISK",
             "atlas.open:whole 2 copies 3 files, 30 B",
-            "atlas all files disk checked 3 days ago, all bytes read DISK",
-            "cms all files tape never checked TAPE",
+            "atlas all files disk verified 3 days ago, all bytes read DISK",
+            "cms all files tape never verified TAPE",
             "4 public datasets",
             *(f"{name} 1 ###### 30 B" for name in ("no copy", "1 copy", "2 copies")),
             "no files 1 ######",
@@ -119,8 +119,8 @@ def test_the_columns_of_a_large_dataset_are_aligned(three):
 def test_a_container_is_held_by_who_holds_each_dataset_whatever_is_listed(three):
     assert listed(three[0], f"{SCOPE}:release", fewer_than=1)[0] == [
         "all of the container atlas.open:release 1 copy 2 datasets, 60 B",
-        "atlas all datasets disk never checked",
-        "cms 1 of 2 datasets disk+tape never checked",
+        "atlas all datasets disk never verified",
+        "cms 1 of 2 datasets disk+tape never verified",
         "no public dataset is listed",
     ]
 
@@ -163,14 +163,14 @@ def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leav
     said = [call.args[0] for call in dialogue.method_calls]
     assert f"nsync charter roots {leaving} --root KEY" in said[0]
     assert re.findall(rf"  {SCOPE}:(\w+)", "".join(said)) == expected
-    assert said[-1].startswith("cannot tell") and "the node does not run" in said[-1]
+    assert said[-1].startswith("cannot tell") and "the node is not running" in said[-1]
 
 
 def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, monkeypatch):
     atlas, cms, _ = three
     assert faults(atlas) == faults(cms, copies_min=2) == []
     damaged, part, whole = (one.text for one in faults(atlas, copies_min=3))
-    assert "damaged has no copy, and should have 3. To do: atlas lacks 1 of 3 files, since its check" in damaged
+    assert "damaged has no copy, and should have 3. To do: atlas lacks 1 of 3 files, since its verification" in damaged
     assert "part has 1 copy, at atlas," in part and "cms lacks 1 of 3 files" in part
     assert "[nsync] mirrors is not set" in whole and "nsync mirror add atlas.open:whole" in whole
     assert "[nsync] mirrors" not in faults(atlas, copies_min=3, mirrors=("all",))[2].text

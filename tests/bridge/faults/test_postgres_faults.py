@@ -383,7 +383,7 @@ def test_a_snapshot_whose_rows_always_change(both: PairWithUsers, changing: list
             tries.append(both.survivor.edit(TOUCH, name=f"torn{both.count}"))
             tx.connection.execute(text(TOUCH), {"name": f"torn{both.count}"})
 
-    with pytest.raises(OperationalError, match=r"(?s)9 times.*tried again later.*pg_stat_activity"):
+    with pytest.raises(OperationalError, match=r"(?s)9 times.*will be retried later.*pg_stat_activity"):
         transactions.retry_conflicts(write)
     assert len(tries) == transactions.CONFLICTS_MAX + 1
     receive_and_work_all(both, changing)

@@ -77,7 +77,7 @@ def test_a_file_stays_until_the_last_dataset_lets_it_go(site: ImportSite) -> Non
     site.remove("a")
     site.write(site.dataset("b"))
     (outcome,) = site.importer("other").remove([site.did("c")])
-    assert outcome.changes == ("1 file kept for local attachments",)
+    assert outcome.changes == ("1 file retained for local attachments",)
     assert site.column(at, "replicas", "path") == {"f": "moved"}
     at.detach(site.scope, "own", [(site.scope, "f")])
     site.remove("c", source="other")
@@ -131,7 +131,7 @@ def test_copies_of_rules_stay_here_and_at_a_peer(site: ImportSite) -> None:
         mirror(at, site.did("d"))
     site.settle()
     (outcome,) = site.importer().write([site.dataset("d", site.at_disk("stays"))])
-    assert outcome.changes == ("1 file removed", "1 file kept for local rules")
+    assert outcome.changes == ("1 file removed", "1 file retained for local rules")
     site.settle()
     for at in (site.home, site.peer):
         assert at.children(site.scope, "d") == {"stays"}

@@ -101,7 +101,7 @@ def test_a_dry_run_has_the_same_outcomes_and_leaves_no_row(site: ImportSite) -> 
 
 def test_sqlite_and_an_unknown_account_are_refused_in_one_sentence(site: ImportSite) -> None:
     bridge = site.home.bridge
-    with pytest.raises(ConfigError, match="SQLite, where it cannot hold documents"):
+    with pytest.raises(ConfigError, match="SQLite, where it cannot store documents"):
         Importer(RucioDatabase(create_engine("sqlite://"), bridge.charter, bridge.me), "portal")
     with pytest.raises(ConfigError, match="no active account 'nobody'"):
         site.importer(account="nobody").write([site.dataset("d")])

@@ -57,9 +57,11 @@ def test_doctor_names_each_step_to_a_source(federation: list[Instance]) -> None:
     disk, other = said(storage.sourceless_rses, cms).splitlines()
     assert "ATLAS_DISK: no protocol allows third-party copies" in disk and "set '[nsync] fts'" in other
     restart(cms, StorageSettings(FTS))
-    assert "ATLAS_SE: no local RSE at a distance has the attribute fts" in said(storage.sourceless_rses, cms)
+    assert "ATLAS_SE: no local RSE that has a distance from there has the attribute fts" in said(
+        storage.sourceless_rses, cms
+    )
     set_attribute(cms, "fts", FTS, "DISK")
-    assert "ATLAS_SE: no local RSE takes third-party copies by davs" in said(storage.sourceless_rses, cms)
+    assert "ATLAS_SE: no local RSE accepts third-party copies by davs" in said(storage.sourceless_rses, cms)
     with changing(cms, "DISK") as its:
         rse.add_protocol(parameter=protocol("https", hostname="se.cms.invalid"), **its)
     assert "ATLAS_SE" not in said(storage.sourceless_rses, cms)
@@ -123,7 +125,7 @@ def test_doctor_reads_without_credentials(
             copy(atlas, name=folder.upper())
         atlas.work()
         away, closed, disk, silence = said(storage.closed_rses, atlas).splitlines()
-    assert "redirects to 'localhost', which was not called" in away
+    assert "redirects to 'localhost', which is not the requested host" in away
     assert f"CLOSED: http://127.0.0.1:{port}/closed/atlas/" in closed and closed.endswith("answers 403")
     assert "not tried, since it has only file" in disk and "SILENT" in silence and "does not answer" in silence
     assert set(Storage.headers_seen) == {"host", "accept-encoding", "range", "user-agent"}

@@ -147,7 +147,7 @@ def test_each_empty_or_wrong_request_gets_its_cause(who: str) -> None:
         (whole, f"{SCOPE}:typo"): f"{SCOPE}:typo",
         (whole, "--filter-name", "*.ROOT"): "passes the filter; it has names like 'a.root', 'b.root'",
         (whole, "--filter-regexp", "^x", "--verify"): "passes the filter",
-        (whole, "--filter-regexp", "("): "is no regular expression",
+        (whole, "--filter-regexp", "("): "is not a regular expression",
         (whole, "--dir", "/dev/null/x"): "cannot be made",
         (f"{SCOPE}:x*",): f"matches {SCOPE}:x*",
         (f"{SCOPE}:empty",): "has no files",
@@ -225,7 +225,7 @@ def test_an_archive_is_fetched_once_for_its_files(site: Site) -> None:
         inner = [described(name, name.encode()) for name in names]
         core_did.attach_dids(InternalScope(SCOPE), "all.zip", inner, ROOT, session=session)
     done = download("account", f"{SCOPE}:in/*")
-    assert done.returncode == 1 and "in/lost  FAILED  DAV: the archive does not give the file" in done.stdout
+    assert done.returncode == 1 and "in/lost  FAILED  DAV: the file cannot be extracted from the archive" in done.stdout
     assert here() == {f"{SCOPE}/{name}": name for name in names[:2]}
     assert sum(path.endswith("all.zip") for _, path, _ in site.dav.requests) == 1
 

@@ -197,7 +197,7 @@ def test_keys_of_the_metadata_and_of_the_document_are_found(described: Described
         ("title=a,b", "in quotes"),
         ("datatype>A*", "only with = or !="),
         ("scope=x", "SCOPE:NAME"),
-        ("__import__('os').getpid()", "no condition"),
+        ("__import__('os').getpid()", "not a valid condition"),
     ],
 )
 def test_a_wrong_filter_gets_the_right_form(described: Described, text: str, said: str) -> None:

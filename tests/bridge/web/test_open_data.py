@@ -227,8 +227,8 @@ def test_what_instances_say_alike_is_printed_once(
     [
         ("--filter enrgy=8TeV", 0, "has the key 'enrgy'"),
         ("--filter enrgy=8TeV --from URL", 0, "has the key 'enrgy'"),
-        ("--filter energy=8tev --from URL", 0, "no public record meets the filter; letter case counts"),
-        ("MUONS", 0, "no shared DID has the name MUONS; letter case counts"),
+        ("--filter energy=8tev --from URL", 0, "no public record matches the filter; values are case-sensitive"),
+        ("MUONS", 0, "no shared DID has the name MUONS; names are case-sensitive"),
         ("6004", 0, "--record-id 6004"),
         ("--text 'muon boson'", 0, "each word must occur"),
         (f"10.5072/{OPEN}.stopped --from URL", 0, "no public record has the DOI"),

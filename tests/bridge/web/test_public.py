@@ -144,7 +144,7 @@ def test_the_second_try_finds_beginnings_on_all_pages_and_says_so(client):
     whole = listed(client, "public/records", text="electron")
     assert listed(client, "public/records", text="electr", limit=1) == whole and len(whole) > 1
     answer = get(client, "public/records", text="electr", counts="true").json
-    assert "words that begin so" in answer["notes"][0] and answer["counts"]["hits"] == len(whole)
+    assert "words that begin with them" in answer["notes"][0] and answer["counts"]["hits"] == len(whole)
     assert listed(client, "public/records", text='"electr"') == []
 
 

@@ -138,4 +138,4 @@ def test_an_answer_that_is_too_long_is_refused(server: Asked, monkeypatch: pytes
     assert ask(server.client, token, "GET", address).status_code == 200
     monkeypatch.setattr(inner, limit, 0)
     answer = ask(server.client, token, "GET", address)
-    assert (answer.status_code, "too much" in answer.headers["ExceptionMessage"]) == (400, True)
+    assert (answer.status_code, "too large" in answer.headers["ExceptionMessage"]) == (400, True)

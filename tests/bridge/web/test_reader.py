@@ -228,7 +228,7 @@ def test_each_failure_at_each_request_of_an_account_gives_the_right_result_or_an
 
 def test_an_account_notices_a_list_that_is_shorter_than_its_record(reader):
     record = reader.record(text(WHOLE))
-    with pytest.raises(NsyncError, match="the list was cut"):
+    with pytest.raises(NsyncError, match="the list was truncated"):
         list(reader.files({**record, "length": record["length"] + 1}))
 
 

@@ -160,5 +160,5 @@ def test_a_token_is_opaque_if_the_host_last_said_that_it_reads_it(
             login.why_jwt(replace(CHARTER.by_name("cms"), rucio=url))
             for url in (broken, present, broken, released, broken)
         ]
-    assert "cannot ask cms which tokens it reads (HTTP 404" in str(told[0])
+    assert "cannot ask cms which tokens it accepts (HTTP 404" in str(told[0])
     assert told[1:] == [None, None, *["cms runs nsync 0.2.0; ask its operator to update"] * 2]

@@ -82,7 +82,7 @@ def test_it_goes_on_where_it_was_stopped(site: Site, tmp_path: Path) -> None:
 def test_a_server_without_the_check_is_used_as_release_0_2_0(site: Site, tmp_path: Path, monkeypatch: Patch) -> None:
     monkeypatch.setitem(application().view_functions, "nsync.check", lambda: flask.abort(404))
     folder = planted(tmp_path / "old")
-    with pytest.raises(UploadRefused, match=r"has nsync 0\.2\.0 .* makes no dataset"):
+    with pytest.raises(UploadRefused, match=r"has nsync 0\.2\.0 .* cannot create a dataset"):
         NsyncClient().upload(STRICT, SCOPE, "new", [folder], create=True)
     parts = site.atlas.query("SELECT id FROM nsync_upload_part")
     NsyncClient().upload(STRICT, SCOPE, "d", [folder / "a"])

@@ -87,7 +87,7 @@ def test_an_expulsion_is_not_shown_as_the_wish_of_the_member(atlas: Site) -> Non
     assert nsync(atlas, "approve").stdout.startswith("belle2 is to be EXPELLED, as atlas proposed")
 
 
-@pytest.mark.parametrize(("waiting", "advice"), [(0, "ask the home"), (3, "let this node catch up")])
+@pytest.mark.parametrize(("waiting", "advice"), [(0, "ask the home"), (3, "wait until this node has caught up")])
 def test_a_node_that_is_behind_does_not_blame_the_home(atlas: Site, monkeypatch, waiting, advice) -> None:
     verdict = comparisons.Verdict(comparisons.INCOMPLETE, comparisons.DIFFERS, "other files", "ask the home")
     monkeypatch.setattr(comparisons, "incomplete", lambda *_: [(Did("cms", "d1"), verdict)])

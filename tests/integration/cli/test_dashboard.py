@@ -220,10 +220,12 @@ def test_nothing_can_be_written(hostile: tuple[Site, int]) -> None:
 def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tuple[Site, int], page: Page) -> None:
     page.set_viewport_size({"width": 360, "height": 740})
     page.goto(f"http://{LOOPBACK}:{hostile[1]}")
-    says(page, "the node does not run (it has never run here): start it with 'nsync serve' · to do: N facts are parked")
+    says(
+        page, "the node is not running (it has never run here): start it with 'nsync serve' · to do: N facts are parked"
+    )
     assert problems(page) == [
-        *("This instance, cms, must act", "the node does not run"),
-        *("Parked: this Rucio cannot take it", f"atlas:{HOSTILE}"),
+        *("This instance, cms, must act", "the node is not running"),
+        *("Parked: this Rucio cannot store it", f"atlas:{HOSTILE}"),
         *(f"atlas:{HOSTILE}.f{number}" for number in range(3)),
     ]
     expect(page.locator("#problems")).to_contain_text("atlas can resolve this too")
@@ -305,7 +307,9 @@ def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Pa
         )
         held_copies.play_node(atlas, runs=False)
         page.clock.fast_forward(2000)
-        expect(page.locator("#copies")).to_contain_text("Not settled, these are the last counts: the node does not run")
+        expect(page.locator("#copies")).to_contain_text(
+            "Not settled, these are the last counts: the node is not running"
+        )
 
 
 def test_public_datasets_are_one_number_everywhere(template_database: Path, tmp_path: Path) -> None:
@@ -421,8 +425,8 @@ def test_the_sentence_is_true_whatever_happens(
         assert problems(page)[: len(to_act)] == to_act
         expect(page.locator("#problems")).to_contain_text("too few answer")
         node.kill()
-        says(page, "the node does not run (last seen N s ago): start it with 'nsync serve' · " + to_do)
+        says(page, "the node is not running (last seen N s ago): start it with 'nsync serve' · " + to_do)
         assert [row.split(" | ")[1] for row in rows(page)] == ["not running", "not known", "not known"]
         bed.processes[-1].stop()
-        says(page, "the dashboard has ended: start it with 'nsync dashboard'")
+        says(page, "the dashboard has stopped: start it with 'nsync dashboard'")
         expect(page.locator("#state")).to_have_class("old")

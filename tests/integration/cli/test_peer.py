@@ -67,7 +67,7 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     assert (
         shown.returncode == 5
         and "nsync peer reset belle2" in shown.stdout
-        and "times in a row: belle2 (" in shown.stdout
+        and "failures in a row: belle2 (" in shown.stdout
     )
     assert nsync(cms, "peer", "show", "atlas").returncode == 0
     listed = nsync(cms, "peer", "list")
@@ -86,12 +86,12 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
         wait_until(lambda: nsync(cms, "status").returncode == 0, lambda: nsync(cms, "status").stdout)
         first.stop()
         assert peers(atlas)["cms"]["failures"] == 0, "a node also notes what it knows when it stops"
-        says(atlas, "the node does not run (last seen ")
+        says(atlas, "the node is not running (last seen ")
         says(cms, "running · 1 of 2 peers answers, atlas has been silent for ")
     says(cms, "cut off from atlas and belle2 for ")
     second.kill()
     down = nsync(cms, "status")
-    assert down.returncode == 4 and down.stdout.startswith("the node does not run (last seen "), down.stdout
+    assert down.returncode == 4 and down.stdout.startswith("the node is not running (last seen "), down.stdout
     assert [(one["code"], one["command"]) for one in said(cms, "status")["problems"]] == [("node-down", "nsync serve")]
 
 
@@ -140,7 +140,7 @@ def test_nothing_is_signed_while_the_clock_is_ahead_of_the_peers(bed: Federation
         )
         behaviour.behind_ms = 0
         wait_until(lambda: applied(atlas.path, atlas.author), node.said)
-        assert "what users do is published again" in node.said()
+        assert "local changes are published again" in node.said()
         wait_until(
             lambda: health(atlas, "ready") == (200, {"ready": True, "reasons": {}}), lambda: str(health(atlas, "ready"))
         )

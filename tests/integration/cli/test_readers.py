@@ -24,7 +24,7 @@ from tests.support.programs.postgres import SCHEMA, Server
 from tests.support.waiting import wait_until
 
 READERS = {
-    "status": (4, "the node does not run"),
+    "status": (4, "the node is not running"),
     "doctor": (4, "nsync.key does not exist"),
     "peer list": (5, "cms"),
     "peer show cms": (5, "it has not answered yet"),

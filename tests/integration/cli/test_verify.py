@@ -44,7 +44,7 @@ def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Pa
         site = bed.site("atlas")
         paths = publish(site, disk)
         done = nsync(site, "verify")
-        assert (done.returncode, done.stdout) == (0, "checked 3 files (27 B) by reading: 3 right\n")
+        assert (done.returncode, done.stdout) == (0, "verified 3 files (27 B) by reading: 3 right\n")
 
         disk.rename(tmp_path / "away")
         disk.symlink_to(tmp_path / "not mounted")
@@ -88,7 +88,7 @@ def test_a_worker_takes_over_from_one_that_is_killed(template_database: Path, tm
         assert site.query("SELECT count(*) FROM heartbeats WHERE readable = 'nsync-verify'") == [(2,)]
         first.kill()
         may_answer.set()
-        wait_until(lambda: "checked 3 files (27 B) by reading: 3 right" in second.printed(), second.said)
+        wait_until(lambda: "verified 3 files (27 B) by reading: 3 right" in second.printed(), second.said)
         second.stop()
         assert site.query("SELECT * FROM heartbeats WHERE readable = 'nsync-verify'") == []
     finally:

@@ -79,7 +79,7 @@ def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_p
 def test_two_who_founded_a_federation_each_come_together(member: Callable[[str], NewMember]) -> None:
     ska, dune = member("ska"), member("dune")
     for one in (ska, dune):
-        assert "alone here; invite others" in one.says("init", *one.described)
+        assert "as its only member; invite others" in one.says("init", *one.described)
     ska.start()
     wait_until(lambda: "listens on" in ska.said(), ska.said)
     line = ska.invitation()
@@ -96,4 +96,4 @@ def test_two_who_founded_a_federation_each_come_together(member: Callable[[str],
     assert "lies within 'ska.' of ska" in other.says("join", line, *inside, code=1)
     forged = re.sub(r"#(.{23}).{17}", lambda found: f"#{found[1]}{'A' * 17}", line)
     assert "refuses it: it does not know the secret" in other.says("join", forged, *other.described, code=1)
-    assert "is no whole invitation" in other.says("join", line[:-3], *other.described, code=1)
+    assert "is not a complete invitation" in other.says("join", line[:-3], *other.described, code=1)

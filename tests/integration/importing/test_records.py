@@ -153,7 +153,7 @@ def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
     assert "would lose that address" in imported(
         atlas, [record(31, file("more/e"))], "--rse", "MORE", *folders[2:], code=1
     )
-    assert "does not lie at the RSE MORE" in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
+    assert "is not stored at the RSE MORE" in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
 
 
 def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_its_first_name(sites):

@@ -200,7 +200,7 @@ def test_readers_get_tls_after_a_reload_and_nothing_listens_after_a_kill(atlas, 
     ("line", "said"),
     [
         ("grant add cms atlas.open replica read", "a sidecar cannot grant 'read'"),
-        ("mirror add --organisation cms --rse ANY --yes", "mirrors nobody"),
+        ("mirror add --organisation cms --rse ANY --yes", "cannot mirror data"),
         ("init --rucio https://rucio.example.org", "a sidecar has no Rucio server"),
         ("init --readers-listen 127.0.0.1:8441", "add --readers"),
         ("init --readers https://data.example.org --readers-key tls.key", "together"),
@@ -246,8 +246,8 @@ def test_a_large_import_waits_until_it_is_allowed_and_can_get_a_tombstone(atlas,
 
 def test_only_an_empty_database_is_taken(atlas, postgres_url, tmp_path):
     new = Sidecar(tmp_path, "ska", postgres_url)
-    assert "is of a sidecar in another database" in atlas.says("init", "--sidecar", new.database, code=1)
-    assert "is of another sidecar" in new.says("init", "--sidecar", atlas.database, code=1)
+    assert "belongs to a sidecar in another database" in atlas.says("init", "--sidecar", new.database, code=1)
+    assert "belongs to another sidecar" in new.says("init", "--sidecar", atlas.database, code=1)
     said = new.says("init", "--sidecar", pasted(postgres_url).replace("/test_", "/none_"), code=1)
     assert "does not exist" in said and "s3cr" not in said
     with new.engine.begin() as connection:

@@ -323,8 +323,8 @@ async def test_a_row_of_failures_is_told_when_it_begins_and_when_it_ends(caplog:
     while peer.answers:
         await gossip.sync_once()
     assert [record.getMessage() for record in caplog.records] == [
-        "peer b: no answer in time (no answer since this node started; tried again until it works)",
-        "peer b: in order again after 3 failures in 0 s",
+        "peer b: no answer in time (no answer since this node started; retrying until it succeeds)",
+        "peer b: recovered after 3 failures in 0 s",
     ]
 
 

@@ -44,10 +44,10 @@ EXPECTED_LINES = re.compile(
     "|".join(
         (
             r"INFO nsync\.transport\.http\.server (refused a request from|\w did not read the answer)",
-            r"INFO nsync\.transport\.http\.server .* is asked to come later",
-            r"WARNING nsync\.transport\.http\.server [xy] (/nsync/v1/\w+: |is asked to come later)",
+            r"INFO nsync\.transport\.http\.server .* is asked to back off",
+            r"WARNING nsync\.transport\.http\.server [xy] (/nsync/v1/\w+: |is asked to back off)",
             r"WARNING nsync\.transport\.gossip peer [ghxy]: ",
-            r"INFO nsync\.transport\.gossip peer [gh]: in order again",
+            r"INFO nsync\.transport\.gossip peer [gh]: recovered",
         )
     )
 )

@@ -132,8 +132,8 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
     expect(page.locator(".held")).to_have_text("2 organisations hold all files.")
     expect(page.locator(".copies li")).to_have_text(
         [
-            "atlas all files, on tape assumed to be protected from deletion never checked",
-            "cms all files, on disk checked on 2023-11-14, all bytes read",
+            "atlas all files, on tape assumed to be protected from deletion never verified",
+            "cms all files, on disk verified on 2023-11-14, all bytes read",
         ]
     )
     expect(page.locator(".prose li")).to_contain_text(["|η| < 2.4", "validated runs"])

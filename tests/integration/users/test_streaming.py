@@ -54,10 +54,10 @@ def analyse(environment: Mapping[str, str]) -> str:
 def test_an_analysis_reads_with_an_account_and_without_one_while_the_home_is_down(bed: Layout, tmp_path) -> None:
     cms = bed.instance("cms")
     analyse(client_environment(bed.instance("atlas"), "alice"))
-    assert "going on with" not in analyse(reader_environment(cms, tmp_path))
+    assert "continuing with" not in analyse(reader_environment(cms, tmp_path))
     control.kill(bed, "cms", "server")
     await_server(cms, is_up=False)
-    assert f"going on with {bed.instance('atlas').server_url}" in analyse(reader_environment(cms, tmp_path))
+    assert f"continuing with {bed.instance('atlas').server_url}" in analyse(reader_environment(cms, tmp_path))
 
 
 def test_an_account_lists_files_at_a_released_server(bed: Layout, tmp_path) -> None:

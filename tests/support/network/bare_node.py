@@ -114,7 +114,7 @@ class Store(WithoutDocuments):
             failpoint("receive-before-commit")
         failpoint("receive-after-commit")
         for _, text in (*refusals, *stored.refusals):
-            logging.warning("refused a segment that %s brought: %s", sender, text)
+            logging.warning("refused a segment that %s sent: %s", sender, text)
         return Receipt(stored.stored, (*refusals, *stored.refusals))
 
     def work(self, ops: Sequence[bytes] = ()) -> list[Applied]:

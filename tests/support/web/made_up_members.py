@@ -36,8 +36,8 @@ def refusal(status: int, kind: str, text: str) -> Said:
 
 NOT_FOUND = refusal(404, "DataIdentifierNotFound", "no such data")
 FAILURES = {
-    "stalled": refusal(408, "RucioException", "this takes too long"),
-    "slow": refusal(400, "InvalidObject", "there is too much to answer in one piece"),
+    "stalled": refusal(408, "RucioException", "the query takes too long"),
+    "slow": refusal(400, "InvalidObject", "the result is too large for one response"),
     "broken": refusal(400, "DatabaseException", "the connection is closed"),
     "refused": Said(403, b"<html>Forbidden</html>"),
     "failed": Said(500),

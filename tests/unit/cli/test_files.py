@@ -37,7 +37,9 @@ def test_the_schemes_are_taken_in_their_order(bed: MadeUpFederation) -> None:
     assert (done.returncode, done.stdout.splitlines()) == (0, ["nsync://atlas.open:MC/a #1?%.root", ROOT])
     done = run("files", D1, "--scheme", "root")
     assert (done.returncode, done.stdout) == (1, f"{ROOT}\n")
-    assert done.stderr == "atlas.open:MC/a #1?%.root has no address: its replicas have only such addresses: http\n"
+    assert (
+        done.stderr == "atlas.open:MC/a #1?%.root has no address: its replicas have only these kinds of address: http\n"
+    )
 
 
 @pytest.mark.parametrize("pfn", ["file:///home/user/notes", f"{ROOT}\nroot://other.example.org//f"])
@@ -66,7 +68,7 @@ def test_a_fileset_has_the_form_that_coffea_takes(bed: MadeUpFederation) -> None
 
 
 @pytest.mark.parametrize("told", [{"state": "SUSPENDED"}, {"suspended": [{"scope": "atlas.open", "name": "part"}]}])
-def test_withdrawn_data_need_the_flag(
+def test_suspended_data_need_the_flag(
     bed: MadeUpFederation, told: dict[str, object], caplog: pytest.LogCaptureFixture
 ) -> None:
     bed.cms.records[D1].update(told)
@@ -82,7 +84,7 @@ def test_withdrawn_data_need_the_flag(
         (["atlas.open:empty"], 1, "there are no files in atlas.open:empty"),
         ([D1, "--filter-name", "*.txt"], 1, f"none of the 2 files in {D1} matches *.txt"),
         ([D1, "muons"], 1, "'muons' has no scope"),
-        ([D1, "--from", "ftp://example.org"], 2, "is no address of a Rucio server"),
+        ([D1, "--from", "ftp://example.org"], 2, "is not an address of a Rucio server"),
         ([D1, "--json", "--fileset", "Events"], 2, "not both"),
         ([D1, "--scheme", "file"], 2, "needs an account"),
     ],

@@ -139,8 +139,8 @@ def test_without_a_database_commands_say_so(arguments: list[str], database: str,
     [
         ("postgresql://rucio@127.0.0.1:1/rucio", "write 'postgresql+psycopg:'"),
         ("postgresql+psycopg://rucio@127.0.0.1:1/rucio", "the database cannot be opened: connection failed:"),
-        ("sqlite+nsync:////none/x.db", "the database cannot be opened: unable to open database file; does it run"),
-        ("nonsense", "is no URL of a database"),
+        ("sqlite+nsync:////none/x.db", "the database cannot be opened: unable to open database file; is it running"),
+        ("nonsense", "is not a database URL"),
     ],
 )
 def test_a_database_that_cannot_be_used_is_told_in_one_line(url: str, text: str, tmp_path: Path) -> None:
@@ -197,7 +197,7 @@ def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path
     shown = run("status", "--json", config=config)
     none = {"stored": 0, "applied": 0, "refused": None, "waits": None}
     assert shown.returncode == 4 and json.loads(shown.stdout)["logs"] == dict.fromkeys(NAMES, none)
-    assert json.loads(shown.stdout)["summary"].startswith("the node does not run (it has never run here): start it")
+    assert json.loads(shown.stdout)["summary"].startswith("the node is not running (it has never run here): start it")
     waits, taken = ("atlas.a", "atlas.b"), tuple(f"atlas.{letter}" for letter in "vwxyz")
     reasons = {**dict.fromkeys(waits, "waits for scope atlas.z"), **dict.fromkeys(taken, "is taken here")}
     rows = [
@@ -257,7 +257,7 @@ def test_status_names_a_log_that_has_branched_and_since_when(tmp_path: Path) -> 
     assert json.loads(machine.stdout)["branched"] == [
         {"instance": "atlas", "branches": 2, "since_ms": 1_700_000_060_000}
     ]
-    assert "branched-log: atlas has continued its log in 2 ways since 2023-11-14T22:14:20.000Z" in shown.stdout
+    assert "branched-log: atlas has had 2 branches in its log since 2023-11-14T22:14:20.000Z" in shown.stdout
 
 
 def test_status_names_what_is_damaged_and_who_can_bring_it_again(tmp_path: Path) -> None:

@@ -67,18 +67,18 @@ def test_a_value_is_understood(form: param_types.Form, typed: str, meant: object
         (param_types.URL, "https:/ska.org", "write https://ska.org"),
         (param_types.URL, "https://YOUR-HOST", "placeholder"),
         (param_types.SCOPE_PREFIX, "YOUR-PREFIX.", "placeholder"),
-        (param_types.SCOPE_PREFIX, "“ska.”", "which no scope has"),
-        (param_types.SCOPE_PREFIX, "ska:", "which no scope has"),
+        (param_types.SCOPE_PREFIX, "“ska.”", "which is not allowed in a scope"),
+        (param_types.SCOPE_PREFIX, "ska:", "which is not allowed in a scope"),
         (param_types.ADDRESS, "https://ska.org:8440", "should be ADDRESS:PORT"),
         *(
-            (param_types.FUTURE, one, "is no time")
+            (param_types.FUTURE, one, "is not a valid time")
             for one in ("01/02/2999", "2999-02-30", "2999-01-31 12:00 CST", "tomorrow")
         ),
-        (param_types.FUTURE, "9999-12-31T23:59-12:00", "is no time"),
+        (param_types.FUTURE, "9999-12-31T23:59-12:00", "is not a valid time"),
         (param_types.FUTURE, "2020-01-01T01:00+01:00", "is in the past: it is 2020-01-01 00:00:00 UTC"),
         (param_types.NEW_INSTANCE, "s" * 20, "up to 19"),
         (param_types.PLACE, "7:abab", "with 32 digits"),
-        (param_types.NAME, "caf\udce9", "no text in UTF-8"),
+        (param_types.NAME, "caf\udce9", "not valid UTF-8"),
     ],
 )
 def test_a_value_is_refused_with_its_cause(form: param_types.Form, typed: str, cause: str) -> None:
@@ -138,7 +138,7 @@ def test_a_mistyped_option_is_no_piece_of_an_invitation() -> None:
 
 @pytest.mark.parametrize("mailed", [LINE[:-1], LINE[:72], f"{LINE} dune", LINE[8:], LINE.replace("8440", "84400"), ""])
 def test_a_part_of_an_invitation_is_refused(mailed: str) -> None:
-    with pytest.raises(ConfigError, match="is no whole invitation"):
+    with pytest.raises(ConfigError, match="is not a complete invitation"):
         Invitation.read(mailed)
 
 
@@ -151,5 +151,5 @@ def test_a_size_is_read_by_its_unit(text: str, count: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "10", "0GB", "-1TB", "1,5TB", "10 TBs", "1iB", "10EB", "nanTB"])
 def test_what_is_no_size_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"is no size|should be between"):
+    with pytest.raises(ValueError, match=r"is not a valid size|should be between"):
         param_types.bytes_in(text)

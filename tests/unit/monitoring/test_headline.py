@@ -119,17 +119,17 @@ def running(
         (
             InstanceSummary(False, 720, TWO, 41, 0),
             4,
-            "the node does not run (last seen 12 min ago): start it with 'nsync serve'",
+            "the node is not running (last seen 12 min ago): start it with 'nsync serve'",
         ),
         (
             InstanceSummary(False, None, (SILENT,), 0, 7),
             4,
-            "the node does not run (it has never run here): start it with 'nsync serve'",
+            "the node is not running (it has never run here): start it with 'nsync serve'",
         ),
         (
             InstanceSummary(False, 5, TWO, 41, 0, (problem("conflict"),)),
             4,
-            "the node does not run (last seen 5 s ago): start it with 'nsync serve' · to do: 1 conflict",
+            "the node is not running (last seen 5 s ago): start it with 'nsync serve' · to do: 1 conflict",
         ),
         # "complete" is said only of what was compared
         (running(ATLAS, due=2), 3, "running · 1 of 1 peer answers · 41 public datasets, still comparing 2"),

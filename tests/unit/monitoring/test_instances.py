@@ -57,7 +57,7 @@ def test_the_table_is_green_exactly_when_the_headline_says_complete_everywhere()
 def test_each_part_of_the_headline_is_in_the_row_of_its_instance() -> None:
     for here, headline, (own, *others) in states():
         assert (own.data.tone == GOOD) == (", all complete" in headline), (headline, own)
-        assert (own.node.tone == BAD) == ("the node does not run" in headline)
+        assert (own.node.tone == BAD) == ("the node is not running" in headline)
         if "not all complete" in headline:
             assert own.data.tone == BAD, (headline, own)
         if "changes wait" in headline:

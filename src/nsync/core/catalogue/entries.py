@@ -40,13 +40,17 @@ class DidEntry(NamedTuple):
     opendata: Optional[str]
     """The open-data state: "PUBLIC", "SUSPENDED" or None."""
     doi: Optional[str]
+    """The DOI; None if it has none."""
     record: Optional[int] = None
     """The record id in the open-data portal."""
     opendata_meta: Optional[str] = None
     """The open-data document as JSON text. `document` has it as a dict."""
     monotonic: bool = False
+    """Rucio's flag `monotonic`: content cannot be detached."""
     hidden: bool = False
+    """Rucio's flag `hidden`, which is unrelated to `nsync did hide`."""
     obsolete: bool = False
+    """Rucio's flag `obsolete`."""
     meta: tuple[tuple[str, Any], ...] = ()
     """Rucio's metadata columns and the JSON keys, sorted. `metadata` has them as a dict."""
     content: str = ""
@@ -135,7 +139,9 @@ class RseEntry(NamedTuple):
     sees it."""
 
     protocols: tuple[StorageProtocol, ...]
+    """The protocols by which other members can read the files."""
     attributes: tuple[tuple[str, str], ...]
+    """The shared RSE attributes, as pairs of key and value."""
 
 
 class ReplicaEntry(NamedTuple):
@@ -171,9 +177,13 @@ class Conflict(NamedTuple):
     `instance: value`."""
 
     rule: str
+    """The merge rule that decided, as a sentence."""
     winner: str
+    """The statement that is in effect."""
     loser: str
+    """The statement that was overruled."""
     resolve: str
+    """What to do to resolve the conflict."""
     stamps: str = ""
     """When the statements were made, by their authors' clocks: `winner …, loser …`. The winner
     is left out if it is not a single statement."""

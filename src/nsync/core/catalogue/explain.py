@@ -21,7 +21,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, scope_of
 from nsync.crdt import Slot, earliest_per_instance, latest_per_instance
 
-STANDS_RULE = "a statement counts until somebody who has seen it, and may do so, retracts it"  # R3.4
+STANDS_RULE = "a statement is valid until an authorised instance that has seen it retracts it"  # R3.4
 
 _REGISTERS = {
     (fields.DID, fields.CLOSED): opendata.CLOSE_RULE,
@@ -61,7 +61,9 @@ class Explanation(NamedTuple):
     """Holds the explanation of a key."""
 
     key: Key
+    """The fact or field that is explained."""
     shows: str
+    """What the catalogue shows for the key, as text for people."""
     rule: Optional[str]
     """The rule that preferred one statement to others; None if there was nothing to
     decide."""
@@ -135,7 +137,7 @@ class _Explaining:
 
     def _line(self, statement: RuledStatement) -> StatementLine:
         slot = statement.slot
-        said = "withdrawn" if slot.retract else shown(slot.value)
+        said = "retracted" if slot.retract else shown(slot.value)
         return StatementLine(
             self.reader.name(slot.dot.author),
             slot.dot.seq,
@@ -157,7 +159,7 @@ class _Explaining:
         if not statement.ruling.effective:
             return f"{'waits' if statement.ruling.standing == WAITING else 'void'}: {statement.ruling.reason}"
         claim = (
-            "; its first claim of the identity, which is kept for ever"
+            "; its first claim of the identity, which is permanent"
             if isinstance(self.key, Did) and slot in self.claims
             else ""
         )
@@ -237,7 +239,7 @@ class _Explaining:
                 else " and ".join(authors)
             )
             found.append(
-                f"{who} withdraws it"
+                f"{who} retracts it"
                 if not isinstance(self.key, Attribute)
                 else f"{who} sets another value, having seen this one"
             )

@@ -148,9 +148,13 @@ class Charter:
     """Holds what the known documents say together. `KnownDocuments.charter` makes it."""
 
     name: str
+    """The name of the federation."""
     version: int
+    """The version number of the charter, starting at 1."""
     federation: FederationId
+    """The id of the federation, which never changes."""
     organisations: tuple[Organisation, ...]
+    """The members, including those that have left."""
     hash: bytes = b""
     """The hash of all that it says. Two nodes with an equal hash use the same charter."""
 

@@ -279,7 +279,7 @@ def _instance(entry: Mapping[str, Any]) -> Instance:
         raise ConfigError(f"manifest: instance {name!r} has 'tls' {pins!r}; it is a list of at most {PINS_MAX} pins")
     if pins and not url.startswith("https://"):
         raise ConfigError(
-            f"manifest: instance {name!r} has pins, and {url}, which is without TLS; its URL must start with https://"
+            f"manifest: instance {name!r} has pins, and {url}, which does not use TLS; its URL must start with https://"
         )
     keys = tuple(_key(key) for key in entry["keys"])
     if not keys:
@@ -304,7 +304,7 @@ def _ends(value: Sequence[Sequence[Any]]) -> tuple[Place, ...]:
 def _place(value: Sequence[Any]) -> Place:
     seq, header = value
     if type(seq) is not int or seq < 1:
-        raise ConfigError(f"{value!r} is no position in a log; it is [seq, hash of the segment's header]")
+        raise ConfigError(f"{value!r} is not a position in a log; it is [seq, hash of the segment's header]")
     return Place(seq, _bytes(header, ID_BYTES))
 
 

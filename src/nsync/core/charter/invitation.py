@@ -51,14 +51,15 @@ class Invitation(NamedTuple):
         found = _LINE.search(_unwrapped(mailed))
         if found is None or not _has_host(found["url"]):
             raise ConfigError(
-                f"{mailed!r} is no whole invitation; it is https://HOST/#CODE, as 'nsync invite' of a member prints"
-                f" it. {_ADVICE}"
+                f"{mailed!r} is not a complete invitation; it is https://HOST/#CODE, as 'nsync invite' of a member"
+                f" prints it. {_ADVICE}"
             )
         url, code = f"{found['scheme'].lower()}{found['url']}", found["code"]
         if len(code) not in _CODE_CHARS:
             raise ConfigError(
-                f"{mailed!r} is no whole invitation: its code after '#' has {len(code)} characters, and should have"
-                f" {_CODE_CHARS[0]}, {_CODE_CHARS[1]} or {_CODE_CHARS[2]}, or more for more certificates. {_ADVICE}"
+                f"{mailed!r} is not a complete invitation: its code after '#' has {len(code)} characters, and should"
+                f" have {_CODE_CHARS[0]}, {_CODE_CHARS[1]} or {_CODE_CHARS[2]}, or more for more certificates."
+                f" {_ADVICE}"
             )
         data = base64.urlsafe_b64decode(code + "=" * (-len(code) % 4))
         pins = data[ID_BYTES + SECRET_BYTES :]

@@ -170,7 +170,7 @@ class KnownDocuments:
             and verify(key, document.kind, document.signed, signature)
         }
         if deciding.isdisjoint(signatures):  # so outsiders can store nothing here
-            raise ConfigError(f"{document.kind}: nobody who decides about it has signed it")
+            raise ConfigError(f"{document.kind}: no authorised root key has signed it")
         if known is not None and signatures.keys() == known.signatures.keys():
             return
         document = replace(document, signatures=signatures)

@@ -75,6 +75,6 @@ def check_deps(header: Header, stamps: Mapping[Dep, Optional[Stamp]], seen: Call
         if stamp is None:
             raise RejectedSegment(f"{where} is not the end of a changeset that this instance has")
         if seen(dep):
-            raise RejectedSegment(f"{where} was in its author's past already")
+            raise RejectedSegment(f"{where} was already in its author's causal history")
         if stamp >= header.stamp:
             raise RejectedSegment(f"{where} is stamped {stamp}, not before the segment's {header.stamp}")

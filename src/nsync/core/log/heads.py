@@ -69,7 +69,9 @@ class Head(NamedTuple):
     whose log has branches has several heads."""
 
     author: bytes
+    """The id of the key that signs the log."""
     seq: int
+    """The sequence number of the last stored op."""
     hash: bytes
     """The hash of the header of the last stored segment, 16 bytes."""
 
@@ -142,6 +144,6 @@ def heads_digest(heads: Iterable[Head]) -> bytes:
 def refusal_lines(refusals: Sequence[Refusal], sender: str) -> tuple[str, ...]:
     """Returns the log lines about refused segments that `sender` brought: the first reasons, and
     how many more there are."""
-    first = tuple(f"refused a segment that {sender} brought: {text}" for _, text in refusals[:REFUSALS_LOGGED_MAX])
+    first = tuple(f"refused a segment that {sender} sent: {text}" for _, text in refusals[:REFUSALS_LOGGED_MAX])
     more = len(refusals) - len(first)
-    return (*first, f"refused {more} more that {sender} brought with it") if more else first
+    return (*first, f"refused {more} more that {sender} sent with it") if more else first

@@ -102,9 +102,13 @@ class Identity(NamedTuple):
     only one form."""
 
     type: str
+    """The type: "F" for a file, "D" for a dataset, or "C" for a container."""
     size: Optional[int] = None
+    """The size of a file in bytes; None for a collection."""
     adler32: Optional[bytes] = None
+    """The Adler-32 checksum, 4 bytes; None if there is none."""
     md5: Optional[bytes] = None
+    """The MD5 checksum, 16 bytes; None if there is none."""
 
     def agrees(self, other: Identity) -> bool:
         """Tells whether both can be the same content: they are equal wherever both have a value."""

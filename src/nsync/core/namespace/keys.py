@@ -84,7 +84,9 @@ class Did(_Key):
 
     __slots__ = ()
     scope: str = _part(1)
+    """The scope, such as `atlas.open`."""
     name: str = _part(2)
+    """The name within the scope."""
 
     def __new__(cls, scope: str, name: str) -> Did:
         return _new(cls, (fields.DID, scope, name))
@@ -143,7 +145,9 @@ class Rse(_Key):
 
     __slots__ = ()
     instance: str = _part(1)
+    """The name of the instance that owns the RSE."""
     rse: str = _part(2)
+    """The name of the RSE at that instance."""
 
     def __new__(cls, instance: str, rse: str) -> Rse:
         return _new(cls, (fields.RSE, instance, rse))

@@ -45,13 +45,16 @@ class Assert(NamedTuple):
     """States that `key` has `value`."""
 
     key: Key
+    """The fact or field that the statement is about."""
     value: Any
+    """The value to set. Its type depends on the key."""
 
 
 class Retract(NamedTuple):
-    """Withdraws what was stated about `key`."""
+    """Retracts what was stated about `key`."""
 
     key: Key
+    """The fact or field to retract."""
 
 
 class Grant(NamedTuple):
@@ -63,11 +66,15 @@ class Grant(NamedTuple):
     """
 
     to: str
+    """The name of the instance that receives the grant."""
     scope: str
+    """The scope in which the grant applies."""
     prefix: str
+    """The beginning of the names that it covers; empty for the whole scope."""
     verbs: tuple[str, ...]
     """The allowed verbs, sorted."""
     not_after_ms: Optional[int]
+    """The expiry time in milliseconds since 1970; None if there is none."""
 
 
 class Revoke(NamedTuple):

@@ -114,8 +114,8 @@ def make(url: str, dialogue: Dialogue) -> None:
         _require_empty(found)
         if is_moved and before.has_option("nsync", "instance"):
             raise ConfigError(
-                f"{path} is of a sidecar in another database; for a second one, set RUCIO_CONFIG to a new file in a"
-                " directory of its own"
+                f"{path} belongs to a sidecar in another database; for a second one, set RUCIO_CONFIG to a new file in"
+                " a directory of its own"
             )
     if own_id is None:
         own_id = secrets.token_hex(8)
@@ -154,14 +154,15 @@ def _require_empty(found: OfferedDatabase) -> None:
     new = f"make a new one: createdb --owner {found.role} --encoding UTF8 --template template0 NAME"
     if found.sidecar_id is not None:
         raise ConfigError(
-            f"the database {found.name} is of another sidecar; set RUCIO_CONFIG to the rucio.cfg of that one, or {new}"
+            f"the database {found.name} belongs to another sidecar; set RUCIO_CONFIG to the rucio.cfg of that one, or"
+            f" {new}"
         )
     if found.relations:
         raise ConfigError(f"the database {found.name} is not empty ({some_of(found.relations)}); {new}")
     if found.encoding != "UTF8":
         raise ConfigError(f"the database {found.name} is in {found.encoding}, and records need UTF8; {new}")
     if not found.may_create:
-        raise ConfigError(f"the role {found.role} may make no tables in the database {found.name}; {new}")
+        raise ConfigError(f"the role {found.role} may not create tables in the database {found.name}; {new}")
 
 
 def _write(path: Path, text: str) -> None:

@@ -78,7 +78,7 @@ def _checksums(listed: Any) -> tuple[dict[str, str], str]:
     if _OTHER_KINDS.fullmatch(written):
         return {}, "no-checksum"
     if (kind := _MISSPELT.get(written, written)) not in _DIGITS:
-        raise ValueError(f"has a checksum of the unknown kind {fields.show(written)}; Rucio holds adler32 and md5")
+        raise ValueError(f"has a checksum of the unknown kind {fields.show(written)}; Rucio supports adler32 and md5")
     if not re.fullmatch(f"[0-9a-f]{{{1 if kind == 'adler32' else 32},{_DIGITS[kind]}}}", digits):
         raise ValueError(f"has the checksum {fields.show(listed)}; {kind} has {_DIGITS[kind]} hexadecimal digits")
     is_corrected = len(digits) < _DIGITS[kind] or kind != written

@@ -117,7 +117,7 @@ def _parsed(index: FileEntry, data: bytes) -> list[Any]:
     try:
         entries = json.loads(decoded(data))
     except (ValueError, RecursionError) as error:
-        raise UnreadableIndex(f"its index {index.path} is no JSON: {error}") from error
+        raise UnreadableIndex(f"its index {index.path} is not valid JSON: {error}") from error
     if not isinstance(entries, list):
         raise UnreadableIndex(f"its index {index.path} should be a list of objects with 'uri', 'size' and 'checksum'")
     return entries

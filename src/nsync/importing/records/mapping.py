@@ -25,16 +25,16 @@ from nsync.records.relations import IMPORTED
 from nsync.records.true_names import SLASH, TrueNames, common_folder
 
 RULES = {
-    "renamed": "have a name that Rucio refuses, and got another one",
+    "renamed": "have a name that Rucio refuses, and were renamed",
     "short-checksum": "have an adler32 without its leading zeros, or a misspelt name for it",
-    "no-checksum": "have neither adler32 nor md5, so only their size can be checked",
+    "no-checksum": "have neither adler32 nor md5, so only their size can be verified",
     "on-demand": "are on demand, so their replicas are on tape, and readers cannot fetch them",
     "corrected": "were shared with another size or checksum, and have a new name at the same address",
     "no-files": "have no files, and are empty datasets",
     "index-files": "have index files, and the files that these list are not imported",
-    "no-record-id": "have a recid that is no number, so they got no record id",
-    "no-doi": "have a doi that is no DOI, so it stands only in their document",
-    "large-document": "are too large for a document, which is without their list of files",
+    "no-record-id": "have a recid that is not a number, so they got no record id",
+    "no-doi": "have a doi that is not a DOI, so it appears only in their document",
+    "large-document": "are too large for a document, so it omits their list of files",
     "no-true-names": "have too many renamed files for their document, so these have no true names",
     "new-folder": "got files outside their base folder, so their true names begin further up",
     "suspended": "stay SUSPENDED; --republish makes them PUBLIC again",
@@ -62,7 +62,7 @@ class MappedRecord(NamedTuple):
 def recid_of(record: Any) -> str:
     """Returns the identifier of a record, a number without leading zeros. Raises BadRecord."""
     if not isinstance(record, dict):
-        raise BadRecord(f"{fields.show(record)} is no record, which is an object with the key 'recid'")
+        raise BadRecord(f"{fields.show(record)} is not a record, which is an object with the key 'recid'")
     if (found := record.get("recid")) is None:
         raise BadRecord("it has no 'recid', after which its dataset is named")
     if (number := whole_number(found)) is not None:
@@ -178,7 +178,9 @@ def _document(
         return named
     applied["no-true-names"] = []
     if _json_bytes(named := {**named, ADDED: _without(named.get(ADDED, {}), "paths")}) > DOCUMENT_BYTES_MAX:
-        raise BadRecord(f"it has more than {DOCUMENT_BYTES_MAX >> 20} MiB without its files, which no document holds")
+        raise BadRecord(
+            f"it has more than {DOCUMENT_BYTES_MAX >> 20} MiB without its files, which a document cannot store"
+        )
     return named
 
 
@@ -205,7 +207,7 @@ def _json_bytes(value: Any) -> int:
         return len(text.encode())
     except ValueError as error:
         raise BadRecord(
-            r"it has \u0000, half a surrogate pair or an infinite number, which no document holds"
+            "it has \\u0000, half a surrogate pair or an infinite number, which a document cannot store"
         ) from error
 
 

@@ -46,7 +46,7 @@ class Places:
             if address.path.startswith(prefix):
                 return ImportedReplica(name, address.path[len(prefix) :])
         if not self._may_add:
-            raise ValueError(f"does not lie at the RSE {', '.join(self._names)}; check --storage and --rse")
+            raise ValueError(f"is not stored at the RSE {', '.join(self._names)}; check --storage and --rse")
         self.added.append(rse := rse_at([address._replace(path="")]))
         self._learn(rse.name, rse.protocols)
         return ImportedReplica(rse.name, address.path)

@@ -56,9 +56,11 @@ def records_in(path: Path) -> list[Any]:
     except OSError as error:
         raise UnreadableFile(f"it cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise UnreadableFile(f"byte {error.start} is no text in {error.encoding}; save it as UTF-8") from error
+        raise UnreadableFile(f"byte {error.start} is not valid {error.encoding}; save it as UTF-8") from error
     except json.JSONDecodeError as error:
-        raise UnreadableFile(f"it is no JSON in line {error.lineno}, column {error.colno}: {error.msg}") from error
+        raise UnreadableFile(
+            f"it is not valid JSON in line {error.lineno}, column {error.colno}: {error.msg}"
+        ) from error
     except RecursionError as error:
         raise UnreadableFile("it is nested too deeply") from error
     except ValueError as error:
@@ -94,12 +96,12 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs) and any(found[key] != value for key, value in pairs):
         key, _ = Counter(key for key, _ in pairs).most_common(1)[0]
-        raise UnreadableFile(f"the key {key!r} stands twice in one object; keep one")
+        raise UnreadableFile(f"the key {key!r} occurs twice in one object; keep one")
     return found
 
 
 def _no_number(word: str) -> NoReturn:
-    raise UnreadableFile(f"{word} is no value of JSON; write null, or put it in quotation marks")
+    raise UnreadableFile(f"{word} is not a JSON value; write null, or put it in quotation marks")
 
 
 def _unwrapped(value: Any) -> Iterator[Any]:

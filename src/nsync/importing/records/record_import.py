@@ -170,12 +170,14 @@ class RecordImport:
         if not candidates:
             self._dialogue.warn("--expand-indexes matches nothing: no published record waits for its indexes")
         if agreed:
-            self._dialogue.note(f"In all {size(all_bytes)}. The rules of mirrors copy new files past any budget.")
+            self._dialogue.note(
+                f"In all {size(all_bytes)}. The rules of mirrors copy new files even if that exceeds their budgets."
+            )
         if self._options.dry_run:
             return agreed
         if is_mirrored:
             self._dialogue.confirm("Have the operators of these mirrors agreed?")
-        elif agreed and self._dialogue.offer("There may be mirrors that have shared no copy. Go on?") is False:
+        elif agreed and self._dialogue.offer("There may be mirrors that have shared no copy. Continue?") is False:
             raise ConfigError("nothing is imported")
         return agreed
 

@@ -82,7 +82,7 @@ class RucioCalls:
         except SourceError as error:
             raise SourceUnreachable(f"{url} cannot be read: {error}") from error
         if not isinstance(found, dict) or not re.match(r"\d", str(found.get("version"))):
-            raise ConfigError(f"{url} is no Rucio server; give the rucio_host of its clients")
+            raise ConfigError(f"{url} is not a Rucio server; give the rucio_host of its clients")
         self.release = str(found["version"])
 
     # ---- DIDs
@@ -149,7 +149,7 @@ class RucioCalls:
                 ) from error
             raise
         if did_of(found) != did:
-            raise UnfitData(f"the source's server takes this name in a URL for {did_of(found)}")
+            raise UnfitData(f"the source's server interprets this name in a URL as {did_of(found)}")
         return int(found["length"] or 0), int(found["bytes"] or 0)
 
     def children(self, did: Did, ever: bool = False) -> set[Did]:
@@ -182,7 +182,7 @@ class RucioCalls:
         except SourceError as error:
             if isinstance(error, SourceRefusal) and error.kind == "UnsupportedMetadataPlugin":
                 return {}
-            raise SourceError(f"{error}; if the source keeps no JSON metadata, give --metadata columns") from error
+            raise SourceError(f"{error}; if the source stores no JSON metadata, give --metadata columns") from error
 
     def json_keys_of_many(self, dids: Sequence[Did]) -> dict[Did, Mapping[str, Any]]:
         """Returns the same for several DIDs, in one request where the source can."""

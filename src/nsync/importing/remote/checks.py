@@ -21,7 +21,7 @@ def waiting(subject: Subject) -> Iterator[Fault]:
     for source in subject.cached(sources):
         if source.waits:
             text = (
-                f"source {source.name}: the removal of {source.waiting} waits for your consent (it has {source.holds})"
+                f"source {source.name}: the removal of {source.waiting} waits for your approval (it has {source.holds})"
             )
             yield Fault(text, f"nsync import source approve {source.name}")
 
@@ -35,9 +35,9 @@ def stale(subject: Subject) -> Iterator[Fault]:
     """Finds the sources that should be followed and are not, and the imports that were stopped."""
     for source in subject.cached(sources):
         if not source.runs(subject.now_ms) and (source.every_s is not None or (source.pass_ms and not source.problem)):
-            what = "its import was stopped" if source.every_s is None else "nothing follows it any more"
+            what = "its import was stopped" if source.every_s is None else "no running import follows it any more"
             way = f"run 'nsync import rucio' for it again, or 'nsync import source forget {source.name}'"
             yield Fault(f"source {source.name}: {what}, and {source.said_age(subject.now_ms)}; {way}")
         elif source.every_s is not None and (source.age_s(subject.now_ms) or 0) > STALE_S + 2 * source.every_s:
-            way = "" if source.problem or source.waits else "; raise --rate, or narrow the choice"
+            way = "" if source.problem or source.waits else "; raise --rate, or narrow the selection"
             yield Fault(f"source {source.name}: {source.said_age(subject.now_ms)}{way}")

@@ -63,7 +63,7 @@ class LocalScopes:
                 ours = organisation.scopes if organisation is not None and organisation.scopes else ("PREFIX",)
                 raise UnfitData(
                     f"the scope {name} does not begin with a prefix of your organisation ({', '.join(ours)}); add"
-                    f" --prefix {ours[0]} or --rename {scope}=SCOPE, or narrow the choice with --scope"
+                    f" --prefix {ours[0]} or --rename {scope}=SCOPE, or narrow the selection with --scope"
                 )
             if (other := self._sources.setdefault(name, scope)) != scope:
                 raise UnfitData(f"the scopes {other} and {scope} would both be {name} here; add --rename {scope}=SCOPE")

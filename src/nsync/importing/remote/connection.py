@@ -158,9 +158,9 @@ class SourceConnection:
                         raise self._error(response, path)
                 refused = token
         except requests.RequestException as error:
-            text = f"no whole answer to {path}: {net.cause_text(error)}"
+            text = f"incomplete answer to {path}: {net.cause_text(error)}"
             if isinstance(error, requests.exceptions.SSLError):
-                text += "; if the source has an authority of its own, give --ca, or set X509_CERT_DIR"
+                text += "; if the source has its own CA, give --ca, or set X509_CERT_DIR"
             raise UnsureAnswer(text) from error
         finally:
             self._free.put(session)
@@ -238,7 +238,7 @@ def _header(text: str) -> bytes:
     except UnicodeError:
         raw = b""
     if not raw or not text.isprintable() or text != text.strip():
-        raise ConfigError("the user or the password has a character that Rucio's login cannot take; type it again")
+        raise ConfigError("the user or the password has a character that Rucio's login does not accept; type it again")
     return raw
 
 
@@ -253,7 +253,7 @@ def _parsed(text: bytes | bytearray, path: str, keys: set[str]) -> Any:
     try:
         found = json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise UnsureAnswer(f"the answer to {path} is no whole JSON") from error
+        raise UnsureAnswer(f"the answer to {path} is not complete JSON") from error
     if keys and not (isinstance(found, dict) and found.keys() >= keys):
         raise UnsureAnswer(f"the answer to {path} is not Rucio's: it should have {', '.join(sorted(keys))}")
     return found

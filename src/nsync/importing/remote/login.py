@@ -48,7 +48,7 @@ def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> So
     if login.user is not None and login.password is None and login.password_file is None:
         raise ConfigError(f"the password of {login.user} is missing: give --password-file, or set $NSYNC_PASSWORD")
     if (login.key and not login.cert) or (login.password_file and not login.user):
-        raise ConfigError("--key belongs to --cert, and --password-file to --user")
+        raise ConfigError("--key needs --cert, and --password-file needs --user")
     if login.cert is not None:
         _check_certificate(login.cert, login.key)
     if given.ca is None:
@@ -67,7 +67,7 @@ def trusting(authorities: Path) -> ssl.SSLContext:
         else:
             context.load_verify_locations(cafile=authorities)
     except OSError as error:
-        raise ConfigError(f"{authorities} holds no certificate of an authority in PEM: {error}") from error
+        raise ConfigError(f"{authorities} holds no CA certificate in PEM format: {error}") from error
     return context
 
 
@@ -111,7 +111,7 @@ def _with_config(given: SourceLogin, url: str, path: Path) -> SourceLogin:
         parser.read_string(path.read_text(encoding="utf-8-sig"))
         client = {key: value for key, value in parser["client"].items() if value}
     except (OSError, ValueError, KeyError, configparser.Error) as error:  # its text may quote the password
-        cause = getattr(error, "strerror", None) or "it is no rucio.cfg with a section [client]"
+        cause = getattr(error, "strerror", None) or "it is not a rucio.cfg with a section [client]"
         raise ConfigError(f"{path} cannot be used: {cause}") from None
     if client.get("rucio_host", url).rstrip("/") != url:
         raise ConfigError(f"{path} is for {client['rucio_host']}, and not for {url}; give that address")

@@ -33,7 +33,7 @@ ASKED_MAX = 250
 """Limits the DIDs that one request of a plan names, so that several requests share the work."""
 FAILURES_MAX = 10
 """Limits the DIDs in a row about which the source gives no answer. Then the round ends."""
-MISCOUNTED = "its content does not agree with the source's count: it changes, or a list is cut"
+MISCOUNTED = "its content does not agree with the source's count: it is changing, or a list was truncated"
 
 T = TypeVar("T")
 
@@ -102,7 +102,7 @@ class Planner:
         self._prove()
         order = self._below((did for did in wanted if did in self._rows), self.failed)
         for did in candidates - order.keys() - self.failed.keys() - self.skipped.keys() - self._denied:
-            self.skipped[did] = "it is SUSPENDED at the source, or lies in open data that are not selected"
+            self.skipped[did] = "it is SUSPENDED at the source, or is part of open data that are not selected"
         content = {child for did in order for child in self._children.get(did, ())}
         return {did: self._planned(did, did in marked, did in content) for did in order}
 
@@ -174,7 +174,7 @@ class Planner:
         decided = {*stated, *self._below(set(stated) - drafts)}
         for did in marked & self._below(drafts).keys():
             if did in drafts or (did not in self._known and did not in decided):
-                self.skipped[did] = "it is a draft at the source, or lies in one"
+                self.skipped[did] = "it is a draft at the source, or is part of one"
         hidden = drafts | {did for did in stated if self._states[did] == SUSPENDED and did not in self._known}
         for did in marked - decided:
             if other := next((child for child in self._below([did]) if child in hidden), None):
@@ -238,7 +238,7 @@ class Planner:
         def ask() -> tuple[Did, ...]:
             found = self._calls.children(did)
             if found != self._calls.children(did):  # the sums of `_prove` do not show a child without files
-                raise UnsureAnswer("two lists of its content differ: it changes, or a list is cut")
+                raise UnsureAnswer("two lists of its content differ: it is changing, or a list was truncated")
             lacking = set(self._known[did].children if did in self._known else ()) - found
             if lacking and (lacking := lacking - self._calls.children(did, ever=True)):
                 for some in _parts(sorted(lacking)):

@@ -213,7 +213,9 @@ class SourceReader:
             if counted != [(total.files, total.bytes) for total in loose.values()] or self._listed(those, len) != [
                 *loose.values()
             ]:
-                raise UnsureAnswer("its files do not agree with the source's count: it changes, or a list is cut")
+                raise UnsureAnswer(
+                    "its files do not agree with the source's count: it is changing, or a list was truncated"
+                )
         return found
 
     def _listed(self, batch: Sequence[PlannedDid], keep: Callable[[list[_Listed]], object]) -> list[_FileSums]:

@@ -242,7 +242,7 @@ def approve(database: RucioDatabase, name: str, dialogue: Dialogue) -> SourceRec
     with database.engine.connect() as connection:
         record = _named(connection, name)
     if not any(record.waiting):
-        raise ConfigError(f"no removal of {name} waits for consent")
+        raise ConfigError(f"no removal of {name} waits for approval")
     dialogue.confirm(f"Remove {record.waiting} here and at all members, of {record.holds}?")
     with database.engine.begin() as connection:
         tables.change(connection, name, approved=record.waiting)

@@ -306,7 +306,7 @@ class ImportRound:
     def _leave(self, planned: PlannedDid, result: str, reason: str, is_read: bool = True) -> None:
         """Leaves a DID as it is. Without a reason it is nothing of this source, such as open data
         of another VO."""
-        row = self._row(planned)._replace(stamp=planned.stamp, problem=reason or "it is no open data")
+        row = self._row(planned)._replace(stamp=planned.stamp, problem=reason or "it is not open data")
         if reason:
             self._report.add(ImportOutcome(row.did, result, notes=((result, reason),)))
         if row.source_scope == planned.did.scope:
@@ -328,8 +328,8 @@ class ImportRound:
             with suppress(SourceError, UnfitData, KeyError):
                 keys = {*self._calls.rows([did])[did].columns, *self._calls.json_keys(did)} - {"guid", "events"}
                 if keys:
-                    text = f"files have metadata that are not taken, such as {min(keys)} of {did}"
-                    self._report.warnings.append(f"{text}; --metadata all takes them")
+                    text = f"files have metadata that are not imported, such as {min(keys)} of {did}"
+                    self._report.warnings.append(f"{text}; --metadata all imports them")
 
     # ---- removing
 

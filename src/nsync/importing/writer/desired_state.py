@@ -92,7 +92,7 @@ class WishMaker:
         rows, path = self._tx.rows, replica.path.lstrip("/")
         rse = rows.rse_of(Rse(self._tx.me.name, replica.rse))
         if rse is None:
-            raise ItemRefused("rse", f"{did} lies at {replica.rse!r}, which is no RSE of this instance; add it first")
+            raise ItemRefused("rse", f"{did} is at {replica.rse!r}, which is not an RSE of this instance; add it first")
         if not (fields.is_text(path, fields.PATH_CHARS_MAX) and _is_unicode(path) and is_path_below(path)):
             raise ItemRefused("path", f"{did} has the path {fields.show(path)}, which names no file below {rse.name}")
         if rse.deterministic and path != (computed := rows.path_rule(rse).path(did.scope, did.name, None)):
@@ -110,7 +110,7 @@ class WishMaker:
                 raise ItemRefused("scope", f"scope {did.scope!r} would never be shared, {self._prefixes}")
             self._own_scopes.add(did.scope)
         is_text = fields.is_text(did.name, fields.NAME_CHARS_MAX) and _is_unicode(did.name)
-        wrong = name_problem("name", did.name) or (None if is_text else f"name {did.name!r} is no plain text")
+        wrong = name_problem("name", did.name) or (None if is_text else f"name {did.name!r} is not plain text")
         if wrong is not None:
             raise ItemRefused("name", f"{wrong}; rename it at the source, or let this Rucio's schema allow it")
 
@@ -168,7 +168,7 @@ def _column(key: str, value: Any) -> Any:
     if key not in ("guid", "events"):
         wrong = metadata.metadata_problem(DidEntry(Identity(fields.FILE), "", None, None, None, meta=((key, value),)))
         if wrong is not None or not _is_unicode(str(value)):
-            raise ValueError(wrong or "it is no plain text")
+            raise ValueError(wrong or "it is not plain text")
     return value
 
 
@@ -176,9 +176,9 @@ def _json(value: Any) -> str:
     try:
         text = written(value)
     except (TypeError, RecursionError) as error:
-        raise ValueError(f"it is no JSON ({error})") from error
+        raise ValueError(f"it is not valid JSON ({error})") from error
     if ("\\u0000" in text or not text.isascii()) and _NOT_IN_JSONB.search(text):
-        raise ValueError("PostgreSQL cannot hold one of its characters")
+        raise ValueError("PostgreSQL cannot store one of its characters")
     return metadata.normal_json(text)
 
 
@@ -200,7 +200,10 @@ def _open_data(given: OpenDataValues, report: ItemReport) -> Values:
     if given.record_id is None:
         return found
     if not release.keeps_record_ids():
-        report.note("record-id", f"its record id was left out: Rucio {release.installed()} has none, 39 has")
+        report.note(
+            "record-id",
+            f"its record id was left out: Rucio {release.installed()} has no record ids, which need Rucio 39",
+        )
     elif not 0 <= given.record_id <= RECORD_MAX:
         report.note("record-id", f"its record id {given.record_id} was left out: Rucio holds 0 to {RECORD_MAX}")
     else:

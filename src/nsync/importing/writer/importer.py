@@ -65,7 +65,7 @@ class Importer:
     def __init__(self, database: RucioDatabase, source: str, account: str = "root", dry_run: bool = False) -> None:
         if database.engine.dialect.name != "postgresql":
             raise ConfigError(
-                "this Rucio runs on SQLite, where it cannot hold documents or JSON metadata; import into one on"
+                "this Rucio runs on SQLite, where it cannot store documents or JSON metadata; import into one on"
                 " PostgreSQL, such as a sidecar"
             )
         if not fields.is_text(source, fields.TEXT_CHARS_MAX):

@@ -126,7 +126,7 @@ class Pruner:
                 else:
                     del updates[case.did, item]  # the stored part is right as it is
                 if case.did in held and self._reports[item].result != UNCHANGED:
-                    self._reports[item].count("file", f"kept for {held[case.did]}", ChangeKind.RETAINED)
+                    self._reports[item].count("file", f"retained for {held[case.did]}", ChangeKind.RETAINED)
         self._writer.parts.write(updates)
 
     def _held(self, cases: Sequence[ImportCase]) -> dict[Did, str]:
@@ -168,8 +168,8 @@ class Pruner:
                 if self._session.execute(_ADDED, values).first() or any(row.id is None for row in parents):
                     held.add("attachments")
             if held:
-                why = f"the source has it no more, but {' and '.join(sorted(held))} of others hold it here"
-                report.refuse("held", f"{why}; it is not PUBLIC, and goes with the first import after they have gone")
+                why = f"the source no longer has it, but {' and '.join(sorted(held))} of others hold it here"
+                report.refuse("held", f"{why}; it is not PUBLIC, and the next import removes it once they are gone")
             else:
                 links.update(
                     {(case.did, row.id): Attachment(Did(external(row.scope), row.name), case.did) for row in parents}

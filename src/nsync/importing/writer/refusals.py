@@ -68,7 +68,7 @@ class Refusals:
             raise ItemRefused("lost", f"{did} is LOST in this Rucio; restore it there, or take it out at the source")
         if shared is not None and not shared.agrees(wanted):
             why = f"{did} is a {wanted} at the source, and was shared as a {shared}"
-            raise ItemRefused("content", f"{why}; a shared name keeps its content for ever, so {RENAME}")
+            raise ItemRefused("content", f"{why}; the content of a shared name can never change, so {RENAME}")
         if case.row is None or did in self.corrected or is_same(case.row.identity, wanted):
             return
         if not (case.row.identity.agrees(wanted) and report.id in case.parts):

@@ -44,7 +44,7 @@ def job(engine: Engine, threads: JobThreads) -> Job:
             pass
         return pause
 
-    on_error = ErrorPolicy("Rucio's queues are not emptied, until this is over", pause)
+    on_error = ErrorPolicy("Rucio's queues cannot be emptied at present", pause)
     first_pause = partial(asyncio.sleep, EMPTY_EVERY_S)  # the node has emptied them at its start
     return Job(step, on_error, begins_after=first_pause, once=step, repeats_in_run_once=True)
 

@@ -67,7 +67,8 @@ async def serving(where: ReadersPort, is_proxied: bool) -> AsyncIterator[None]:
             await listener.start(where.host, where.port, where.tls)
         except OSError as error:
             raise ConfigError(
-                f"[nsync] {READERS_LISTEN} = {where.host}:{where.port}: {error.strerror}; does a node run here already?"
+                f"[nsync] {READERS_LISTEN} = {where.host}:{where.port}: {error.strerror}; is a node running here"
+                " already?"
             ) from error
         LOG.info("readers are answered on %s:%d", where.host, where.port)
         yield

@@ -57,8 +57,8 @@ def _too_few_orphaned(subject: Subject, wanted: int) -> Iterator[Fault]:
             did = quote(str(dataset.did))
             yield Fault(
                 f"{dataset.did} has {copies_of(dataset.copies)}{_where(dataset)}, and should have {wanted}; its home"
-                f" {home} {absence}. To do: keep and verify the files here, and ask a member that has a grant of"
-                f" replica to run: nsync mirror add {did} --rse RSE",
+                f" {home} {absence}. To do: keep and verify the files here, and ask a member that has a replica grant"
+                f" to run: nsync mirror add {did} --rse RSE",
                 f"nsync copies {did}",
             )
         if more := sum(1 for _ in rare):
@@ -139,7 +139,10 @@ def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
         lacks = f"{holder.organisation} lacks {dataset.files - holder.files} of {counted(dataset.files, 'file')}"
         if holder.bad_files:
             there = "" if holder.organisation == me else " there"
-            return f"{lacks}, since its check found bad ones; 'nsync verify'{there} says whether Rucio can replace them"
+            return (
+                f"{lacks}, since its verification found bad ones; 'nsync verify'{there} says whether Rucio can replace"
+                " them"
+            )
         if holder.organisation == me:
             return f"{lacks} at shared RSEs that can be read; bring them there with a rule, or end a downtime"
         return f"{lacks}; if it mirrors them, 'nsync mirror list' there shows the progress"

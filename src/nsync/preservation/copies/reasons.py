@@ -12,12 +12,12 @@ REASONS = {
     holds.ENDING: "their holder is ending the rule",
     holds.UNLOCKED: "some have no rule, so the reaper may delete them",
     CACHE: "the RSE is a cache",
-    NO_GRANT: "their holder has no grant of replica",
-    holds.UNCONFIRMED: "some came back from a backup or a log, and their holder has not found the bytes yet",
-    holds.NOT_HELD: "their holder has not said that it holds them again",
-    SILENT: "their holder has not been heard for too long",
+    NO_GRANT: "their holder has no replica grant",
+    holds.UNCONFIRMED: "some were restored from a backup or a log, and their holder has not found the bytes yet",
+    holds.NOT_HELD: "their holder has not reported that it holds them again",
+    SILENT: "their holder has been silent for too long",
     LEFT: "their holder has left the federation, or is retired",
-    FOUND_BAD: "a check has found them bad",
+    FOUND_BAD: "a verification has found them bad",
 }
 """Each text follows "these files do not count:". Readers try replicas in this order."""
 

@@ -137,9 +137,9 @@ def _of_did(tx: RucioTransaction, did: Did) -> list[NamedData]:
     if located is None:
         raise ConfigError(_why_not_found(tx, did))
     if located.state != fields.PUBLIC:
-        why = "not PUBLIC, and lies in nothing that is PUBLIC in this Rucio"
+        why = "not PUBLIC, and is in nothing that is PUBLIC in this Rucio"
         if located.state == fields.SUSPENDED:
-            why = "SUSPENDED, or lies only in SUSPENDED data"
+            why = "SUSPENDED, or is only in SUSPENDED data"
         raise ConfigError(f"{did} is {why}; name public data, which 'nsync did list --state public' shows")
     if located.did_type != fields.FILE or located.is_record:
         return [NamedData(did, located.did_type)]
@@ -151,7 +151,7 @@ def _why_not_found(tx: RucioTransaction, did: Did) -> str:
         return f"{did} is shared, but it is parked or missing in this Rucio; 'nsync did status {did}' says why"
     return (
         names.no_did(tx.connection, tx.charter, did)
-        or f"{did} is not shared, so it is no public data; 'nsync did status {did}' says why"
+        or f"{did} is not shared, so it is not public data; 'nsync did status {did}' says why"
     )
 
 

@@ -68,7 +68,7 @@ class Doubts:
         here = self._subject.summary
         if not here.runs:
             seen = "" if here.seen_s is None else f" (last seen {age(here.seen_s)} ago)"
-            return Doubt(OLD, f"the node does not run{seen}; start it with 'nsync serve'")
+            return Doubt(OLD, f"the node is not running{seen}; start it with 'nsync serve'")
         if self._subject.schema_problem or self._subject.missing_triggers:
             return Doubt(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
         if self._captured is None:

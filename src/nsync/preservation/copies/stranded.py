@@ -45,9 +45,9 @@ def warn_of(
     staying = {instance.name for instance in member.instances if not instance.is_closed}.difference(leaving)
     if not staying:
         dialogue.note(
-            f"Consider a succession first, since a departure rules it out for ever. Once {member.name} has left, nobody"
-            " can correct or withdraw its data, or allow a new mirror. An heir can carry it on instead:"
-            f" 'nsync charter roots {member.name} --root KEY' (see docs/operator/ending.md)."
+            f"Consider a succession first, since a departure rules it out for ever. Once {member.name} has left,"
+            " nobody can correct or withdraw its data, or allow a new mirror. An heir can take it over instead: 'nsync"
+            f" charter roots {member.name} --root KEY' (see docs/operator/ending.md)."
         )
     lines, unsettled = [], 0
     for dataset, doubt in counts.datasets():
@@ -69,7 +69,7 @@ def warn_of(
     if unsettled:
         reasons.append(f"the copies of {counted(unsettled, 'dataset')} are not settled")
     if reasons:
-        dialogue.warn(f"cannot tell of all public data whether they have another copy: {'; '.join(reasons)}")
+        dialogue.warn(f"cannot tell whether all public data have another copy: {'; '.join(reasons)}")
 
 
 def _has_other_copy(dataset: PublicDataset, leaving: Collection[str]) -> bool:

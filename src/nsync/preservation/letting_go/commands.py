@@ -53,7 +53,7 @@ def remove_mirror(
 
     def confirm(loss: CopyLoss) -> None:
         deleted = counted(loss.files + loss.replaced, "file")
-        replaced = f", of which another RSE here keeps {loss.replaced}" if loss.replaced else ""
+        replaced = f", of which another RSE here holds {loss.replaced}" if loss.replaced else ""
         dialogue.note(f"mirror {name} has {taken}. The reaper may then delete {deleted} here{replaced}")
         if loss.last or loss.second:
             dialogue.warn(risk(loss))

@@ -82,7 +82,7 @@ class CopyGuard:
     def _look_again(self, first: RemainingCopies, announced_ms: int) -> RemainingCopies:
         heard: set[str] = set()
         if first.loss.files:
-            self._dialogue.note(f"telling {', '.join(sorted(first.instances))} that the copy here is ending")
+            self._dialogue.note(f"notifying {', '.join(sorted(first.instances))} that the copy here will be removed")
             self._await_signing(first.datasets)
             self.run.renew()
             heard = self._outside.exchange(first.instances, announced_ms)
@@ -111,7 +111,11 @@ class CopyGuard:
     def _require_allowed(self, loss: CopyLoss) -> None:
         if self._allowed.last_copies or not (loss.last or (loss.second and not self._allowed.second_copies)):
             return
-        option = "--last-copies to accept that they may be lost" if loss.last else "--second-copies to let them go"
+        option = (
+            "--last-copies to accept that they may be lost"
+            if loss.last
+            else "--second-copies to accept that only one copy remains"
+        )
         raise ConfigError(
             f"{self._refusal}: {risk(loss)}. Let another organisation mirror the data first, give them a rule of your"
             f" own without a lifetime ('rucio rule add'), or add {option}"
@@ -139,7 +143,7 @@ class CopyGuard:
             self.run.keep_alive()
             if not self._outside.let_node_work():
                 raise ConfigError(
-                    f"{self._refusal}: the node must tell the other holders first, and does not run; start it with"
+                    f"{self._refusal}: the node must tell the other holders first, and is not running; start it with"
                     " 'nsync serve'"
                 )
             if time.monotonic() > end_s:

@@ -157,7 +157,7 @@ class RemainingCopies:
             addresses = normal_addresses(other.copy.pfns)
             if other.rse.fact.instance == self._database.me.name:
                 is_held = MarkedReplica(search.did, other.rse.id) in protected and not is_cache(other.rse)
-                why = "" if is_held else "no lasting rule protects them"
+                why = "" if is_held else "no permanent rule protects them"
             else:
                 why = self._why_not_at(other, judged)
             if not why and not seen.isdisjoint(addresses):
@@ -178,10 +178,10 @@ class RemainingCopies:
             return REASONS[reason]
         home = self._database.charter.home(other.copy.did.scope)
         if not judged.datasets and (home is None or home.name != organisation_of(instance)):
-            return "they are in no shared dataset, so their holder may be letting them go unheard"
+            return "they are in no shared dataset, so their holder may be deleting them without notice"
         self.instances.add(instance)
         if self._heard is not None and instance not in self._heard:
-            return f"there was no exchange with the node of {instance}, so it may be letting them go too"
+            return f"there was no exchange with the node of {instance}, so it may be deleting them too"
         return ""
 
 

@@ -122,7 +122,7 @@ class MarkedRun:
         """Renews the lease. Raises ConfigError if the node has removed the marks."""
         with self._database.writing() as tx:
             if self._renewed_s is not None and named_values.read(tx.connection, _LEASE + self._id) is None:
-                raise ConfigError("nothing has changed: this command has stood still for too long; run it again")
+                raise ConfigError("nothing has changed: this command was stalled for too long; run it again")
             named_values.write(tx.connection, _LEASE + self._id, b"%d" % (wall_ms() + lease_ms))
         self._renewed_s = time.monotonic()
 

@@ -65,7 +65,7 @@ def _of_stuck(tx: RucioTransaction, rule: Row[Any]) -> RuleCause:
     is_empty = not rule.locks_ok_cnt + rule.locks_replicating_cnt + rule.locks_stuck_cnt
     if "quota" in (rule.error or "") or (is_empty and rule.state == RuleState.SUSPENDED and not rule.error):
         account = rule.account.external
-        text = f"the account {account} has not enough quota at {rule.rse_expression}"
+        text = f"the account {account} does not have enough quota at {rule.rse_expression}"
         return RuleCause("quota", text, f"run '{targets.more_quota(account)}'")
     text = f"its rule is {rule.state.name}: {_short(rule.error) or 'Rucio gives no reason'}"
     return RuleCause("stuck", text, f"see 'rucio rule show {rule.id}'")
@@ -92,7 +92,7 @@ def _idle(tx: RucioTransaction, daemons: tuple[str, ...], since: datetime, now: 
     alive = select(_BEATS.c.readable).where(_BEATS.c.updated_at > now - timedelta(seconds=ALIVE_S)).distinct()
     if any(daemon in (name or "") for name in tx.session.execute(alive).scalars() for daemon in daemons):
         return None
-    return RuleCause("no-daemon", f"no {' or '.join(daemons)} is at work", f"start the daemon rucio-{daemons[0]}")
+    return RuleCause("no-daemon", f"no {' or '.join(daemons)} is running", f"start the daemon rucio-{daemons[0]}")
 
 
 def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:

@@ -97,7 +97,7 @@ class Mirroring:
         return Pause(rest_s=max(QUIET_S, REST_FACTOR * self._read_s), wait_s=0 if self._is_behind else LOOK_S)
 
     def _on_error(self, what: str) -> ErrorPolicy:
-        text = f"{what}: not brought up to date, and tried again later"
+        text = f"{what}: the update failed, and will be retried"
         return ErrorPolicy(text, Pause(QUIET_S, LOOK_S), logging.ERROR, self._plan_soon)
 
     def _plan_soon(self, _: Exception) -> None:

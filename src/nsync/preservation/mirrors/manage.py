@@ -48,7 +48,7 @@ STEM_CHARS_MAX = 48
 """How much of a DID a name takes that is made from it."""
 
 NO_NODE = MirrorProblem(
-    "node-down", "the node does not run, so later data get no rules", "start it with 'nsync serve'", is_note=True
+    "node-down", "the node is not running, so later data get no rules", "start it with 'nsync serve'", is_note=True
 )
 
 
@@ -151,8 +151,8 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
     rules that are missing. Raises ConfigError."""
     if is_sidecar():
         raise ConfigError(
-            "a sidecar has no storage and no daemons, so it mirrors nobody; add the mirror at an instance with a Rucio"
-            " of its own"
+            "a sidecar has no storage and no daemons, so it cannot mirror data; add the mirror at an instance with a"
+            " Rucio of its own"
         )
     database, shared_expression = host
     _await_listing(database)
@@ -246,13 +246,13 @@ def _mirror(tx: RucioTransaction, request: MirrorRequest) -> Mirror:
         if choice is None:
             raise ConfigError("say what to mirror: DIDs or DOIs, --organisation, --scope, --filter or --rare")
         if request.rse_expression is None:
-            raise ConfigError("say where to keep the copies: --rse takes an RSE, or an expression")
+            raise ConfigError("say where to store the copies: --rse takes an RSE, or an expression")
         mirror = Mirror(request.name or _free_name(choice, known), choice, request.rse_expression)
     if mirror.is_ending:
         raise ConfigError(f"mirror {mirror.name} is being removed; run 'nsync mirror remove {mirror.name}' first")
     if mirror.is_left_behind:
         raise ConfigError(
-            f"mirror {mirror.name} only keeps the rules from before a move; change the one that has moved"
+            f"mirror {mirror.name} only holds the rules from before a move; change the one that has moved"
         )
     given = {key: getattr(request, key) for key in ("rse_expression", "account", "activity", "is_rare_first")}
     mirror = mirror._replace(**{key: value for key, value in given.items() if value is not None})
@@ -326,7 +326,7 @@ def _refused(tx: RucioTransaction, planned: MirrorPlan) -> Counter[MirrorProblem
 
 
 def _tell_of_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialogue) -> None:
-    left_out = selection.parts_left_out(tx, selection.resolve(tx, request.data), "add --with-parts to take them")
+    left_out = selection.parts_left_out(tx, selection.resolve(tx, request.data), "add --with-parts to include them")
     if left_out and not request.with_parts:
         dialogue.warn(*left_out)
     if request.with_parts and not left_out:
@@ -347,7 +347,7 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
             f" --account, or run '{command}'"
         )
     if mirror.choice.dids and not planned.after and not is_unlisted:
-        raise ConfigError(f"no public dataset belongs to {mirror.choice}; leave out what narrows it")
+        raise ConfigError(f"no public dataset belongs to {mirror.choice}; widen the selection")
     refused = _refused(tx, planned)
     dialogue.note(f"mirror {mirror.name}: {mirror.choice}")
     dialogue.note(f"  to copy:  {amount}, to {', '.join(rse.name for rse in rses)}, by rules of {mirror.account}")
@@ -361,7 +361,7 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     elif not mirror.choice.dids:
         dialogue.note("  budget:   none, so all later data are copied too")
     if is_unlisted:
-        dialogue.warn("the node has not looked into all new containers yet, so there may be more; see 'nsync status'")
+        dialogue.warn("the node has not scanned all new containers yet, so there may be more; see 'nsync status'")
     elif not planned.after:
         dialogue.warn("no public data match now, so only later ones are copied; check it with 'nsync query'")
     for problem, count in refused.items():

@@ -105,7 +105,7 @@ def amounts(tx: RucioTransaction, mirror: Mirror) -> MirrorAmounts:
 def problems(tx: RucioTransaction, mirror: Mirror, now: datetime) -> list[MirrorProblem]:
     """Returns what holds a mirror up, and what it does not copy. `now` is in UTC."""
     if mirror.is_ending:
-        return [MirrorProblem("ending", "its removal has not ended", f"run 'nsync mirror remove {mirror.name}'")]
+        return [MirrorProblem("ending", "its removal has not finished", f"run 'nsync mirror remove {mirror.name}'")]
     if mirror.is_left_behind:
         return [*_held_up(tx, mirror, now), _of_move(tx, mirror)]
     return [*_held_up(tx, mirror, now), *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror)]
@@ -115,7 +115,7 @@ def short_datasets(tx: RucioTransaction, rows: Iterable[MirroredDataset]) -> lis
     """Reports the datasets that lack their data at their home, and so in each copy (R7.19)."""
     short = comparisons.short_records(tx.connection)
     sentences = [short[row.did] for row in rows if row.did in short]
-    fix = "the copy lacks the same. When the home adds the files, the rule copies them, whatever the budget is"
+    fix = "the copy lacks the same files. When the home adds the files, the rule copies them, whatever the budget is"
     return [MirrorProblem("incomplete", some_of(sentences, 1), fix)] if sentences else []
 
 
@@ -134,8 +134,8 @@ def unconfirmed(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
     if not replica_marks.has_unconfirmed(tx.connection):
         return []
     count = tx.connection.execute(_UNCONFIRMED, {"mirror": mirror.name}).scalar_one()
-    found = f"the rows of {counted(count, 'file')} came back from a backup or a log, and the bytes may be gone"
-    return [MirrorProblem("unconfirmed", found, "'nsync verify' checks and repairs them")] if count else []
+    found = f"the rows of {counted(count, 'file')} were restored from a backup or a log, and the bytes may be gone"
+    return [MirrorProblem("unconfirmed", found, "'nsync verify' verifies and repairs them")] if count else []
 
 
 def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime) -> Iterator[MirrorProblem]:
@@ -173,7 +173,7 @@ def _of_budget(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
         return
     fix = f"raise it with 'nsync mirror add --name {mirror.name} --budget SIZE'"
     if (over := _sum(tx, mirror, IS_TAKEN).bytes - mirror.budget) > 0:
-        text = f"it takes {size(over)} more than its budget of {size(mirror.budget)}. Nothing is deleted or added"
+        text = f"it uses {size(over)} more than its budget of {size(mirror.budget)}. Nothing is deleted or added"
         yield MirrorProblem("over-budget", text, fix)
     if (left := _sum(tx, mirror, MIRRORED.state == LEFT_OUT)).datasets:
         text = f"the budget leaves out {_named(tx, mirror, MIRRORED.state == LEFT_OUT)} ({size(left.bytes)})"
@@ -185,7 +185,7 @@ def _of_move(tx: RucioTransaction, old: Mirror) -> MirrorProblem:
     removal = f"'nsync mirror remove {old.name}'"
     new = moves.moved_to(tx.connection, old)
     if new is None:
-        return MirrorProblem("left-behind", "it takes no more data", f"{removal} ends its rules", is_note=True)
+        return MirrorProblem("left-behind", "it copies no more data", f"{removal} ends its rules", is_note=True)
     there = schema.mirrored.alias().c
     is_same = (there.mirror == new.name) & (there.scope == MIRRORED.scope) & (there.name == MIRRORED.name)
     has_arrived = exists().where(is_same, RULES.c.id == there.rule_id, _IS_DONE).correlate(schema.mirrored)
@@ -194,7 +194,7 @@ def _of_move(tx: RucioTransaction, old: Mirror) -> MirrorProblem:
         fix = f"see 'nsync mirror list {new.name}'. Kept files and data that are not public do not move"
     else:
         text = f"mirror {new.name} has all these datasets at {new.rse_expression} now"
-        fix = f"check them with 'nsync verify'; then {removal} ends the old rules"
+        fix = f"verify them with 'nsync verify'; then {removal} ends the old rules"
     return MirrorProblem("left-behind", text, fix, is_note=True)
 
 
@@ -204,7 +204,7 @@ def _notes(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
     replaced = [row.rule_id for row in moves.moved_rules(tx, mirror)]
     is_moving = has_child.correlate(schema.mirrored) | MIRRORED.rule_id.in_(replaced)
     if named := _named(tx, mirror, is_moving):
-        fix = "the node takes the new rule as the mirror's when that has all files"
+        fix = "the mirror adopts the new rule when that rule has all files"
         yield MirrorProblem("moved", f"somebody has moved the rule for {named}", fix, is_note=True)
     if named := _named(tx, mirror, _IS_DELETED & IS_PUBLIC & ~is_moving):
         text = f"somebody has deleted the rule for {named}, and the node does not make it again"
@@ -213,12 +213,12 @@ def _notes(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
     ends = exists().where(RULES.c.id == MIRRORED.rule_id, has_end).correlate(schema.mirrored)
     if named := _named(tx, mirror, ends & ~is_moving):
         fix = f"when it has ended, {again} makes a new one"
-        yield MirrorProblem("expires", f"the rule for {named} has got a lifetime", fix, is_note=True)
+        yield MirrorProblem("expires", f"the rule for {named} was given a lifetime", fix, is_note=True)
     if named := _named(tx, mirror, _IS_RULED & ~IS_PUBLIC):
         text = f"not public any more: {named}. Any copies stay, and count against the budget"
         fix = (
-            "'nsync log' shows who changed it. 'nsync did release' lets withdrawn data go, and"
-            f" 'nsync mirror remove {mirror.name}' all copies"
+            "'nsync log' shows who changed it. 'nsync did release' releases kept files, and 'nsync mirror remove"
+            f" {mirror.name}' all copies"
         )
         yield MirrorProblem("not-public", text, fix, is_note=True)
 

@@ -120,7 +120,9 @@ def _denial(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Optio
         is_allowed, reason = False, str(error)
     if is_allowed:
         return None
-    denied = f"the permissions of this Rucio do not let {mirror.account} add a lasting rule at {mirror.rse_expression}"
+    denied = (
+        f"the permissions of this Rucio do not let {mirror.account} add a permanent rule at {mirror.rse_expression}"
+    )
     if reason:
         denied += f" ({' '.join(reason.split())})"
     return MirrorProblem("denied", denied, "name another owner with --account, or choose another RSE")

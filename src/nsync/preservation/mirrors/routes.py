@@ -99,7 +99,7 @@ class TransferRoutes:
             return None
         text = (
             f"the sources ({_names(sources)}) offer third-party copies by {' or '.join(sorted(offered))}, which"
-            f" {target.name} does not take"
+            f" {target.name} does not accept"
         )
         return MirrorProblem("no-protocol", text, f"add such a protocol to {target.name}, or choose another RSE")
 

@@ -32,7 +32,8 @@ def rses(tx: RucioTransaction, expression: str) -> list[LocalRse]:
         ids = shared_rses.matching(tx.session, expression)
     except ConfigError as error:
         raise ConfigError(
-            f"{expression!r} is no RSE expression; write the name of an RSE, or attributes as 'tier=1&type=DATADISK'"
+            f"{expression!r} is not an RSE expression; write the name of an RSE, or attributes as"
+            " 'tier=1&type=DATADISK'"
         ) from error
     every = sorted((rse for rse in tx.rows.all_rses() if not rse.deleted), key=lambda rse: rse.name)
     own = [rse.name for rse in every if rse.fact.instance == tx.me.name]

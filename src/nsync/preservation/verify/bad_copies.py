@@ -42,7 +42,7 @@ class BadCopy(NamedTuple):
     since_ms: int
     """Since when each check has found it bad."""
     standing: str = FOUND
-    why: str = "the check has not come to its repair; run 'nsync verify'"
+    why: str = "the verification has not repaired it yet; run 'nsync verify'"
     """From where it is repaired, or why it is not and what to do."""
     also_bad: tuple[tuple[str, str], ...] = ()
     """The instance and RSE of the replicas of others that were found bad too."""

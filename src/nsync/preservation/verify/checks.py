@@ -76,7 +76,7 @@ def unchecked_storage(subject: Subject) -> Iterator[Fault]:
     for rse_id, count, why in troubles:
         if (rse := rses.get(rse_id)) is not None and not rse.deleted and local_copies.never_asked(rse) is None:
             datasets = "1 dataset" if count == 1 else f"{count} datasets"
-            yield Fault(f"files of {datasets} at {rse.name} were not checked: {why}", f"nsync verify --rse {rse.name}")
+            yield Fault(f"files of {datasets} at {rse.name} were not verified: {why}", f"nsync verify --rse {rse.name}")
 
 
 def stopped_runs(subject: Subject) -> Iterator[Fault]:
@@ -87,7 +87,7 @@ def stopped_runs(subject: Subject) -> Iterator[Fault]:
         yield Fault(f"the repair has stopped with {count} bad files: {whys[rse_id]}")
     for run in progress.open_runs(subject.connection):
         if (silent_ms := subject.now_ms - run.seen_ms) > SILENT_MS:
-            yield Fault(f"'{run.command}' has stopped {age(silent_ms // 1000)} ago, before its end", run.command)
+            yield Fault(f"'{run.command}' stopped {age(silent_ms // 1000)} ago without finishing", run.command)
 
 
 def _read(subject: Subject, *standings: str) -> tuple[_Listed, bool]:
@@ -116,7 +116,7 @@ def _faults(subject: Subject, listed: Sequence[tuple[BadCopy, FileCopy]], is_cut
     more = len(listed) - len(named)
     if more or is_cut:
         counted = f"at least {more} more" if is_cut and more else str(more) + " more" if more else "many more"
-        yield Fault(f"{counted} files {words}; 'nsync verify' checks and lists them", things=more or 1, is_rest=True)
+        yield Fault(f"{counted} files {words}; 'nsync verify' verifies and lists them", things=more or 1, is_rest=True)
 
 
 def _transaction(subject: Subject) -> RucioTransaction:

@@ -59,7 +59,7 @@ def hold(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:
 def why_not_at(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> Optional[str]:
     """Says why Rucio would not bring a new copy to this RSE, and what to do; None if it would."""
     if is_sidecar():
-        return "a sidecar declares nothing and copies nothing"
+        return "a sidecar cannot declare files bad or copy them"
     # These two come first: the advice below would then be refused, or lead nowhere.
     if not _is_fetched_in_place(tx, bad, at):
         return (
@@ -90,7 +90,7 @@ def why_distrusted(tx: RucioTransaction, bad: FileCopy, source: LocalRse) -> Opt
     if owner and tx.catalogue.rulings.may(owner, bad.did.scope, bad.did.name, "replica").effective:
         return None
     grant = f"nsync grant add {source.fact.instance} {bad.did.scope} replica"
-    return f"its grant is revoked, and a checksum finds no forgery; if the home trusts it, it runs '{grant}'"
+    return f"its grant is revoked, and a checksum cannot detect a forgery; if the home trusts it, it runs '{grant}'"
 
 
 def why_not_from(tx: RucioTransaction, bad: FileCopy, at: LocalRse, source: LocalRse) -> Optional[str]:

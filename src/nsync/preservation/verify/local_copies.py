@@ -29,7 +29,7 @@ TAPE, CLOSED, VOLATILE = "tape", "closed", "volatile"
 NEVER_ASKED = {
     TAPE: "it is tape, from which nothing is recalled",
     CLOSED: "it is closed for reading",
-    VOLATILE: "it is volatile, so its files may go at any time",
+    VOLATILE: "it is volatile, so its files may be deleted at any time",
 }
 """Why the storage of an RSE is asked nothing."""
 

@@ -68,7 +68,7 @@ def scope_of(tx: RucioTransaction, wanted: VerifyRequest) -> VerifyScope:
     local = {rse.name: rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted}
     for name in wanted.rses:
         if name not in local:
-            raise ConfigError(f"{name!r} is no RSE of this instance; it has {choices(name, sorted(local))}")
+            raise ConfigError(f"{name!r} is not an RSE of this instance; it has {choices(name, sorted(local))}")
     held = not_public.datasets(tx)
     public, datasets = _typed(tx, wanted.names, held) if wanted.names else (_unlisted(tx), dict(held))
     datasets.update({dataset.did: dataset.did_type for dataset in selection.datasets(tx, public)})

@@ -154,11 +154,11 @@ def why_unmounted(path: Path, fstab: Path) -> Optional[str]:
     """Returns why the file system of an absent path seems not to be mounted; None if it is."""
     there = next(candidate for candidate in (path, *path.parents) if os.path.lexists(candidate))
     if not there.exists():
-        return f"the link {there} leads nowhere; is its file system mounted?"
+        return f"the link {there} is broken; is its file system mounted?"
     listed = _mount_points(fstab)
     for folder in (real := there.resolve(), *real.parents):
         if str(folder) in listed and not os.path.ismount(folder):
-            return f"{folder} is in {fstab}, and is not mounted"
+            return f"{folder} is in {fstab}, but is not mounted"
     return None
 
 
@@ -199,8 +199,8 @@ NO_SUCH_FILE = ".nsync-no-such-file"
 
 _ORDER = (RIGHT, DAMAGED, UNCHECKABLE, UNREADABLE, MISSING, DOWN, REFUSED)
 """Orders the outcomes of several protocols. The first counts: what one has is not missing."""
-_OFFLINE = "the storage has the file on no disk, and nothing is recalled from tape"
-_LOST = "the storage lists the file, and says that no working disk has it"
+_OFFLINE = "the storage does not have the file on disk, and nothing is recalled from tape"
+_LOST = "the storage lists the file, but reports that no working disk has it"
 _HTML = re.compile(rb"<(!doctype html|html|head|body|title)[\s>]", re.IGNORECASE)
 _TEXT = re.compile(r"text/.*|.*[/+](json|xml)")
 
@@ -275,7 +275,7 @@ class Examination:
             try:
                 facts = door.stat(pfn)
                 if facts.is_offline or facts.is_lost or self._doubt(facts):
-                    return self._found(UNCHECKABLE, "the right file is on no disk")
+                    return self._found(UNCHECKABLE, "the correct file is not on disk")
                 door.read_one_byte(pfn, self._wanted.size)
                 return self._found(RIGHT, "")
             except ReplicaFailed as error:
@@ -299,7 +299,7 @@ class Examination:
             if self._has(door, pfn):
                 self._check_honest(door, pfn)
                 why = str(error).removeprefix(f"{self._rse}: ")
-                return self._found(UNREADABLE, f"the storage lists the file, and does not send it: {why}")
+                return self._found(UNREADABLE, f"the storage lists the file, but does not send it: {why}")
             if not isinstance(error, FileAbsent):
                 raise
             return Probed(MISSING, self._method, str(error))
@@ -316,14 +316,14 @@ class Examination:
                 return self._found(UNCHECKABLE, f"{why}, and the file is not read from tape unless you ask")
             if facts.size == wanted.size:
                 door.read_one_byte(pfn, wanted.size)
-                return self._found(UNCHECKABLE, "its size is right, and Rucio has no checksum of it")
+                return self._found(UNCHECKABLE, "its size is right, but Rucio has no checksum of it")
         reading = self._read(door, pfn)
         if reading.size != wanted.size or reading.wrong:
             return self._confirm(door, pfn, reading)
         if not wanted.checksums:
             self._check_honest(door, pfn)
             if wanted.size:
-                return self._found(UNCHECKABLE, "its size is right, and Rucio has no checksum of it")
+                return self._found(UNCHECKABLE, "its size is right, but Rucio has no checksum of it")
         doubt = facts and self._doubt(facts)
         return self._found(RIGHT, f"its bytes are right, but {doubt}" if doubt else "")
 
@@ -332,16 +332,20 @@ class Examination:
         size, facts = self._wanted.size, self._facts(door, pfn)
         self._check_honest(door, pfn)
         if facts.is_encoded:
-            return self._found(UNCHECKABLE, "the file comes compressed; switch that off at the storage")
+            return self._found(UNCHECKABLE, "the file is sent compressed; disable compression at the storage")
         is_repeated = any(facts.checksums.get(name) == value for name, value in reading.wrong.items())
         if not is_repeated and reading.size != size and _is_page(reading, facts):
-            return self._found(UNCHECKABLE, f"a web page comes in place of the file; look at {without_signature(pfn)}")
+            return self._found(
+                UNCHECKABLE, f"the storage sends a web page in place of the file; look at {without_signature(pfn)}"
+            )
         if facts.size is None and reading.size != size:
-            return self._found(UNCHECKABLE, "the storage sends another number of bytes, and tells no size")
+            return self._found(UNCHECKABLE, "the storage sends the wrong number of bytes, and reports no size")
         if facts.size is not None and min(facts.size, size + 1) != reading.size:
-            return self._found(DOWN, f"the storage says that the file has {facts.size} bytes, and sends another number")
+            return self._found(
+                DOWN, f"the storage reports that the file has {facts.size} bytes, but sends a different number"
+            )
         if not is_repeated and self._read(door, pfn) != reading:
-            return self._found(DOWN, "the storage sends other bytes each time")
+            return self._found(DOWN, "the storage sends different bytes each time")
         if reading.size != size:
             return self._found(DAMAGED, f"it has {facts.size} bytes, and should have {size}")
         name, value = next(iter(reading.wrong.items()))
@@ -383,7 +387,7 @@ class Examination:
             door.stat(f"{pfn[: -len(NO_SUCH_FILE)] if _is_long(pfn) else pfn}{NO_SUCH_FILE}")
         except (FileAbsent, AccessRefused):
             return
-        raise StorageDown(f"{self._rse}: it gives an answer for any name, such as a page to log in; look at {pfn}")
+        raise StorageDown(f"{self._rse}: it gives an answer for any name, such as a login page; look at {pfn}")
 
     def _read(self, door: StorageDoor, pfn: str) -> _Reading:
         checksum, most, head = RunningChecksum(self._wanted), self._wanted.size + 1, b""
@@ -501,7 +505,7 @@ def _why_closed(pfn: str, is_own: bool) -> Optional[str]:
     """Returns why an address cannot be checked from this machine; None if it can."""
     scheme = scheme_of(pfn)
     if scheme == "file":
-        return None if is_own else "its protocol is file, which reaches no other organisation"
+        return None if is_own else "its protocol is file, which cannot reach another organisation"
     if scheme in https.SCHEMES | xrootd.SCHEMES:
         return why_unreadable(pfn)
-    return f"its protocol is {scheme or 'unknown'}, and only https, davs, root and file can be checked"
+    return f"its protocol is {scheme or 'unknown'}, and only https, davs, root and file can be verified"

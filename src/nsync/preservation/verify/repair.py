@@ -159,7 +159,7 @@ class Repairer:
         if why := repair_limits.why_too_early(bad, self._wanted, self._has_consent(at)):
             return why
         if bad.finding != checks.DAMAGED and not self.may_all_be_lost(at) and self._pool.fails_for_others(at, own):
-            return f"the other files that were tried at {at.name} fail too, so the storage may be out of order"
+            return f"the other files that were tried at {at.name} fail too, so the storage may be down"
         with self._database.quick_read() as tx:
             return repair_limits.why_too_much(tx.connection, self._wanted, own.bytes, bad.checked_ms)
 
@@ -183,7 +183,7 @@ class Repairer:
                 again = " and ".join(
                     f"'rucio rule update {rule_id} --boost-rule'" for rule_id in declare_bad.locking_rules(tx, own)
                 )
-                why = f"{good.rse.name} has a right copy; {good.obstacle or 'remove the cause'}, and run {again}"
+                why = f"{good.rse.name} has an intact copy; {good.obstacle or 'remove the cause'}, and run {again}"
                 if not declare_bad.why_distrusted(tx, own, good.rse):
                     why += f". {_by_hand(own, good.copy)}"
             after = before._replace(why=f"Rucio could not fetch it: {why}", checked_ms=self._now_ms())
@@ -211,8 +211,8 @@ class Repairer:
                 told.append(f"at {rse.name} it is {FINDINGS[answer.outcome]} too")
             elif (failure := answer or self._pool.halts.get(rse.id)) is not None:
                 told.append(failure.text)
-        none = f"no other copy was found right ({some_of(told)})" if told else "this Rucio knows no other copy"
-        return f"{none}; put a right file at {_address(own)} or make a right copy readable, and run 'nsync verify'"
+        none = f"no other intact copy was found ({some_of(told)})" if told else "this Rucio knows no other copy"
+        return f"{none}; put an intact file at {_address(own)} or make an intact copy readable, and run 'nsync verify'"
 
     def _store(self, own: FileCopy, bad: BadCopy, good: Optional[_Other], spoilt: list[_Other]) -> Optional[BadCopy]:
         try:
@@ -258,7 +258,7 @@ class Repairer:
                 if why is None:
                     repair_limits.note_declared(tx.connection, self._wanted, own.bytes, self._now_ms())
                     declare_bad.declare(tx, own, bad.finding)
-                    why = f"declared bad; Rucio fetches it again, and the copy at {good.rse.name} was right"
+                    why = f"declared bad; Rucio fetches it again, and the copy at {good.rse.name} was intact"
                     bad = bad._replace(standing=DECLARED)
                 bad = bad._replace(why=why)
             bad_copies.store(tx, own.rse_id, [bad])
@@ -270,18 +270,18 @@ def _why_not(tx: RucioTransaction, own: FileCopy, good: FileCopy, good_now: Opti
     rses = tx.rows.rses({own.rse_id, good.rse_id})
     at, source = rses[own.rse_id], rses[good.rse_id]
     if not good.is_like(good_now) or local_copies.never_asked(source) or local_copies.never_asked(at):
-        return f"the right copy at {source.name}, or one of the RSEs, has changed meanwhile; {AGAIN}"
+        return f"the intact copy at {source.name}, or one of the RSEs, has changed meanwhile; {AGAIN}"
     if other := local_copies.other_file_at(tx.session, own):
         return (
             f"{other} has the same address and other content, so a repair would overwrite that. If one corrects the"
             " other, import each record that has the old one with --allow-corrections, or release the kept file"
         )
     if why := declare_bad.why_distrusted(tx, own, source):
-        return f"{source.name} has a right copy, but {why}. Then run 'nsync verify'"
+        return f"{source.name} has an intact copy, but {why}. Then run 'nsync verify'"
     why = declare_bad.why_not_at(tx, own, at)
     if why is None and (obstacle := declare_bad.why_not_from(tx, own, at, source)) is not None:
         why = f"Rucio cannot copy from there: {obstacle}"
-    return why and f"{source.name} has a right copy, but {why}. {_by_hand(own, good)}"
+    return why and f"{source.name} has an intact copy, but {why}. {_by_hand(own, good)}"
 
 
 def _by_hand(own: FileCopy, good: FileCopy) -> str:

@@ -97,7 +97,7 @@ class Unchecked(NamedTuple):
     why: str
 
     def __str__(self) -> str:
-        return f"{self.files} {'file' if self.files == 1 else 'files'} at {self.rse} not checked: {self.why}"
+        return f"{self.files} {'file' if self.files == 1 else 'files'} at {self.rse} not verified: {self.why}"
 
 
 class VerifyReport(NamedTuple):

@@ -155,7 +155,7 @@ class Verification:
     def _begin(self) -> None:
         with self._database.reading() as tx:
             if not self._database.is_known(tx):
-                raise ConfigError(f"nothing is checked: {self._database.unknown_schema}")
+                raise ConfigError(f"nothing is verified: {self._database.unknown_schema}")
             for text in plan.parts_left_out(tx, self._wanted.names):
                 self._watcher.warn(text)
             plan.scope_of(tx, self._wanted)
@@ -168,7 +168,7 @@ class Verification:
             self._note_run(tx)
         if before is not None:
             since = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(before.began_ms // 1000))
-            self._watcher.note(f"Going on with the run that began at {since} UTC. --restart begins anew.")
+            self._watcher.note(f"Resuming the run that began at {since} UTC. --restart starts from the beginning.")
 
     def _note_run(self, tx: RucioTransaction) -> None:
         self._ticked_ms = self._now_ms()
@@ -282,9 +282,7 @@ class Verification:
             sums.add(job, shared.last_seen(job), pool.halts.get(job.rse.id))
         if self._wanted.names and not (self._wanted.is_continuous or jobs or sums.files or sums.unchecked):
             self._end()
-            raise ConfigError(
-                "nothing is checked, as no RSE that was asked for has a copy; 'nsync copies' shows who has"
-            )
+            raise ConfigError("nothing is verified, as no selected RSE has a copy; 'nsync copies' shows the holders")
         return sums
 
     def _do_jobs(self, jobs: list[VerifyJob], scan: Scan, pool: ProbePool, shared: SharedChecks) -> None:
@@ -370,7 +368,7 @@ class Verification:
                 pass
         except ConfigError as error:
             if not only_done:
-                self._watcher.warn(f"others are not told the results: {error}")
+                self._watcher.warn(f"the results were not published: {error}")
 
     @retried
     def _sign_some(self, after: Optional[Verified], only_done: bool) -> Optional[Verified]:

@@ -32,7 +32,7 @@ from nsync.rucio_bridge.tables.rse_rows import LocalRse
 AHEAD_PER_THREAD = 8
 """How many files wait for each thread behind the first page."""
 
-_CHANGED = "its replica was changed during the check; run 'nsync verify' again"
+_CHANGED = "its replica was changed during the verification; run 'nsync verify' again"
 
 
 _Answers = dict[Did, Optional[Probed]]
@@ -173,8 +173,8 @@ class Scan:
         options = "--read --yes" if self._wanted.by_reading else "--yes"
         self._stops[rse.id] = (
             f"{text}, such as {window.bad[0]}, which is more than {100 * self._wanted.bad_share:g} %, so they are not"
-            " declared bad. If the storage is in order and they are really lost, run"
-            f" 'nsync verify --rse {rse.name} {options}'"
+            f" declared bad. If the storage is healthy and they are really lost, run 'nsync verify --rse {rse.name}"
+            f" {options}'"
         )
 
     def _hold(self, rse: LocalRse, files: Sequence[Did], why: str) -> None:

@@ -178,7 +178,7 @@ def _text_of(mark: Row[Any]) -> str:
 def _waits_for(connection: Connection, transaction: int) -> str:
     if sessions := running_transactions.sessions_before(connection, transaction):
         return f": it waits for a transaction that is open in this database: {'; '.join(sessions)}"
-    return ": when the transactions that ran then have ended"
+    return ": when the transactions that were open at the time of the request have ended"
 
 
 def ended_ms(connection: Connection) -> Optional[bytes]:

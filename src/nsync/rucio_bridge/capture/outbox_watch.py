@@ -112,7 +112,9 @@ class Watch:
             except Exception as error:  # the node's poll goes on and finds the changes
                 if not self._failing:
                     LOG.warning(
-                        "changes of Rucio wake nobody, and are found by the poll, until this is over: %s", error
+                        "the node is not notified of changes in Rucio, and polls for them until notifications work"
+                        " again: %s",
+                        error,
                     )
                 self._failing = True
                 changed()
@@ -145,7 +147,7 @@ class Watch:
 
     def _works(self) -> None:
         if self._failing:
-            LOG.info("changes of Rucio wake the node again")
+            LOG.info("the node is notified of changes in Rucio again")
         self._failing = False
 
     async def _in_thread(self, job: Callable[[], T]) -> T:

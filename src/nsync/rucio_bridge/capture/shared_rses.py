@@ -141,8 +141,8 @@ def matching(session: Session, expression: str) -> dict[str, str]:
         if isinstance(error, InvalidRSEExpression) and _NONE_SELECTED in str(error):
             return {}
         raise ConfigError(
-            f"[nsync] rse_expression = {expression} is none that Rucio understands, so the shared RSEs stay"
-            f" the same: {' '.join(map(str, error.args))}"
+            f"[nsync] rse_expression = {expression} is not a valid RSE expression, so the shared RSEs stay the same:"
+            f" {' '.join(map(str, error.args))}"
         ) from error
     return {str(rse["id"]): str(rse["rse"]) for rse in found}
 

@@ -28,15 +28,15 @@ FIXES = {
     codes.WITHHELD: "'nsync did withheld' at {home} lists what is withheld, and what to do",
     codes.CONFLICT: "'nsync conflict list' shows what a merge rule has overruled, and who can change it",
     codes.LOST: (
-        "{home} reopens the dataset, attaches the files again if it or a mirror has them, and closes it; Rucio attaches"
-        " a LOST file only under a new name, or after its mark was ended in the database"
+        "{home} reopens the dataset, attaches the files again if it or a mirror has them, and closes it; Rucio"
+        " attaches a LOST file only under a new name, or after that mark is cleared in the database"
     ),
-    codes.PARKED: "'nsync conflict list' says why this Rucio cannot take it",
+    codes.PARKED: "'nsync conflict list' says why this Rucio cannot store it",
     codes.HIDDEN: "'nsync did unhide' shows it again",
     codes.REMOVED: "'nsync diff {scope} --repair --keep-local-keys' lists what is missing, and writes it again",
     codes.EDITED: "'nsync diff {scope} --repair --keep-local-keys' lists the differences, and undoes them",
     codes.TAKEN: "give the local DID another record id; the node then writes this one within 30 s",
-    codes.NO_JSON: "Rucio keeps JSON metadata and open-data documents only on PostgreSQL",
+    codes.NO_JSON: "Rucio stores JSON metadata and open-data documents only on PostgreSQL",
     codes.DIFFERS: "run 'nsync diff {scope}' at {home}; 'nsync bridge audit' there publishes what was missed",
     codes.SHORT: (
         "{home} imports the record again with --expand-indexes, adds the files, or corrects 'distribution' in its"
@@ -72,7 +72,7 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
         entry, rse = entries.get(replica), entries.get(replica.rse)
         if isinstance(entry, ReplicaEntry) and entry.state == fields.AVAILABLE and isinstance(rse, RseEntry):
             if replica.rse.instance in absent:
-                why = "has left" if absent[replica.rse.instance] == LEFT else "has not been heard for too long"
+                why = "has left" if absent[replica.rse.instance] == LEFT else "has been silent for too long"
                 fix = f"{replica.rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add'"
             elif DOWN not in rse.attributes:
                 return FIX_UNREADABLE_HERE
@@ -169,7 +169,7 @@ class Troubles:
             causes.add(codes.TAKEN, reason)
             wrong = [field for field in wrong if field != fields.RECORD]
         if lacks_json and any(map(is_json, wrong)):
-            causes.add(codes.NO_JSON, f"this Rucio cannot keep the JSON of {did}")
+            causes.add(codes.NO_JSON, f"this Rucio cannot store the JSON of {did}")
             wrong = [field for field in wrong if not is_json(field)]
         if wrong:
             self.add(

@@ -117,7 +117,7 @@ class _Inspection:
         self._find_parked_links()  # first, since a known cause saves the thorough pass
         stated = self.stated
         if stated is None:
-            text = f"{self.home} has not stated yet what it holds in it; with nsync 0.2.0 it never does"
+            text = f"{self.home} has not published a summary of its content yet (nsync 0.2.0 never does)"
             return Inspected(self._incomplete(held) or Verdict(NOT_COMPARED, UNSTATED, text, "", held.files))
         if stated.lacks:
             if not held.agrees(stated) or stated.lacks == codes.LOST:
@@ -179,7 +179,7 @@ class _Inspection:
             if self.rse_ids.isdisjoint(spread.available_at(self.archives)):
                 self._add_unreadable(Did(spread.scope, amount.example), amount.files)
         for did in sorted(self.spoilt.keys() & below.keys()):
-            text = f"checks have found every shared replica of {counted(self.spoilt[did], 'file')} of {did} bad"
+            text = f"verification has found every shared replica of {counted(self.spoilt[did], 'file')} of {did} bad"
             self.causes.add(codes.UNREADABLE, text, f"'nsync copies {did}' names them", self.spoilt[did])
         self._find_shortfalls({did: amount_in(below[did]) for did in below if types[did] == fields.DATASET})
         return added(digest.inventory for digest in digests)

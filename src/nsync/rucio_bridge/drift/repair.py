@@ -248,9 +248,9 @@ class Repair:
         right = {fact for fact in wanted if matches(target(entries.get(fact), rows.get(fact)), rows.get(fact))}
         kept = parked.reasons(self.session.connection(), wanted)
         self.left.update(
-            (fact, kept.get(fact, "its row cannot be made as the catalogue has it")) for fact in wanted - right
+            (fact, kept.get(fact, "its row cannot be made to match the catalogue")) for fact in wanted - right
         )
-        LOG.info("%d facts that drifted are as the catalogue has them again; %d are left", len(right), len(self.left))
+        LOG.info("%d facts that drifted match the catalogue again; %d are left", len(right), len(self.left))
         return right
 
     # ---- leaves

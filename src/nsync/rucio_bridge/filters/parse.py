@@ -137,7 +137,7 @@ def parse_arguments(arguments: Mapping[str, str]) -> Groups:
         if inner.startswith(", ", end):
             end += len(", ")
     if end != len(inner):
-        raise DIDFilterSyntaxError("the filter is no list of conditions")
+        raise DIDFilterSyntaxError("the filter is not a list of conditions")
     return _checked(groups)
 
 
@@ -150,7 +150,7 @@ def _conditions(parts: list[str]) -> Iterator[Condition]:
         yield _condition(*parts[2:])
     elif parts != [""]:
         raise DIDFilterSyntaxError(
-            f"{''.join(parts)[:80]!r} is no condition; write KEY=VALUE, or use != < <= > >=, or LOW<KEY<HIGH,"
+            f"{''.join(parts)[:80]!r} is not a valid condition; write KEY=VALUE, or use != < <= > >=, or LOW<KEY<HIGH,"
             " and put a value in quotes if it has one of , ; = < >"
         )
 
@@ -162,9 +162,9 @@ def _condition(key: str, operator: str, value: str) -> Condition:
         key, operator = (name, _SUFFIXES[suffix]) if name and suffix in _SUFFIXES else (key, "=")
     condition = Condition(_unquoted(key), operator, _unquoted(value), _QUOTED.fullmatch(value) is not None)
     if re.search("[\0\ud800-\udfff]", key + value):
-        raise DIDFilterSyntaxError("the filter has a character that no key or value has")
+        raise DIDFilterSyntaxError("the filter has a character that is not allowed in a key or value")
     if condition.pattern is not None and operator in _MIRRORED:
-        raise DIDFilterSyntaxError(f"{value[:80]!r} has a wildcard, so it goes only with = or !=")
+        raise DIDFilterSyntaxError(f"{value[:80]!r} has a wildcard, so it works only with = or !=")
     return condition
 
 

@@ -131,7 +131,7 @@ def _meets(condition: Condition, keys: _KeySources) -> _Test:
     none that lacks a JSON key, and `*` alone finds every DID."""
     key, is_denied = condition.key, condition.operator == "!="
     if key in _REFUSED:
-        raise DIDFilterSyntaxError(f"{key} is no filter; {_REFUSED[key]}")
+        raise DIDFilterSyntaxError(f"{key} is not a valid filter; {_REFUSED[key]}")
     if condition.pattern == "*":
         return true()
     asked = condition._replace(operator="=") if is_denied else condition
@@ -161,13 +161,17 @@ def _column_meets(column: ColumnElement[Any], condition: Condition) -> _Test:
     flag = {"1": True, "0": False}.get(condition.text, condition.flag)
     if kind is bool and flag is not None and condition.operator == "=":
         return column == (true() if flag else false())
-    raise DIDFilterSyntaxError(f"{condition.text[:80]!r} is no value for {condition.key}; write {_FORMS[kind]}")
+    raise DIDFilterSyntaxError(
+        f"{condition.text[:80]!r} is not a valid value for {condition.key}; write {_FORMS[kind]}"
+    )
 
 
 def _guid(condition: Condition) -> str:
     digits = condition.text.replace("-", "").lower()
     if not re.fullmatch("[0-9a-f]{32}", digits):
-        raise DIDFilterSyntaxError(f"{condition.text[:80]!r} is no value for guid; write its 32 hexadecimal digits")
+        raise DIDFilterSyntaxError(
+            f"{condition.text[:80]!r} is not a valid value for guid; write its 32 hexadecimal digits"
+        )
     return digits
 
 

@@ -163,7 +163,7 @@ class GrantUpkeep:
             LOG.info("[nsync] mirrors grants replica to %s", _pairs(made))
         if revoked:
             LOG.warning(
-                "[nsync] mirrors revokes replica from %s; the replicas stated so far stay listed, also if they are"
+                "[nsync] mirrors revokes replica from %s; the replicas published so far stay listed, also if they are"
                 " deleted, and no longer count as copies",
                 _pairs(grant.grant for grant in revoked),
             )

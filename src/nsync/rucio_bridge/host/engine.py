@@ -67,7 +67,7 @@ def any_engine() -> Engine:
     except ModuleNotFoundError as error:
         raise ConfigError(_wrong_driver(str(error.name))) from error
     except (ArgumentError, NoSuchModuleError) as error:
-        raise ConfigError(f"[database] default is no URL of a database: {error}") from error
+        raise ConfigError(f"[database] default is not a database URL: {error}") from error
     search_schema(engine)
     pooler.allow_for(engine)
     if engine.dialect.name == "postgresql" and not event.contains(engine, "begin", _lift_time_limit):
@@ -79,7 +79,7 @@ def any_engine() -> Engine:
     except DBAPIError as error:
         reason = " ".join(str(error.orig).split())
         raise ConfigError(
-            f"[database] default: the database cannot be opened: {reason}; does it run there, and is the URL right?"
+            f"[database] default: the database cannot be opened: {reason}; is it running there, and is the URL right?"
         ) from error
     return engine
 
@@ -151,10 +151,10 @@ def engine_problem(engine: Engine) -> Optional[str]:
         return None
     if name == "sqlite":
         return (
-            "[database] default begins with 'sqlite:', with which Rucio loses calls beside a second writer; write"
-            " 'sqlite+nsync:' in its place, here and as sqlalchemy.url in alembic.ini, and restart Rucio"
+            "[database] default begins with 'sqlite:', with which Rucio's requests can fail while another process"
+            " writes; write 'sqlite+nsync:' in its place, here and as sqlalchemy.url in alembic.ini, and restart Rucio"
             " (docs/operator/installing.md)"
         )
     if name == "postgresql":
         return _wrong_driver(driver)
-    return f"[database] default is of {name}; nsync works on PostgreSQL and SQLite. {_SIDECAR}"
+    return f"[database] default uses {name}; nsync works on PostgreSQL and SQLite. {_SIDECAR}"

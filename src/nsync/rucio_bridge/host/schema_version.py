@@ -100,8 +100,8 @@ def unknown_schema(connection: Connection, goes_on: bool = True) -> Optional[str
         if getattr(error.orig, "sqlstate", None) == "42501":
             return (
                 f"the database role lacks a right on Rucio's own tables ({problem}); their owner must run 'GRANT"
-                " SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA … TO …' again. Until then nsync gossips, and"
-                " writes no rows"
+                " SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA … TO …' again. Until then nsync exchanges"
+                " logs, but writes no rows"
             )
         if release.is_untested():
             tested, fix = release.TESTED[-1], f"install an nsync that knows Rucio {release.installed()}"
@@ -110,6 +110,6 @@ def unknown_schema(connection: Connection, goes_on: bool = True) -> Optional[str
             fix = "after an upgrade of Rucio run its 'alembic upgrade head', or else correct [database] in rucio.cfg"
         return (
             f"Rucio's tables are not those of release {tested}, as nsync knows them ({problem}); {fix}. Until then"
-            " nsync gossips, and writes no rows"
+            " nsync exchanges logs, but writes no rows"
         )
     return None

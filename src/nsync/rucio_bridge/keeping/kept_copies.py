@@ -129,7 +129,9 @@ def release(session: Session, dids: Collection[str]) -> int:
                 containers.evaluate(session, KEPT_SCOPE, keeping.dataset)
                 containers.end_if_unused(session, keeping)
         if files == before:
-            raise ConfigError(f"nothing is kept for {did}, and nothing is released; 'nsync did kept' lists what is")
+            raise ConfigError(
+                f"nothing is kept for {did}, and nothing is released; 'nsync did kept' lists the kept files"
+            )
     return files
 
 

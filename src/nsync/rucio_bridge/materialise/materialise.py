@@ -146,7 +146,8 @@ class Materialise:
             why = IN_USE if is_in_use else failures.reason_for(error)
             if not self.sees_all and (is_in_use or is_key_violation(error)):
                 raise StaleSnapshot(
-                    f"changeset {self.parking.batch.name} met rows that were committed since it was begun: {why.text}"
+                    f"changeset {self.parking.batch.name} conflicts with rows that another transaction committed"
+                    f" meanwhile: {why.text}"
                 ) from error
             self.parking.park_failed(why)
         return True

@@ -47,8 +47,8 @@ def lock_changed(tx: RucioTransaction) -> None:
             if not is_lock_timeout(error):
                 raise
     raise RowsInUse(
-        f"other transactions have kept the rows of a changeset locked for {sum(WAITS_MS) / 1000:g} s; "
-        "pg_stat_activity shows them"
+        f"other transactions have locked the rows of a changeset for {sum(WAITS_MS) / 1000:g} s; pg_stat_activity"
+        " shows them"
     )
 
 

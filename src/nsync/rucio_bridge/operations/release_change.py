@@ -50,8 +50,8 @@ def list_again(tx: RucioTransaction, is_polled: bool) -> bool:
             _list_record_ids(tx, dids)
         if names := rse_rows.with_wan_priority_zero(tx.session, tx.rows.shared_rse_ids()):
             LOG.warning(
-                "%s had protocols that were off for the WAN (priority 0). Rucio %s takes them for the best ones, so"
-                " they are shared now; docs/operator/installing.md says how to turn them off",
+                "%s had protocols that were off for the WAN (priority 0). Rucio %s treats that as the highest"
+                " priority, so they are shared now; docs/operator/installing.md says how to turn them off",
                 ", ".join(names),
                 release.installed(),
             )

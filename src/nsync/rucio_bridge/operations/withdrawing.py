@@ -86,7 +86,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         if not withdrawn.remove(tx.connection, did):
             if did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.PUBLIC_AGAIN):
                 return  # an undo was interrupted, and this one goes on with it
-            raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists what is")
+            raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists the withdrawn DIDs")
         unheld = _show_inherited(tx, did) if _is_inherited(tx, did) else []
         _capture(tx, did)
         polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
@@ -203,7 +203,7 @@ def _run(
     while result is None:
         with database.reading() as tx:
             parts = sum(withdrawal_parts.remaining(tx.connection).values())
-        tell(f"{counted(parts, 'part')} left to publish; the node goes on if this command is stopped")
+        tell(f"{counted(parts, 'part')} left to publish; the node continues if this command is stopped")
         if database.engine.dialect.name == "sqlite":
             time.sleep(SQLITE_PAUSE_S)
         time.sleep(publisher.rest_s())

@@ -132,7 +132,9 @@ class Sums:
         unread = list(outdated)
         while unread:
             if time.monotonic() > self._ends_s:
-                raise ConfigError(f"the node has not summed up {unread[0].span.holder} yet; see 'nsync status'")
+                raise ConfigError(
+                    f"the node has not computed the digest of {unread[0].span.holder} yet; see 'nsync status'"
+                )
             count = SPANS_AT_ONCE[holder_type]
             some, unread = unread[:count], unread[count:]
             for summed, piece in zip(some, self._read(some, holder_type, way)):

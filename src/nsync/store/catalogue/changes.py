@@ -201,7 +201,7 @@ class Changes:
         except OSError as error:
             raise ConfigError(
                 f"the names of more than {len(self):,} changes do not fit into a temporary file: {error}; they wait."
-                " Set TMPDIR to a directory with 1 GB of room for each million"
+                " Set TMPDIR to a directory with 1 GB of free space for each million"
             ) from error
 
     def _load(self, start: int, length: int) -> list[_Listed]:

@@ -143,10 +143,10 @@ class BranchedLog(NamedTuple):
 
     def __str__(self) -> str:
         return (
-            f"{self.instance} has continued its log in {self.branches} ways since"
-            f" {time_of(Stamp(self.since_ms, 0))}: a backup was restored, or a copy of its machine is running and"
-            f" should be stopped. All of them are valid. {self.instance} ends this with 'nsync key rotate', or, if"
-            " somebody else has the key, with 'nsync key rotate --stolen'"
+            f"{self.instance} has had {self.branches} branches in its log since {time_of(Stamp(self.since_ms, 0))}: a"
+            " backup was restored, or a copy of its machine is running and should be stopped. All branches are valid."
+            f" {self.instance} ends this with 'nsync key rotate', or, if somebody else has the key, with 'nsync key"
+            " rotate --stolen'"
         )
 
 

@@ -56,7 +56,7 @@ def _with_missing_end(
     missing = branches.missing(key.author, key.ends or ())
     if not missing:
         return None
-    reason = f"its whole log counts until {', '.join(end.text() for end in missing)} is here. "
+    reason = f"its whole log stays valid until {', '.join(end.text() for end in missing)} is here. "
     if member.has_left:
         fix = None
         reason += "The charter cannot take a position back, so a member that has it must run its node"

@@ -257,8 +257,8 @@ class TooManyConflicts(OperationalError):
 
     def __str__(self) -> str:
         return (
-            f"a transaction was rolled back {CONFLICTS_MAX + 1} times, because others changed the same rows at the same"
-            f" time ({self.orig}); it has changed nothing, and is tried again later. If this happens again and again,"
+            f"a transaction was rolled back {CONFLICTS_MAX + 1} times, because others changed the same rows at the"
+            f" same time ({self.orig}); it has changed nothing, and will be retried later. If this happens repeatedly,"
             " pg_stat_activity shows who changes the rows of shared DIDs all the time"
         )
 

@@ -350,7 +350,7 @@ class Preservation:
         content = bytearray(damaged.read_bytes())
         content[len(content) // 2] ^= 1
         damaged.write_bytes(content)
-        self.say(f"on the disk of {self.home.name}, one bit of {damaged.name} is turned")
+        self.say(f"on the disk of {self.home.name}, one bit of {damaged.name} is flipped")
         for deleted in others[:1]:
             deleted.unlink()
             self.say(f"and {deleted.name} is deleted; Rucio knows of neither")

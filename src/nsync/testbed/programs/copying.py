@@ -128,7 +128,7 @@ def place(instances: Sequence[RucioInstance], url: str) -> StoredFile:
     try:
         parts = urlsplit(url)
     except ValueError as error:
-        raise CopyFailed(f"{url} is no URL: {error}") from error
+        raise CopyFailed(f"{url} is not a URL: {error}") from error
     for instance in instances if ".." not in parts.path.split("/") else ():
         if instance.storage_type == "files":
             is_local = parts.scheme == "file" and parts.netloc in ("", "localhost", "localhost:0")

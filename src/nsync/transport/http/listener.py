@@ -256,7 +256,7 @@ class Listener:
             return
         if self._members[member] >= MEMBER_CONNECTIONS_MAX:
             raise LimitReached(
-                f"{member} has {MEMBER_CONNECTIONS_MAX} connections; it keeps at most two", "member_connections"
+                f"{member} has {MEMBER_CONNECTIONS_MAX} connections; a node needs at most two", "member_connections"
             )
         if connection.member is not None:  # a proxy sends requests of several members
             _decrement(self._members, connection.member)

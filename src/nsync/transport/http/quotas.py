@@ -133,7 +133,7 @@ class PeerQuotas:
             wait_ms = bucket.wait_ms(now_ms)
             if wait_ms:
                 retry_s = min(RETRY_S_MAX, math.ceil(wait_ms / 1000))
-                raise LimitReached(f"{name} has used up its {limit}; it may come back in {retry_s} s", limit, retry_s)
+                raise LimitReached(f"{name} has used up its {limit}; it may retry in {retry_s} s", limit, retry_s)
         self.charge(name, REQUESTS, 1, now_ms)
 
     def charge(self, name: str, limit: str, amount: float, now_ms: int) -> None:
@@ -148,10 +148,10 @@ class PeerQuotas:
 
         def reserve(size: int, segments: int = 0) -> None:
             if total[BYTES] + size > PEER_BYTES_MAX:
-                raise LimitReached(f"{name} has {total[BYTES]} bytes under way; {PEER_BYTES_MAX} is the limit", BYTES)
+                raise LimitReached(f"{name} has {total[BYTES]} bytes in flight; {PEER_BYTES_MAX} is the limit", BYTES)
             if total[SEGMENTS] + segments > PEER_SEGMENTS_MAX:
                 raise LimitReached(
-                    f"{name} has {total[SEGMENTS] + segments} segments under way; {PEER_SEGMENTS_MAX} is the limit",
+                    f"{name} has {total[SEGMENTS] + segments} segments in flight; {PEER_SEGMENTS_MAX} is the limit",
                     SEGMENTS,
                 )
             if self.reserved_bytes + size > BYTES_MAX and own[BYTES] + size > SMALL_BYTES:

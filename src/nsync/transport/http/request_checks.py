@@ -141,7 +141,7 @@ class RequestChecks:
         unauthenticated clients take no member's time. Raises as `admit_member`."""
         wait_ms = self._unauthenticated.wait_ms(self._now_ms())
         if self._answering[UNAUTHENTICATED] or wait_ms:
-            raise TransportError("somebody else is being answered; try again")
+            raise TransportError("the node is busy with another request; try again")
         self._unauthenticated.charge(1, self._now_ms())
         self._answering[UNAUTHENTICATED] += 1
         try:
@@ -161,7 +161,7 @@ class RequestChecks:
             return web.Response(status=400, text=messages.printable(str(error)))
         if isinstance(error, LimitReached):
             metrics.LIMIT_HITS.labels(error.limit).inc()
-            self.log_refusal(name, logging.WARNING, f"{name} is asked to come later: {error}")
+            self.log_refusal(name, logging.WARNING, f"{name} is asked to back off: {error}")
             await asyncio.sleep(LIMIT_DELAY_S)
             return _closing(web.Response(status=429, text=str(error), headers={"Retry-After": str(error.retry_s)}))
         if isinstance(error, TransportError):
@@ -211,7 +211,7 @@ class RequestChecks:
                 text=f"the body came too slowly, or took longer than {self._body_s_max:g} s"
             ) from None
         except ConnectionError:
-            raise web.HTTPBadRequest(text="the body was cut short") from None
+            raise web.HTTPBadRequest(text="the body was truncated") from None
 
 
 @contextmanager

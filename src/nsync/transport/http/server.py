@@ -167,7 +167,7 @@ class Server:
             await response.prepare(request)
             await asyncio.wait_for(self._stream(response, have), messages.PULL_S_MAX)
         except (ConnectionError, asyncio.TimeoutError) as error:
-            reason = error or f"{messages.PULL_S_MAX:g} s are over"
+            reason = error or f"timed out after {messages.PULL_S_MAX:g} s"
             text = f"{caller.name} did not read the answer to its pull to the end: {reason}"
             self._checks.log_refusal(caller.name, logging.INFO, text)
             _abort(request)

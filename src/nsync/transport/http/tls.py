@@ -63,11 +63,7 @@ def server_context(certificate: Path, key: Path, prefix: str = "") -> ssl.SSLCon
         mode = key.stat().st_mode
         context.load_cert_chain(certificate, key, password=lambda: b"")  # prevents a prompt for a passphrase
     except ssl.SSLError as error:
-        fix = (
-            "give the files that your authority has signed"
-            if prefix
-            else "if you remove both, 'nsync init' makes new ones"
-        )
+        fix = "give the files that your CA has signed" if prefix else "if you remove both, 'nsync init' makes new ones"
         raise ConfigError(
             f"{both}: not a certificate and its key without a passphrase, in PEM ({error.reason or error}); {fix}"
         ) from error
@@ -136,8 +132,8 @@ def why_not_called(peer: Instance) -> Optional[str]:
     if url.scheme == "https" or is_loopback(url.hostname):
         return None
     return (
-        f"{peer.url} is without TLS, and not on this host; {peer.organisation} has to give {peer.name} an https:// URL"
-        " in its manifest"
+        f"{peer.url} does not use TLS, and not on this host; {peer.organisation} has to give {peer.name} an https://"
+        " URL in its manifest"
     )
 
 
@@ -147,7 +143,7 @@ def listener_context(me: Instance, certificate: Optional[Path], key: Optional[Pa
     if certificate is None and key is None:
         return None
     if certificate is None or key is None:
-        raise ConfigError("[nsync] tls_cert and tls_key: set both, or none where a proxy ends TLS")
+        raise ConfigError("[nsync] tls_cert and tls_key: set both, or neither if a proxy terminates TLS")
     if not me.url.startswith("https://"):
         raise ConfigError(
             f"[nsync] tls_cert is set, but its manifest has {me.url} for {me.name}: peers would call without TLS"

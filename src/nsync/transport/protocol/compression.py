@@ -48,7 +48,7 @@ class Decompressor:
         """Checks that the stream has ended. Call it when the sender has sent everything. `whole`
         tells whether the content of the stream is complete."""
         if not self._zstd.eof or not whole:
-            raise ProtocolError(f"frames: the stream is cut short after {self._bytes} bytes")
+            raise ProtocolError(f"frames: the stream is truncated after {self._bytes} bytes")
 
     def _decompress(self, data: bytes) -> bytes:
         if self._zstd.eof:

@@ -126,7 +126,7 @@ class RequestVerifier:
                 f"{instance.name} signed the request {now_ms - fields.created_ms} ms ago; compare the clocks"
             )
         if not verify(key.key, "request", fields.message(self._charter.federation, method, path), signature):
-            raise NotAuthorised(f"{instance.name}: the signature does not fit; compare its key and the federation id")
+            raise NotAuthorised(f"{instance.name}: the signature is not valid; compare its key and the federation id")
         self._check_nonce(instance.name, fields.nonce, now_ms)
         return Caller(instance, fields.body_digest)
 

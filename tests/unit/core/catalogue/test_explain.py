@@ -85,7 +85,7 @@ def test_who_silences_whom_and_what_waits_is_told() -> None:
     shared.atlas.say(detach("d1", "f1"))
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
     assert found.shows == "nothing: f1 in d1 is not shown".replace("f1 in d1", str(is_in("d1", "f1")))
-    assert found.rule == "a statement counts until somebody who has seen it, and may do so, retracts it"
+    assert found.rule == "a statement is valid until an authorised instance that has seen it retracts it"
     assert standings(found) == [
         ("cms", 1, "silenced by atlas 6"),
         ("belle2", 1, "stands, and silences no other statement"),
@@ -128,7 +128,7 @@ def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
         "    stamps: winner 2023-11-14T22:13:22.000Z, loser 2023-11-14T22:13:23.000Z",
         "  to change it:",
         f"    the home of {did('d1')} closes it again, which accepts the attachment, or its author detaches it",
-        "    atlas, or cms itself, withdraws it",
+        "    atlas, or cms itself, retracts it",
     ]
 
 
@@ -153,7 +153,7 @@ def test_the_first_claim_of_an_identity_is_told() -> None:
     assert found.shows.startswith("file of 1 bytes")
     assert found.rule == "the type, size and checksums of a DID never change"
     assert standings(found) == [
-        ("cms", 1, "superseded by cms 3; its first claim of the identity, which is kept for ever"),
+        ("cms", 1, "superseded by cms 3; its first claim of the identity, which is permanent"),
         ("cms", 2, "superseded by cms 3"),
         ("cms", 3, "stands, and is not shown"),
     ]

@@ -75,7 +75,7 @@ def test_half_is_not_enough_and_signatures_add_up() -> None:
 def test_what_only_a_newcomer_has_signed_is_not_kept() -> None:
     """Anybody can make keys, so outsiders could fill every database."""
     version = following(FIRST, entry()).with_signature(DUNE)
-    assert "nobody who decides about it has signed it" in refusal(version)
+    assert "no authorised root key has signed it" in refusal(version)
     admitted = known([signed(version, "atlas", "cms")], FIRST)
     assert DUNE.public in admitted.document(version.hash).signatures
 
@@ -171,7 +171,7 @@ def test_nobody_revokes_anothers_key() -> None:
     """Only the organisation itself can revoke its key. If it names a later end, what the key signed
     until then is valid again."""
     stolen = {**key_entry(FEDERATION, "cms", KEYS["cms"]), "ends": []}
-    assert "nobody who decides about it has signed it" in refusal(
+    assert "no authorised root key has signed it" in refusal(
         new_manifest(FEDERATION, "cms", 2, [instance("cms", stolen)]).with_signature(ROOTS["atlas"])
     )
     closed = known([manifest(FEDERATION, "cms", 2, [instance("cms", stolen)])], FIRST)

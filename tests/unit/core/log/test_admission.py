@@ -119,7 +119,7 @@ def dep(author: bytes = CMS, seq: int = 5) -> Dep:
     [
         (dep(ATLAS, 3), Stamp(1, 0), False, None),
         (dep(), None, False, "is not the end of a changeset that this instance has"),
-        (dep(), Stamp(1, 0), True, "was in its author's past already"),
+        (dep(), Stamp(1, 0), True, "was already in its author's causal history"),
         (dep(), Stamp(NOW_MS, 5), False, "is stamped .*, not before the segment's"),
         (dep(), Stamp(NOW_MS + 1, 0), False, "is stamped .*, not before the segment's"),
         (dep(), Stamp(NOW_MS, 4), False, None),

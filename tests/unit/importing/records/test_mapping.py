@@ -62,7 +62,7 @@ def test_a_wrong_file_refuses_its_record(file, said):
 
 @pytest.mark.parametrize("title", ["a\0", "\ud800", float("inf"), "x" * (4 << 20)], ids=lambda one: ascii(one)[:9])
 def test_what_no_document_holds_refuses_its_record(title):
-    with pytest.raises(BadRecord, match="which no document holds"):
+    with pytest.raises(BadRecord, match="which a document cannot store"):
         mapped(title=title)
 
 
@@ -120,7 +120,7 @@ def test_a_file_lies_at_the_rse_with_the_longest_prefix_however_its_address_is_s
     where = Places({name: places.rse_at([addresses.parse(url)]).protocols for name, url in folders.items()}, False)
     assert where.replica(addresses.parse("HTTPS://EOS.example.org//open/a%20b"))[:2] == ("OPEN", "a b")
     assert where.replica(addresses.parse("https://eos.example.org/opener/a"))[:2] == ("ALL", "opener/a")
-    with pytest.raises(BadRecord, match="does not lie at the RSE ALL, OPEN"):
+    with pytest.raises(BadRecord, match="is not stored at the RSE ALL, OPEN"):
         mapped(where=where)
 
 

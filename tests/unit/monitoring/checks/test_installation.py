@@ -13,7 +13,7 @@ from nsync.monitoring.checks.installation import _passed_by
         ("https://a.example.org", "http://b.example.org", None),
         ("http://a.example.org", "http://b.example.org", None),
         ("http://127.0.0.1:1", "http://localhost:2", None),
-        ("http://a.example.org", "https://b.example.org", "is without TLS"),
+        ("http://a.example.org", "https://b.example.org", "does not use TLS"),
         ("https://localhost", "https://b.example.org", "is an address of this host only"),
     ],
 )

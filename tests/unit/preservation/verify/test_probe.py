@@ -186,7 +186,7 @@ STORAGES: dict[str, tuple[Script, str]] = {
     "is busy": (has(Reply(PAGE, {"Retry-After": "0"}, 503)), DOWN),
     "limits us": (has(Reply(PAGE, {"Retry-After": "0"}, 429)), DOWN),
     "will send it later": (has(Reply(b"", status=202)), DOWN),
-    "wants a login": (has(Reply(PAGE, status=401)), REFUSED),
+    "requires a login": (has(Reply(PAGE, status=401)), REFUSED),
     "refuses": (has(Reply(PAGE, status=403)), REFUSED),
     "redirects to a login page": (login(200), DOWN),
     "redirects to a lost page": (login(404), MISSING),
@@ -200,7 +200,7 @@ STORAGES: dict[str, tuple[Script, str]] = {
     "compresses": (has(Reply(gzip.compress(DATA), {"Content-Encoding": "gzip"})), UNCHECKABLE),
     "compresses, and HEAD does not tell": (has(Reply(), Reply(gzip.compress(DATA))), DOWN),
     "labels it as compressed": (has(Reply(DATA, {"Content-Encoding": "gzip"})), RIGHT),
-    "sends other bytes each time": (other_bytes_each_time(), DOWN),
+    "sends different bytes each time": (other_bytes_each_time(), DOWN),
 }
 
 
@@ -353,7 +353,7 @@ def test_a_missing_mount_is_no_missing_file(tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
     found = probe(f"file://{tmp_path}/link/scope/f")
-    assert found.outcome == DOWN and "leads nowhere" in found.text
+    assert found.outcome == DOWN and "is broken" in found.text
     (fstab := tmp_path / "fstab").write_text(f"# none\n/dev/a / ext4 defaults 0 1\nse:/x {tmp_path}/empty nfs ro 0 0\n")
     assert "is not mounted" in why_unmounted(tmp_path / "empty/f", fstab)
     assert why_unmounted(tmp_path / "f", fstab) is None

@@ -318,7 +318,7 @@ def test_a_list_cut_short_gives_its_whole_frames_and_is_told(sent: list[bytes], 
     reader = frame_stream.FrameReader(MIB)
     received = list(reader.feed(body[: cut % len(body)]))
     assert received == sent[: len(received)]
-    with pytest.raises(ProtocolError, match="cut short"):
+    with pytest.raises(ProtocolError, match="truncated"):
         reader.close()
 
 
@@ -367,7 +367,7 @@ def test_a_length_beyond_the_limit_is_refused_before_its_frame(length: int) -> N
 def test_a_whole_stream_with_part_of_a_frame_is_told(rest: bytes) -> None:
     refuse(
         lambda: frame_stream.decode_frames(zstandard.compress(struct.pack(">I", 64) + bytes(64) + rest), MIB),
-        "cut short",
+        "truncated",
     )
 
 
