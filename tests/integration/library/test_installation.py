@@ -7,6 +7,7 @@ all are made at the same time.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -20,9 +21,11 @@ from typing import Optional
 import pytest
 
 from tests.support.programs.venvs import ROOT, clean, fresh, run
+from tests.support.testbeds import open_directory
 
 RUCIO = ("rucio==41.5.1",)
-VERSIONS = ("3.9", "3.12")
+VERSIONS = ("3.9", "3.15")
+"""The oldest and the newest Python."""
 pytestmark = [pytest.mark.installation, pytest.mark.timeout(900)]  # other Pythons run whole suites
 
 PURE = ("tests/conformance", "tests/property/test_store.py", "tests/integration/library/test_namespace.py")
@@ -176,3 +179,19 @@ def test_the_core_runs_without_rucio_on(version: str, environments: dict[str, Fu
     if version not in environments:
         pytest.skip(f"there is no python{version} here that starts: the core is not tested on it")
     environments[version].result()
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_the_demo_runs_outside_the_checkout(source: str, version: str) -> None:
+    found = interpreter(version)
+    if found is None:
+        pytest.skip(f"put python{version} on the PATH")
+    with open_directory() as directory:
+        url = f"git+{ROOT.as_uri()}"
+        if source == "wheel":
+            run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", directory, ROOT)
+            url = next(directory.glob("*.whl")).as_uri()
+        python = fresh(found, directory / "venv", f"rucio-nsync[testbed] @ {url}")
+        report = json.loads(run(python.with_name("nsync"), "demo", "--json", cwd=directory))
+    assert len(report["rows"]) == 3 and report["downloaded_files"] > 0 and report["repaired_files"] == 2

@@ -28,7 +28,7 @@ from nsync.testbed import control, layout
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
-from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running, succeed
+from tests.support.testbeds import NSYNC, open_directory, rucio, run, running, succeed
 from tests.support.waiting import wait_until
 
 REACTION_S_MAX = 180
@@ -178,7 +178,7 @@ class World:
         folder = data.name.upper()
         storage = ("--storage", f"{data.home.urls['storage']}/{folder}/", "--rse", folder)
         records = (str(self.bed.directory / folder), "--scope", data.scope, "--publish", "--json")
-        return json.loads(operate(data.home, "import", "records", *records, *storage, *options))
+        return json.loads(self.operate(data.home, "import", "records", *records, *storage, *options))
 
     def wait_for_content(self, data: Dataset, is_public: bool = True) -> None:
         files = set(data.files) if is_public else set()
@@ -205,6 +205,12 @@ class World:
         done = run(server_environment(at), *NSYNC, *arguments)
         assert "Traceback" not in done.stderr, done.stderr
         return done
+
+    def operate(self, at: RucioInstance, *arguments: str) -> str:
+        """Runs an nsync command that must succeed, and returns its output."""
+        done = self.type(at, *arguments)
+        assert done.returncode == 0, f"{at.name}: {arguments}: code {done.returncode}\n{done.stdout}{done.stderr}"
+        return done.stdout
 
     def mirror(self, at: RucioInstance, name: str, *what: str) -> None:
         """Adds a mirror. If a daemon holds one of its files just now, the node makes that rule."""
@@ -253,7 +259,7 @@ class World:
             ]
 
         self.wait(grants)
-        operate(home, "grant", "revoke", *grants())
+        self.operate(home, "grant", "revoke", *grants())
 
     def boost(self) -> None:
         """Lets STUCK rules try again now, as an operator does who will not wait for two hours."""
