@@ -47,7 +47,6 @@ FAMILIES: Mapping[str, Family] = {
     "downloads.limited": Family(downloads.NAMES_LIMITED, downloads.measure_limited, downloads.GOALS),
     "streaming": Family(streaming.NAMES, streaming.measure, streaming.GOALS),
     "uploads": Family(uploads.NAMES, uploads.measure, uploads.GOALS),
-    "folders": Family(uploads.NAMES_FOLDER, uploads.measure_folder, uploads.GOALS),
     "copies": Family(copies.NAMES, copies.measure, copies.GOALS),
     "verify": Family(verify.NAMES, verify.measure, verify.GOALS),
     "import": Family(importing.NAMES, importing.measure, importing.GOALS),

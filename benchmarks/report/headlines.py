@@ -55,25 +55,21 @@ def readme(results: Results) -> Iterator[str]:
             f" after its commit. The delay reached {_about(rows['eight_members_lag_s'].value)} s when eight members"
             " shared the machine and all wrote continuously."
         )
-    if "triggers" in results:
-        percent = _about(rows["capture_trigger_share_pg"].value * 100)
-        texts.append(f"**Cost to Rucio:** nsync's triggers take {percent}% of the time of registering files.")
     for text in texts:
         yield from fill(text, "- ")
 
 
 def _life(rows: Mapping[str, Row]) -> list[str]:
-    def times(*workloads: str) -> str:
-        return _about(*(times_logical(rows[f"life_{name}"].figures) for name in workloads))
-
+    worst = max(
+        times_logical(rows[f"life_{name}"].figures) for name in (*CHANGES, "datasets_public", "datasets_shared")
+    )
     release = rows["life_release"].figures
     return [
-        f"**New files:** sharing a large release takes {times('release')} times the CPU of PostgreSQL's logical"
+        f"**New files:** sharing a large release takes {_about(times_logical(release))} times the CPU of PostgreSQL's logical"
         " replication, which signs and merges nothing. This includes the triggers, both nodes and their databases,"
         " comparing the result and counting copies, but not HTTP, TLS or compression.",
-        f"**Other bulk changes** take {times(*CHANGES, 'datasets_public', 'datasets_shared')} times its CPU, measured"
-        f" in the same way. A single small change takes {times('one_file', 'one_dataset')} times, before comparing"
-        " and counting.",
+        f"**Other bulk changes**, such as new replicas or many small datasets, take up to {_about(worst)} times its CPU,"
+        " measured in the same way. Single small changes cost far more per file.",
         f"**Disk:** a new file takes {_about(release['nsync_bytes'] + release['rucio_bytes'])} bytes at every member,"
         " including Rucio's own rows and all indexes.",
     ]
