@@ -60,7 +60,7 @@ def _docstring(node: Union[Function, ast.ClassDef]) -> list[str]:
 def _class(kind: type) -> Iterator[str]:
     own_classes = [base for base in reversed(kind.__mro__) if base.__module__.startswith("nsync")]
     body = [node for base in own_classes for node in _definition(base).body]
-    methods = {node.name: node for node in body if isinstance(node, _FUNCTIONS)}
+    methods = {node.name: node for node in body if isinstance(node, _FUNCTIONS) and not _is_setter(node)}
     constructor = methods.get("__init__") or methods.get("__new__")
     if issubclass(kind, Exception):
         yield fenced(f"class {kind.__name__}({', '.join(base.__name__ for base in kind.__bases__)})", "python")
@@ -73,6 +73,10 @@ def _class(kind: type) -> Iterator[str]:
         if not name.startswith("_") and not _is_property(method):
             yield f"#### `{kind.__name__}.{name}`"
             yield from _function(method)
+
+
+def _is_setter(method: Function) -> bool:
+    return any(ast.unparse(decorator).endswith(".setter") for decorator in method.decorator_list)
 
 
 def _fields(body: list[ast.stmt]) -> Iterator[tuple[str, str, str]]:

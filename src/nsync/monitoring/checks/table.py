@@ -376,7 +376,7 @@ _ROWS = (
     HealthCheck("old-member", QUICK, completeness.old_members,
                 "1 member runs an old nsync", "{} members run an old nsync",
                 fix="nsync peer list", is_note=True, doctor="releases",
-                advice="A member runs [nsync 0.2.0](../compatibility.md#with-nsync-020)."),
+                advice="A member runs [an old release](../compatibility.md#with-nsync-020)."),
     HealthCheck("anybody-publishes", SLOW, release.anybody_publishes,
                 "any account can make data PUBLIC",
                 needs=Needs.DATABASE, is_note=True, doctor="who may publish",

@@ -84,7 +84,7 @@ returned = Table(
     sqlite_with_rowid=False,
 )
 """Replicas of this instance that a restored database had lost, and peers have sent back, by Rucio's
-names (rucio_bridge.returned)."""
+names (rucio_bridge.tables.returned)."""
 
 replica_mark = Table(
     "nsync_replica_mark",
@@ -150,7 +150,7 @@ unwritten = Table(
     Index("nsync_unwritten_key", "key"),
 )
 """The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
-`reason`, the field waits because its DID is parked (rucio_bridge.materialise.changed_fields)."""
+`reason`, the field waits because its DID is parked (rucio_bridge.changed_fields)."""
 
 withheld = Table(
     "nsync_withheld",
