@@ -137,7 +137,7 @@ class _Explaining:
 
     def _line(self, statement: RuledStatement) -> StatementLine:
         slot = statement.slot
-        said = "retracted" if slot.retract else shown(slot.value)
+        said = "withdrawn" if slot.retract else shown(slot.value)  # programs compare this word
         return StatementLine(
             self.reader.name(slot.dot.author),
             slot.dot.seq,
