@@ -24,6 +24,7 @@ from nsync.rucio_bridge.completeness import losses
 from nsync.store import migrations
 from nsync.testbed.programs import postgresql
 from tests.support.bridge.curating import settle_and_compare
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases import rucio_postgres
 from tests.support.databases.filled import GROWN
 from tests.support.databases.instances import Instance, common_rows, engine_of, settle
@@ -65,6 +66,13 @@ def erase_public_dataset(cms: Instance) -> None:
     settle_and_compare([cms])
 
 
+def withdraw_public_dataset(cms: Instance) -> None:
+    cms.publish_dataset("cms", "withdrawn", 1)
+    settle_and_compare([cms])
+    withdraw(cms, Did("cms", "withdrawn"), reason="embargo")
+    settle_and_compare([cms])
+
+
 @pytest.mark.long
 @pytest.mark.skipif(".dev" in nsync.__version__, reason="a version in development is no release")
 def test_this_release_is_stored(cms: Instance, tmp_path: Path) -> None:
@@ -72,6 +80,7 @@ def test_this_release_is_stored(cms: Instance, tmp_path: Path) -> None:
     if not path.exists():
         add_bulk_forms(cms)
         erase_public_dataset(cms)
+        withdraw_public_dataset(cms)
         made = tmp_path / path.name
         made.write_bytes(gzip.compress(dumped(cms), mtime=0))
         pytest.fail(f"this release is not stored: run 'cp {made} {path}', and commit the file")
@@ -120,7 +129,7 @@ def test_an_upgraded_database_goes_on(old: Instance, template_database: Path, tm
     assert old.names("atlas") == belle2.names("atlas") != set()
     old.publish_dataset("cms", "after-the-upgrade")
     settle([old, belle2])
-    assert "after-the-upgrade" in belle2.names("cms")
+    assert "after-the-upgrade" in belle2.names("cms") and "withdrawn" not in belle2.names("cms")
     assert common_rows(old, belle2)
     assert old.parked() == belle2.parked() == {}
     assert old.bridge.rebuild(old.now_ms) == 0, "the stored catalogue is the one that the logs give"

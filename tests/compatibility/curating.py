@@ -41,6 +41,7 @@ def curators(template: Path, empty_rucio_url: str, directory: Path) -> set[str]:
         notes.run(client_environment(atlas), "produce", "--testbed", bed.directory, "--count=1", "--files=2")
         _read_and_verify(atlas, notes)
         _import(lhcb, atlas)
+    _inherit(template, directory / "succession", notes)
     return notes.lines
 
 
@@ -70,9 +71,33 @@ def _take_back(ska: Operator, dune: Operator) -> None:
     ska.edit("UPDATE dids SET events = -1 WHERE name = 'd2.f0'")
     wait_until(lambda: ska.json("did withheld")["withheld"], ska.said)
     ska.call("did withheld", when="something is withheld")
-    ska.json("did withdraw", "ska.open:d2")
+    ska.json("did withdraw", "ska.open:d2", "--reason", "embargo")
     ska.json("did withdrawn")
+    ska.json("did confirm", when="no replica is unconfirmed")
+    ska.json("bridge allow", "ska.shared")
     ska.json("charter expel", "dune", "--yes")
+
+
+def _inherit(template: Path, directory: Path, notes: Notes) -> None:
+    directory.mkdir()
+    with ExitStack() as opened:
+        ska, dune, heir = (
+            opened.enter_context(closing(Operator(directory, name, notes, template)))
+            for name in ("ska", "dune", "heir")
+        )
+        found(ska, dune)
+        ska.json("key relist", ska.public_key, "--yes")
+        signing = ("--root", directory / "new.key", "--yes")
+        ska.says("charter", "keygen", str(directory / "new.key"))
+        dune.serve()
+        ska.json("charter roots", "dune", *signing)
+        wait_until(lambda: dune.json("approve"), dune.said)
+        dune.json("approve", "dune", "--yes")
+        wait_until(lambda: "heir ska" in ska.says("charter", "show"), ska.said)
+        dune.stop()
+        heir.json("join", ska.json("invite")["invitation"], "--url", heir.url, "--name", "dune-heir", *signing)
+        heir.serve()
+        heir.json("charter retire", "dune", "--storage-gone", *signing)
 
 
 def _read_and_verify(atlas: RucioInstance, notes: Notes) -> None:
@@ -84,6 +109,7 @@ def _read_and_verify(atlas: RucioInstance, notes: Notes) -> None:
     wait_until(records, lambda: "a record")
     wait_until_idle(atlas)
     did = "{scope}:{name}".format(**records()[0])
+    notes.run(reader, "query", "--counts", "--from", atlas.server_url)
     for command in ("cite", "files"):
         notes.run(reader, command, did, "--from", atlas.server_url)
     notes.run(operator, "verify", when="all files are right")

@@ -119,8 +119,13 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     organisation = charter.organisation(organisation_of(name)) if charter is not None else None
     url = url or (member.url if member is not None else None)
     scopes = scopes or (organisation.scopes if organisation is not None else ())
-    if url is None or not scopes:
+    if url is None:
         raise ConfigError("give --url https://HOST, where other instances reach your node, and --scope PREFIX")
+    if not scopes:
+        raise ConfigError(
+            f"give --scope PREFIX for the new organisation {organisation_of(name)}, or add an instance to an existing"
+            " one with --name ORGANISATION-SUFFIX"
+        )
     configured = config_get("nsync", "listen", raise_exception=False, default=None)
     address = configured if listen is None else "{}:{}".format(*listen)
     if configured is not None and config_get("nsync", "tls_cert", raise_exception=False, default=None) is None:
