@@ -3,6 +3,8 @@ each of these."""
 
 from __future__ import annotations
 
+import json
+
 from nsync.core.catalogue import inventory, large_fields
 from nsync.monitoring import headline
 from nsync.rucio_bridge.changed_fields import ChangedFields
@@ -44,7 +46,11 @@ WHOLE_FAULTS = [
     Fault(
         "a large value is not shown", function(large_fields.merged, lambda *_: ({}, [])), f"{KNOWN}[a large document]"
     ),
-    Fault("a long number is rounded", function(metadata._whole, _rounded), f"{KNOWN}[a long number]"),
+    Fault(
+        "a long number is rounded",
+        method(metadata, "_loaded", json.JSONDecoder(parse_int=_rounded).decode),
+        f"{KNOWN}[a long number]",
+    ),
     Fault(
         "keys beyond the limit push others out",
         function(withholding.beyond_the_limit, lambda *_: set()),
