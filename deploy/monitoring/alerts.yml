@@ -40,7 +40,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not reached {{ $labels.peer }} for 15 minutes."
           description: >-
-            Nothing is lost, and what is missing follows later. 'nsync peer' has the reason. If it is at the other side,
+            Nothing is lost, and what is missing follows later. 'nsync peer list' has the reason. If it is at the other side,
             notify its operator.
 
       - alert: NsyncDataParked
@@ -79,3 +79,14 @@ groups:
         annotations:
           summary: The database refuses again and again what {{ $labels.instance }} writes.
           description: The log of the node has the error. 'nsync doctor' says whether the database is as it should be.
+
+      # All problems that have no alert above, such as damaged files, stalled mirrors and branched logs.
+      - alert: NsyncProblem
+        expr: >-
+          nsync_problems{code!~"outdated-tables|rolled-back|unknown-schema|clock|peer-silent|parked",
+          code!~"incomplete|withheld|outside-prefixes|too-many|few-copies"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.code }}."
+          description: "'nsync status' says what to do."

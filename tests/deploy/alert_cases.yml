@@ -55,3 +55,18 @@ tests:
               description: >-
                 atlas.open:run1 has 0. atlas.open:run2 has 1. 'nsync status' says what to do, and
                 'nsync copies --own' lists all.
+
+  - name: a problem without an alert of its own
+    interval: 1m
+    input_series:
+      - {series: 'nsync_problems{instance="cms", code="mirror-stuck"}', values: 1x20}
+      - {series: 'nsync_problems{instance="cms", code="few-copies"}', values: 1x20}
+      - {series: 'nsync_problems{instance="cms", code="bad-file"}', values: 0x20}
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: NsyncProblem
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: cms, code: mirror-stuck}
+            exp_annotations:
+              summary: cms has the problem mirror-stuck.
+              description: "'nsync status' says what to do."

@@ -165,7 +165,7 @@ def test_metrics_exist() -> None:
 
 
 def test_an_alert_has_each_check_of_readiness() -> None:
-    codes = [set(one.split("|")) for one in named(r'code=~"(.*?)"')]
+    codes = [set(one.split("|")) for one in named(r'code[=!]~"(.*?)"')]
     assert {one.code for one in CHECKS.values() if one.cost == Cost.PROBE and not one.is_note} in codes
     assert set().union(*codes) <= CHECKS.keys()
 
