@@ -1,4 +1,4 @@
-"""A Rucio daemon that makes a rule for each foreign PUBLIC dataset whose name matches.
+"""A Rucio daemon that makes a rule for each foreign PUBLIC dataset or container whose name matches.
 
     python rule_daemon.py 'atlas.open:data24*' MY_DISK /var/lib/rucio/rule_daemon.cursor
 
@@ -30,7 +30,7 @@ STOP = threading.Event()
 def run_once(heartbeat_handler, **_):
     for change in namespace.changes(since=CURSOR.read_text() if CURSOR.exists() else None):
         _, _, logger = heartbeat_handler.live()
-        for did, entry in change.dids(did_type="dataset"):
+        for did, entry in change.dids(did_type="collection"):  # a container's datasets have no state of their own
             if entry is None or entry.opendata != "PUBLIC" or entry.origin == namespace.instance:
                 continue
             local = namespace.in_rucio(did)  # None while it is parked; it comes again after that

@@ -24,6 +24,7 @@ from nsync.core.catalogue.opendata import unique_name
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.charter.invitation import Invitation
 from nsync.core.namespace import fields
+from nsync.core.namespace.fields import JSON_PREFIX
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
@@ -407,10 +408,15 @@ class Namespace:
             return reading.in_rucio(tx.catalogue, arguments.did(did))
 
     def explain(self, did: Name, field: Optional[str] = None) -> Explanation:
-        """Explains why the namespace shows what it shows of a DID, or of one field of it."""
+        """Explains why the namespace shows what it shows of a DID, or of one of its fields or
+        metadata keys."""
         wanted = arguments.did(did)
         with self._database.reading() as tx:
-            return tx.catalogue.explain(wanted if field is None else Attribute(wanted, field))
+            found = tx.catalogue.explain(wanted if field is None else Attribute(wanted, field))
+            if field is None or found.lines:
+                return found
+            as_json_key = tx.catalogue.explain(Attribute(wanted, JSON_PREFIX + field))
+            return as_json_key if as_json_key.lines else found
 
     def conflicts(self) -> list[tuple[Key, Conflict]]:
         """Returns the statements that a rule has overruled, each with what resolves the

@@ -146,7 +146,7 @@ def remove(tables: bool, data: bool, dry_run: bool, yes: bool, json_: bool) -> N
         as_json({"triggers": dropped, "tables": tables, **counts})
         return
     if found is not None:
-        click.echo(f"removed: {_counts(found.removed) or 'nothing'}")
+        click.echo(f"foreign data removed: {_counts(found.removed) or 'nothing'}")
         for holder, count in sorted(found.left.items()):
             click.echo(f"not removed: {count} DIDs, since local {holder} hold them")
     click.echo("the triggers and the nsync tables are removed" if tables else "the triggers are removed")

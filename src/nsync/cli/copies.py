@@ -271,7 +271,7 @@ class CopyLines:
             if declared:
                 yield f"{declared} declared bad, for Rucio to replace"
             if at.check.undeclared:
-                yield f"{at.check.undeclared} not declared bad, so not repaired; 'nsync verify' there says why"
+                yield f"{at.check.undeclared} not being repaired; 'nsync verify' at the holder says why"
         if at.reason not in ("", NO_GRANT):
             yield f"{counted(at.uncounted, 'file')} not counted: {REASONS[at.reason]}"
         if at.is_assumed:

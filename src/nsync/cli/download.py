@@ -29,7 +29,7 @@ from nsync.wording import counted, size
 
 _COUNTED = {
     results.DONE: "fetched",
-    results.ALREADY_DONE: "here already",
+    results.ALREADY_DONE: "already here and verified",
     results.AVAILABLE: "can be fetched",
     results.FAIL_VALIDATE: "damaged",
     results.FILE_NOT_FOUND: "missing",

@@ -96,7 +96,11 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             "--certificate", type=FILE, help="With --proxy: its certificate in PEM, if no trusted CA has signed it."
         ),
         click.option("--proxy", "by_proxy", is_flag=True, help="A reverse proxy answers at --url and terminates TLS."),
-        click.option("--listen", type=param_types.ADDRESS, help="Where the node listens. Default: the port of --url."),
+        click.option(
+            "--listen",
+            type=param_types.ADDRESS,
+            help="Where the node listens. Default: the port of --url, on all interfaces for https.",
+        ),
         click.option(
             "--name",
             type=param_types.NEW_INSTANCE,

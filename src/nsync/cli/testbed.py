@@ -108,7 +108,7 @@ def _shares(
     default=None,
     help="Run Rucio's daemons and a stand-in for FTS, so that rules copy and delete files; also at later starts.",
 )
-@click.option("--no-nodes", is_flag=True, hidden=True, help="Rucio servers only.")
+@click.option("--no-nodes", is_flag=True, help="Start only the Rucios, to practise founding a federation.")
 def up(
     count: Optional[int],
     directory: Path,

@@ -112,7 +112,7 @@ def _clashes(files: Sequence[WantedFile], paths: Sequence[str]) -> Iterator[tupl
 
 def _path(file: WantedFile, level: int) -> str:
     scope, _, name = file.did.partition(":")
-    name = file.true_name or name
+    name = file.true_name.lstrip("/") or name  # with all its folders, as in nsync://tree/
     folder = _parts(scope if file.collection is None else file.collection.partition(":")[2])
     if folder[0].startswith("."):  # it could be .ssh, if the download goes to the home directory
         folder[0] = f"%2E{folder[0][1:]}"

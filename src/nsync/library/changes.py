@@ -23,12 +23,13 @@ POLL_S = 0.2
 
 
 class Change:
-    """Names what one changeset, or another event, may have changed."""
+    """Names what one changeset, or another event, may have changed. Get it from
+    `Namespace.changes`."""
 
     def __init__(self, database: LibraryDatabase, cursor: FeedCursor, record: FeedRecord) -> None:
         self._database, self._record = database, record
         self.cursor = str(cursor)
-        """Store it after this change is handled, and give it as `since` to go on."""
+        """A string. Store it after this change is handled, and give it as `since` to resume."""
         self.name = record.name
         """The name of the changeset, or a text for people about the event."""
         self.instance = record.instance

@@ -87,7 +87,7 @@ def test_each_holder_is_listed_with_what_it_lacks(three):
             "atlas.open:damaged no copy 3 files, 30 B",
             "atlas 2 of 3 files disk verified 3 days ago, all bytes read DISK",
             "DISK: 1 bad file; its last verification found atlas.open:damaged.f1 (damaged)",
-            "DISK: 1 not declared bad, so not repaired; 'nsync verify' there says why",
+            "DISK: 1 not being repaired; 'nsync verify' at the holder says why",
             "atlas.open:empty no files",
             "atlas.open:part 1 copy 3 files, 30 B",
             "atlas all files disk never verified DISK",

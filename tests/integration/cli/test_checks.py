@@ -149,6 +149,6 @@ def test_a_note_says_when_one_more_silent_member_would_end_the_majority(atlas: S
         return "".join(note.text for note in summary.notes if note.code == "narrow-majority")
 
     assert note() == ""
-    assert "one more silent member" in note("cms") and "nsync charter roots" in note("cms")
+    assert "losing a voter" in note("cms") and "nsync charter roots" in note("cms")
     assert note("cms", with_spare=["cms"]) == note("cms", with_spare=["atlas", "belle2"]) == ""
     assert "too few answer" in note("cms", "belle2")

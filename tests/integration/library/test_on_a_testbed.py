@@ -145,7 +145,8 @@ def test_the_daemon_is_killed_and_misses_nothing(bed, lab, tmp_path):
     publish("other", "run4")
     wait_until(lambda: "run4" in rucio(cms, "opendata", "did", "list"), "what comes while it is dead")
     with process(*daemon, env=server_environment(cms)) as again:
-        publish("run5")
+        run5 = "lab.open:run5"
+        lab.publish(nsync.container(run5), nsync.attach(run5, "lab.open:other"), nsync.opendata(run5, "PUBLIC"))
         wait_until(lambda: "run5" in rules(), "the last rule")
         again.terminate()
         assert again.wait() == 0

@@ -168,3 +168,11 @@ def test_a_removal_does_not_end_a_suspension_by_a_slip(atlas):
 def test_an_rse_that_rucio_cannot_read_is_told():
     with pytest.warns(UserWarning, match="cannot read WEB by http"):
         nsync.rse("WEB", "http://data.example.org/")
+
+
+@pytest.mark.parametrize("key", ["project", "band", "doi"])
+def test_metadata_are_explained_by_the_key_with_which_they_were_set(key):
+    signer = nsync.SigningKey.generate()
+    with nsync.Namespace.open("sqlite://", nsync.trial_charter({"lab": signer}), signer) as lab:
+        lab.publish(dataset("lab:d"), nsync.set_metadata("lab:d", key, "pilot"))
+        assert "pilot" in lab.explain("lab:d", key).shows

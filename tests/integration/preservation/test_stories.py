@@ -326,6 +326,7 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     for did in (file, derived.did, world.ask(cms, "did", "kept", data.did)[1]["kept"][0]["dataset"]):
         refused = run(*download, did)
         assert refused.returncode == 1 and "--allow-suspended" in refused.stderr
+    assert "was withdrawn by its publisher" in run(*download, file).stderr
     assert "SUSPENDED" in succeed(*download, file, "--allow-suspended")
 
     rucio(cms, "did", "content", "remove", "--from-did", derived.did, file)

@@ -60,7 +60,7 @@ def test_each_missing_file_is_named_with_its_cause(world: MadeUpFederation) -> N
 
     done = cli.run("download", "s:d")
     assert "s:tape  FILE_NOT_FOUND  it is only on tape" in done.stdout
-    assert done.stderr.startswith("7 files, 28 B: 1 here already, 6 missing (damaged: 1, no-protocol: 1,")
+    assert done.stderr.startswith("7 files, 28 B: 1 already here and verified, 6 missing (damaged: 1, no-protocol: 1,")
     with pytest.raises(FilesMissing, match="and 3 more") as raised:
         download_files("s:d")
     assert {one.problem for one in raised.value.missing} == set(causes)

@@ -107,3 +107,7 @@ def test_names_are_kept_apart_where_the_file_system_takes_them_for_one(platform,
 def test_only_windows_gets_the_names_that_only_it_needs(name, on_windows):
     assert paths_on("win32", [name]) == [f"d/{on_windows}"]
     assert paths_on("linux", [name]) == paths_on("darwin", [name]) == [f"d/{name}"]
+
+
+def test_a_true_name_with_a_leading_slash_has_its_folders_as_in_the_tree():
+    assert local_paths([WantedFile("cms:/store/1/f", "cms:d", "/store/1/f")]) == ["d/store/1/f"]

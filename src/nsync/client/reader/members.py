@@ -293,7 +293,7 @@ def _no_answer(failures: Mapping[str, MemberFailed]) -> TransportError:
     is_slow = any(isinstance(failure, MemberTimedOut) for failure in failures.values())
     kind = TookTooLong if is_slow else TransportError
     if len(failures) == 1:
-        return kind(f"{causes}. No other member is known; check the address, or name another member's")
+        return kind(f"{causes}. No other member is known; correct the address, or give that of another member")
     return kind(f"no member answers; try again later. {causes}")
 
 

@@ -38,7 +38,8 @@ class DidEntry(NamedTuple):
     closed: Optional[bool]
     """Whether a collection is closed; None for a file."""
     opendata: Optional[str]
-    """The open-data state: "PUBLIC", "SUSPENDED" or None."""
+    """Its own open-data state: "PUBLIC", "SUSPENDED" or None. The content of a collection does not
+    inherit it."""
     doi: Optional[str]
     """The DOI; None if it has none."""
     record: Optional[int] = None

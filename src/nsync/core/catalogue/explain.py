@@ -234,7 +234,7 @@ class _Explaining:
         authors = sorted({self.reader.name(slot.dot.author) for slot in self.maximal_slots})
         if self.maximal_slots:
             who = (
-                f"{home}, or {' and '.join(authors)} itself,"
+                f"the home {home}, or each author ({', '.join(authors)}),"
                 if home is not None and authors != [home]
                 else " and ".join(authors)
             )

@@ -208,11 +208,13 @@ def narrow_majority(subject: Subject) -> Iterator[Fault]:
     if silent:
         text += f" (silent or leaving: {', '.join(silent)})"
     if votes < needed:
-        yield Fault(f"{text}, and too few answer. Ask the others to keep their root keys", "nsync charter show")
+        yield Fault(
+            f"{text}, and too few answer. Ask those members not to discard their root keys", "nsync charter show"
+        )
     else:
         yield Fault(
-            f"{text}, so one more silent member would end the majority. To prevent that, let {', '.join(at_risk)} list"
-            " a spare root key that somebody else keeps: 'nsync charter roots ORG --root KEY --root SPARE'"
+            f"{text}, so losing a voter would block all changes. To prevent that, let {', '.join(at_risk)} list"
+            " a spare root key that somebody else holds: 'nsync charter roots ORG --root KEY --root SPARE'"
         )
 
 

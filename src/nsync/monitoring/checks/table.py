@@ -360,7 +360,7 @@ _ROWS = (
                 advice="Other members have not signed your proposal yet."),
     HealthCheck("narrow-majority", QUICK, federation.narrow_majority,
                 "the majority of the members is at risk",
-                fix="nsync charter roots", is_note=True, doctor="majority",
+                fix="nsync charter roots --help", is_note=True, doctor="majority",
                 advice="One more silent member would [freeze the charter](members.md#keeping-a-majority), or too few"
                        " answer already. Let each member list a spare root key."),
     HealthCheck("orphaned", QUICK, copies.orphaned,

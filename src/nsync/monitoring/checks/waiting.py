@@ -73,8 +73,8 @@ def withdrawn_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files that their home has withdrawn."""
     advice = (
         "The home has withdrawn these files on purpose; 'nsync did withdrawn' shows its reason. To delete them, run"
-        " 'nsync did release --last-copies' with the DID of the rule. If the rule is on the withdrawn DID, also end it:"
-        " 'rucio rule update RULE --lifetime 1'"
+        " 'nsync did release --last-copies {rule_did}'. If the rule is on the withdrawn DID, also end it:"
+        " 'rucio rule update {rule} --lifetime 1'"
     )
     return _kept(subject, lambda group: group.files, advice, withdrawn=True)
 
@@ -89,7 +89,8 @@ def _kept(
         others = f" and {at_least}{count - 1} more" if count > 1 else ""
         yield Fault(
             f"rule {file.rule} of {file.account} keeps {file.did}{others} at {', '.join(file.rses) or 'no RSE'}, which"
-            f" changeset {file.changeset} took out of {file.taken_from}. {advice}",
+            f" changeset {file.changeset} took out of {file.taken_from}."
+            f" {advice.format(rule=file.rule, rule_did=quote(file.rule_did))}",
             f"nsync did kept {quote(file.rule_did)}",
             count,
         )

@@ -66,7 +66,7 @@ def test_each_statement_is_told_with_what_became_of_it() -> None:
     ]
     assert found.changes == (
         f"an instance sets {key} again, having seen both values",
-        "atlas, or atlas and belle2 itself, sets another value, having seen this one",
+        "the home atlas, or each author (atlas, belle2), sets another value, having seen this one",
     )
 
 
@@ -128,7 +128,7 @@ def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
         "    stamps: winner 2023-11-14T22:13:22.000Z, loser 2023-11-14T22:13:23.000Z",
         "  to change it:",
         f"    the home of {did('d1')} closes it again, which accepts the attachment, or its author detaches it",
-        "    atlas, or cms itself, retracts it",
+        "    the home atlas, or each author (cms), retracts it",
     ]
 
 
