@@ -5,7 +5,8 @@ info:
   description: |
     The paths are relative to the address of a Rucio server that has nsync. Send a token in the header
     `X-Rucio-Auth-Token`. Errors look like Rucio's own: they have the headers `ExceptionClass` and
-    `ExceptionMessage`, and the same keys in a JSON body. A client that exceeds its rate limit gets 429,
+    `ExceptionMessage`, and the same keys in a JSON body. An invalid parameter gets 400.
+    A client that exceeds its rate limit gets 429,
     and a request that finds no free thread gets 503. Both responses have `Retry-After`.
 
     The paths below `/nsync/public` need no login, but answer 403 unless the operator has turned them
@@ -24,7 +25,7 @@ paths:
       parameters:
         - {$ref: '#/components/parameters/instance'}
         - {$ref: '#/components/parameters/common_names'}
-        - {name: scope, in: query, schema: {type: string}, description: Without it, all scopes are searched.}
+        - {name: scope, in: query, schema: {type: string}, description: 'Without it, all scopes are searched.'}
         - {name: name, in: query, schema: {type: string, default: '*'}, description: '`*` stands for any text.'}
         - {name: type, in: query, schema: {type: string, enum: [all, collection, container, dataset, file], default: all}}
         - name: filters
@@ -108,7 +109,7 @@ paths:
         - {name: name, in: query, schema: {type: string}, description: '`*` stands for any text.'}
         - {name: type, in: query, schema: {type: string, enum: [all, collection, container, dataset, file], default: all}}
         - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
-        - &after {name: after, in: query, schema: {type: string}, description: The `next` of the page before.}
+        - &after {name: after, in: query, schema: {type: string}, description: The cursor `next` from the previous page.}
       responses: &records
         '200':
           description: A page of records, the best first. Without `text`, they are ordered by scope and name.
