@@ -21,6 +21,10 @@ import nsync
 MODULES = ("nsync", "nsync.client", "nsync.crdt", "nsync.daemon")
 NAMED = ("nsync.rucio_bridge.plugin.NsyncDidMeta", "nsync.cli.main.main", "nsync.cli.main.daemon")
 """Names what is public beside the `__all__` of MODULES, the errors, and the documents' imports."""
+OPAQUE = ("Deferred",)
+"""Types that programs only pass back to nsync, so that their content is not public."""
+MADE_BY_NSYNC = ("Change", "Delta", "Gossiping")
+"""Types whose constructors are not public."""
 
 _IMPORT = re.compile(r"^\s*from (nsync[\w.]*) import ([\w, ]+)$", re.MULTILINE)
 
@@ -72,7 +76,8 @@ def _types() -> dict[str, str]:
 def _handed_out(value: Any) -> Iterator[str]:
     """Yields the classes of nsync that a function returns, or that a class has or returns."""
     parts = [value, *_members(value).values()] if inspect.isclass(value) else [value]
-    notes = [*getattr(value, "__annotations__", {}).values()] if inspect.isclass(value) else []
+    fields = getattr(value, "__annotations__", {}) if inspect.isclass(value) else {}
+    notes = [note for name, note in fields.items() if not name.startswith("_")]
     for part in parts:
         function = getattr(part, "fget", None) or getattr(part, "func", None) or getattr(part, "__func__", part)
         notes += [function.__annotations__.get("return")] if inspect.isfunction(function) else []
@@ -82,7 +87,7 @@ def _handed_out(value: Any) -> Iterator[str]:
 
 
 def _classes(alias: Any) -> Iterator[str]:
-    if inspect.isclass(alias) and alias.__module__.startswith("nsync."):
+    if inspect.isclass(alias) and alias.__module__.startswith("nsync.") and alias.__name__ not in OPAQUE:
         yield f"{alias.__module__}.{alias.__name__}"
     for part in typing.get_args(alias):
         yield from _classes(part)
@@ -115,7 +120,7 @@ def _described(path: str) -> Iterator[str]:
     if not inspect.isclass(value):
         return
     for base in value.__mro__[1:]:
-        if base in (tuple, Exception) or base.__module__ == "nsync.errors":
+        if base in (tuple, Exception) or (base.__module__ == "nsync.errors" and not base.__name__.startswith("_")):
             yield f"python {path} is a {base.__module__}.{base.__name__}"
     members = _members(value)
     for name in {*members, *_attributes(value)} - set(getattr(value, "_fields", ())):
@@ -124,7 +129,7 @@ def _described(path: str) -> Iterator[str]:
 
 
 def _has_own_init(kind: type) -> bool:
-    return "__init__" in vars(kind) and not getattr(kind, "_is_protocol", False)
+    return "__init__" in vars(kind) and not getattr(kind, "_is_protocol", False) and kind.__name__ not in MADE_BY_NSYNC
 
 
 def _signature(value: Any) -> str:
