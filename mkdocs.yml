@@ -31,6 +31,7 @@ theme:
 plugins:
   - search:
       separator: '[\s\-,:;=/"()\[\]{}]+|\.(?!\d)'  # so that by_doi finds Namespace.by_doi
+      fields: {title: {boost: 3.0}}  # by default, one word in a title outweighs all words in a text
 
 markdown_extensions:
   - pymdownx.highlight
