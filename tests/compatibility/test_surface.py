@@ -109,6 +109,7 @@ class Longer(NamedTuple):
     pushed: int
     error: str
     later: int = 0
+    then = daemon.SyncReport.then
 
 
 class Renamed(NamedTuple):
@@ -116,13 +117,14 @@ class Renamed(NamedTuple):
     fetched: int
     pushed: int
     error: str
+    then = daemon.SyncReport.then
 
 
 @pytest.mark.parametrize(
     ("path", "value", "is_broken"),
     [
         ("nsync.daemon.run", lambda once=False, sleep_time=None, bulk=None, later=1, *, more=2: None, False),
-        ("nsync.library.statements.file", lambda name, size=0, adler32=None: None, False),
+        ("nsync.library.statements.file", lambda name, size=0, adler32=None, md5=None: None, False),
         ("nsync.transport.gossip.SyncReport", Longer, False),
         ("nsync.transport.gossip.SyncReport", Renamed, True),
         ("nsync.daemon.run", lambda once=True, sleep_time=None, bulk=None: None, True),
@@ -130,7 +132,7 @@ class Renamed(NamedTuple):
         ("nsync.daemon.run", lambda once=False, sleep_time=None, *, bulk=None: None, True),
         ("nsync.daemon.run", lambda once=False, sleep_time=None, bulk=None, *, needed: None, True),
         ("nsync.daemon.settings", lambda bulk=None: None, True),
-        ("nsync.library.statements.file", lambda name, size, adler32: None, True),
+        ("nsync.library.statements.file", lambda name, size, adler32, md5=None: None, True),
         ("nsync.library.statements.grant", lambda instance, scope, prefix="", *what: None, True),
         ("nsync.errors.ConfigError", type("ConfigError", (Exception,), {}), True),
         ("nsync.namespace.Namespace.pull", None, True),

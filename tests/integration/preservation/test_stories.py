@@ -269,27 +269,6 @@ def test_mirror_add_is_killed_and_the_node_makes_each_rule_once(world: World, po
     assert (code, [(one["datasets_done"], one["files_done"]) for one in said["mirrors"]]) == (0, [(2, 4)])
 
 
-def test_an_organisation_that_leaves_is_not_counted_and_keeps_its_files(world: World, tmp_path: Path) -> None:
-    """It comes last, because belle2 cannot come back."""
-    atlas, cms, belle2 = world.instances
-    data, own = world.mirrored(2, cms, belle2), world.publish(belle2, 2)
-    world.mirror(cms, own.name, own.did)
-    world.wait_for_copies(own, belle2, cms)
-
-    operate(belle2, "leave", "--yes")
-    world.wait_for_copies(data, atlas, cms, at=[atlas, cms])
-    assert "is in effect" in operate(atlas, "approve", "belle2", "--yes")
-    world.wait_for_copies(own, cms, at=[atlas, cms])
-    assert data.stored(belle2) == data.files
-    assert "its home belle2 has left" in world.type(cms, "status").stdout
-
-    world.kill(belle2, "server", "storage")
-    data.damage(atlas, file := min(data.files))
-    assert verify(world, atlas, data.did) == {file: ("damaged", True)}
-    world.wait_for_copies(data, atlas, cms, at=[atlas, cms])
-    assert world.download(atlas, own, tmp_path) == own.files
-
-
 def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path: Path) -> None:
     """Follows docs/operator/taking_back.md."""
     atlas, cms, _ = world.instances
@@ -315,7 +294,7 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     rucio(cms, "did", "update", "--open", derived.did)
     rucio(atlas, "opendata", "did", "update", "--state", "suspended", data.did)
     assert "stays in the logs" in world.type(atlas, "did", "withdraw", data.did, "--reason", "no consent").stderr
-    rucio(atlas, "rule", "update", rule_at(atlas), "--lifetime", "1")
+    rucio(atlas, "rule", "remove", "--purge-replicas", rule_at(atlas))
     world.wait(lambda: holders() == {"cms": "bytes", "belle2": "nothing"}, holders)
 
     assert "reason: no consent" in operate(cms, "did", "withdrawn")
@@ -335,3 +314,24 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     rucio(cms, "rule", "update", rule_of_mirror, "--lifetime", "1")
     world.wait(lambda: holders() == {"cms": "nothing", "belle2": "nothing"}, holders, pause_s=5)
     world.wait(lambda: data.stored(cms) == data.stored(atlas) == {})
+
+
+def test_an_organisation_that_leaves_is_not_counted_and_keeps_its_files(world: World, tmp_path: Path) -> None:
+    """It comes last, because belle2 cannot come back."""
+    atlas, cms, belle2 = world.instances
+    data, own = world.mirrored(2, cms, belle2), world.publish(belle2, 2)
+    world.mirror(cms, own.name, own.did)
+    world.wait_for_copies(own, belle2, cms)
+
+    operate(belle2, "leave", "--yes")
+    world.wait_for_copies(data, atlas, cms, at=[atlas, cms])
+    assert "is in effect" in operate(atlas, "approve", "belle2", "--yes")
+    world.wait_for_copies(own, cms, at=[atlas, cms])
+    assert data.stored(belle2) == data.files
+    assert "its home belle2 has left" in world.type(cms, "status").stdout
+
+    world.kill(belle2, "server", "storage")
+    data.damage(atlas, file := min(data.files))
+    assert verify(world, atlas, data.did) == {file: ("damaged", True)}
+    world.wait_for_copies(data, atlas, cms, at=[atlas, cms])
+    assert world.download(atlas, own, tmp_path) == own.files
