@@ -294,7 +294,7 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     rucio(cms, "did", "update", "--open", derived.did)
     rucio(atlas, "opendata", "did", "update", "--state", "suspended", data.did)
     assert "stays in the logs" in world.type(atlas, "did", "withdraw", data.did, "--reason", "no consent").stderr
-    rucio(atlas, "rule", "remove", "--purge-replicas", rule_at(atlas))
+    rucio(atlas, "rule", "update", rule_at(atlas), "--lifetime", "1")
     world.wait(lambda: holders() == {"cms": "bytes", "belle2": "nothing"}, holders)
 
     assert "reason: no consent" in operate(cms, "did", "withdrawn")

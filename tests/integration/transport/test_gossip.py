@@ -469,7 +469,7 @@ async def test_ping_needs_no_key() -> None:
         ),
         ("pull", b"\x92\x03\x91\x92\xc4\x01x\x01", {}, 400, b"author: not 16 bytes"),
         ("push", b"not zstd", {}, 400, b"frames: not a zstd stream"),
-        ("push", frame_stream.encode_frames([bytes(64)])[:-3], {}, 400, b"cut short"),
+        ("push", frame_stream.encode_frames([bytes(64)])[:-3], {}, 400, b"truncated"),
         ("hello", b"\x93\x01\x01\xc4\x10" + bytes(16), {"Content-Encoding": "deflate"}, 415, b"Content-Encoding"),
     ],
 )

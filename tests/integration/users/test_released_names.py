@@ -15,6 +15,7 @@ from nsync.testbed.instance import client_environment, gunicorn_config, server_e
 from nsync.testbed.layout import Layout
 from nsync.testbed.policies.server import NO_DECODE
 from nsync.web.query.release_0_2 import MISREAD
+from tests.sites.site import configure
 from tests.support.testbeds import NSYNC, operate, run, running
 from tests.support.web.odd_names import NAMES, asked, file_of
 from tests.support.web.released_server import await_server, server
@@ -56,6 +57,8 @@ def bed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Layout]:
         atlas = made.instance("atlas")
         subprocess.run([sys.executable, "-c", FILL], env=server_environment(atlas), check=True)
         operate(atlas, "grant", "add", "cms", SCOPE, "read")
+        # Release 0.2.0 reports a 429 without a retry, and a fast machine exceeds the default rate.
+        configure(atlas.server_config, nsync={"guest_requests_per_s": "10000"})
         for instance in made.instances:
             control.kill(made, instance.name, "server")
             await_server(instance, is_up=False)

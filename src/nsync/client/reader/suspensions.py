@@ -17,7 +17,7 @@ log = logging.getLogger("nsync.client")
 def suspension(record: Json) -> Optional[str]:
     """Returns a sentence if a record is SUSPENDED, or holds data that are."""
     if record["state"] == "SUSPENDED":
-        if record["metadata"].get("withdrawn") is True:
+        if record.get("metadata", {}).get("withdrawn") is True:
             return printable(f"{did_of(record)} was withdrawn by its publisher, and counts as SUSPENDED here")
         return suspended_sentence(did_of(record), tombstone_reason(record.get("document")))
     if inside := list(map(did_of, record["suspended"])):
