@@ -24,7 +24,7 @@ from sqlalchemy import Engine
 
 from nsync.cli.main import OBJECTS_BEFORE_GC
 from nsync.store.sql.stand_alone import create_tables, open_store
-from tests.support.programs import memcached, postgres
+from tests.support.programs import postgres
 
 pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.tiers", "tests.support.plugins.whole_run"]
 
@@ -148,6 +148,8 @@ def collecting_sockets() -> Iterator[None]:
 def cache() -> Iterator[Callable[[], str]]:
     """Provides a function that starts a memcached and returns its address. Each instance needs its
     own."""
+    from tests.support.programs import memcached  # it needs the testbed's dependencies
+
     with ExitStack() as servers:
         yield lambda: servers.enter_context(memcached.serve())
 

@@ -61,6 +61,7 @@ class Installed(World):
         manual = (venvs.ROOT / "docs/operator/installing.md").read_text()
         install = re.search(r"pip install '[^`\n]*", manual.partition("## Updating")[2])[0]
         self.kill(at, "node")
+        at.log("node").rename(at.log("released-node"))
         self.back_up(at)
         venvs.run("env", f"PATH={self.programs(at)}:{os.environ['PATH']}", "sh", "-c", install)
         assert nsync.__version__ in self.operate(at, "--version")

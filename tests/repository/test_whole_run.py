@@ -23,6 +23,7 @@ def run(directory: Path, tests: str, conftest: str = "", ci: str = ""):
     (directory / "test_some.py").write_text(tests)
     (directory / "conftest.py").write_text(conftest)
     variables = {"CI": ci, "NSYNC_PG_BIN": "/nowhere", "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    variables["PYTEST_ADDOPTS"] = ""  # options of the outer run may need its plugins
     command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.plugins.whole_run"]
     return subprocess.run(command, cwd=directory, env={**os.environ, **variables}, capture_output=True, text=True)
 

@@ -188,7 +188,7 @@ def test_the_demo_runs_outside_the_checkout(source: str, version: str) -> None:
     if found is None:
         pytest.skip(f"put python{version} on the PATH")
     with open_directory() as directory:
-        url = f"git+{ROOT.as_uri()}"
+        url = f"git+file://localhost{ROOT}"  # the pip of Python 3.9 refuses a URL without a host
         if source == "wheel":
             run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", directory, ROOT)
             url = next(directory.glob("*.whl")).as_uri()

@@ -12,7 +12,8 @@ ROOT = Path(__file__).parents[3]
 def clean() -> dict[str, str]:
     """Returns the environment without variables that lead another interpreter to the packages of
     this one, to the files of this Rucio, or to the long run."""
-    return {k: v for k, v in os.environ.items() if not k.startswith(("PYTHON", "VIRTUAL_ENV", "RUCIO", "NSYNC_LONG"))}
+    ours = ("PYTHON", "PYTEST_ADDOPTS", "VIRTUAL_ENV", "RUCIO", "NSYNC_LONG")
+    return {name: value for name, value in os.environ.items() if not name.startswith(ours)}
 
 
 def run(*command: object, cwd: Path = ROOT, timeout: int = 560) -> str:
