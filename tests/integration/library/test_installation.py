@@ -148,6 +148,7 @@ def without_rucio(interpreter: str, directory: Path) -> None:
     """Installs the package without Rucio, and runs tests that need no Rucio."""
     python = fresh(interpreter, directory / "venv", str(ROOT), "pytest", "hypothesis", "pytest-timeout")
     shutil.copytree(ROOT / "tests", directory / "tests", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(ROOT / "docs", directory / "docs")  # the rules decide the tiers
     shutil.copy(ROOT / "pyproject.toml", directory)
     assert run(python, "-c", "import nsync; print(nsync.__file__)", cwd=directory).startswith(str(directory)), (
         "the installed package must be imported, and not the source"
