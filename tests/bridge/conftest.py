@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 from sqlalchemy import make_url
 
 from nsync.core.namespace import runs
+from nsync.rucio_bridge import worker
 from nsync.rucio_bridge.drain import new_files
 from nsync.rucio_bridge.sums import summing
 from tests.support.databases.filled import GROWN, grow
@@ -40,6 +42,14 @@ def small_sheets() -> Iterator[None]:
         patch.setattr(runs, "STATEMENTS_MIN", 2)
         patch.setattr(summing, "LINKS_MAX", 2)
         yield
+
+
+@pytest.fixture
+def untimed_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests that run one history twice: the machine's speed must not decide which changesets
+    share a transaction and an acknowledgement."""
+    monkeypatch.setattr(worker, "HOLD_MS_MAX", math.inf)
+    monkeypatch.setattr(worker, "POSTGRESQL_HOLD_MS_MAX", math.inf)
 
 
 @pytest.fixture

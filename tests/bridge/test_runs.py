@@ -212,6 +212,7 @@ def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
         *(pytest.param("postgresql", seed, marks=pytest.mark.postgres) for seed in range(1000, 1000 + times(0, 30))),
     ],
 )
+@pytest.mark.usefixtures("untimed_turns")
 def test_any_history_ends_the_same_with_runs_and_without(
     kind: str, seed: int, request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

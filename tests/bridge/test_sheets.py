@@ -101,6 +101,7 @@ def _with_names(line: str, rses: dict[str, str]) -> str:
 @pytest.mark.parametrize(
     "kind", [pytest.param("sqlite", marks=pytest.mark.long), pytest.param("postgresql", marks=pytest.mark.postgres)]
 )
+@pytest.mark.usefixtures("untimed_turns")
 def test_every_row_of_rucio_is_the_same_with_sheets_and_without(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -36,6 +36,7 @@ def packed(instance: Instance) -> set[str]:
         pytest.param("postgresql", UNSHARED, marks=[pytest.mark.postgres, pytest.mark.long]),
     ],
 )
+@pytest.mark.usefixtures("untimed_turns")
 def test_small_datasets_end_the_same_with_sheets_and_without(
     kind: str, scope: str, request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

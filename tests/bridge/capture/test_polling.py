@@ -232,6 +232,7 @@ def test_what_users_did_unheard_is_not_overwritten(template_database: Path, tmp_
 
 
 @pytest.mark.parametrize("seed", range(1, 1 + times(1, 8)))
+@pytest.mark.usefixtures("untimed_turns")
 def test_any_history_ends_as_with_triggers(
     request: pytest.FixtureRequest, back_end: str, tmp_path: Path, seed: int
 ) -> None:
