@@ -40,7 +40,7 @@ Pair = tuple[ReleaseSite, ReleaseSite]
 
 FILES = FILES_MIN + 10
 """So many files are published in a sheet."""
-_, *BETWEEN, NEWEST = RELEASES
+_, *BETWEEN, PREVIOUS, NEWEST = RELEASES  # just after a release, the newest equals the present code
 
 
 @pytest.fixture
@@ -231,7 +231,7 @@ def test_both_releases_federate_before_and_after_an_upgrade(sites: Pair) -> None
         assert site.json("diff")["differences"] == []
 
 
-@pytest.mark.parametrize("commit", [*(pytest.param(commit, marks=pytest.mark.long) for commit in BETWEEN), NEWEST])
+@pytest.mark.parametrize("commit", [*(pytest.param(one, marks=pytest.mark.long) for one in BETWEEN), PREVIOUS, NEWEST])
 def test_a_later_release_federates_and_is_upgraded(
     commit: str, postgres_server: Server, rucio_on_postgres: str, tmp_path: Path
 ) -> None:
