@@ -10,12 +10,13 @@ import pytest
 from rucio.db.sqla.constants import DIDType
 from sqlalchemy import text
 
-from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did
+from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Attachment, Constituent, Did
 from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
 from nsync.rucio_bridge.grants import upkeep
 from nsync.rucio_bridge.operations import withdrawing
-from nsync.rucio_bridge.tables.visibility import Audience, Visibility
+from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.store.catalogue.withdrawals import was_shared
 from nsync.store.records import index
 from tests.support.databases.filled import insert_constituent, insert_open_data
 from tests.support.databases.instances import REFUSALS, settle
@@ -96,6 +97,17 @@ class Oracle:
         self.shared = (self.signed.keys() & self.types.keys()) - at.parked().keys()
         self.attached, self.packed = self.links(at, "contents"), self.links(at, "archive_contents")
         self.dids = sorted({*self.types, *self.signed})
+        self.catalogue = at.catalogue()
+        with at.bridge.database.reading() as tx:
+            self.ever_shared = {did for did in self.dids if was_shared(tx.catalogue, did)}
+
+    def passes(self, parent, child):
+        """Only atlas attaches across organisations here, and it has no grant. So its links pass a
+        state on to its own DIDs and to those that are local rows. Those of cms pass where they are
+        signed."""
+        if parent.scope.startswith("atlas"):
+            return child.scope.startswith("atlas") or child not in self.ever_shared
+        return Attachment(parent, child) in self.catalogue or Constituent(parent, child) in self.catalogue
 
     def did(self, scope, name):
         return Did(self.swaps.get(scope, scope), name)
@@ -115,6 +127,7 @@ class Oracle:
         if self.state(audience, did):
             return {did}
         parents = [parent for parent, child in links if child == did and parent in self.shared]
+        parents = [parent for parent in parents if self.passes(parent, did)]
         return {record for parent in parents for record in self.nearest(audience, parent, links)}
 
     def above(self, audience, links):
@@ -134,13 +147,15 @@ class Oracle:
             return audience not in (Audience.READER, Audience.PRESERVATION, Audience.MIRROR_GRANTS)
         return True
 
-    def below(self, audience, did):
+    def below(self, audience, did, also=()):
+        """Follows the links that pass a state on, and those to the DIDs in `also`."""
         children = [child for parent, child in self.attached if parent == did and self.shows(audience, child)]
-        return {did}.union(*(self.below(audience, child) for child in children))
+        children = [child for child in children if self.passes(did, child) or child in also]
+        return {did}.union(*(self.below(audience, child, also) for child in children))
 
 
 def check_audience(tx, oracle, audience):
-    visibility = Visibility(tx.session, audience)
+    visibility = tx.visibility(audience)
 
     def selected(sql, **values):
         return {oracle.did(*row) for row in tx.session.execute(text(sql), values)}
@@ -153,16 +168,18 @@ def check_audience(tx, oracle, audience):
     shown = selected(f"SELECT d.scope, d.name FROM dids d WHERE {visibility.shows_sql('d.scope', 'd.name')}")
     assert shown == {did for did in oracle.types if oracle.shows(audience, did)}, audience
 
+    also = oracle.types
+    if audience in (Audience.READER, Audience.PRESERVATION, Audience.MIRROR_GRANTS):
+        also = {did for did in found if found[did].state == PUBLIC}
     for container in (did for did in found if oracle.types[did] == "C"):
-        collections = {did for did in oracle.below(audience, container) if oracle.types[did] != "F"}
+        collections = {did for did in oracle.below(audience, container, also) if oracle.types[did] != "F"}
         assert visibility.below(container) == {did for did in collections if oracle.types[did] == "D"}, audience
-        key = {"scope": oracle.swaps.get(container.scope, container.scope), "name": container.name}
-        assert selected(f"{visibility.below_sql()} SELECT scope, name FROM below", **key) == collections, audience
+        assert visibility.collections_in(container).keys() == collections, audience
 
     if audience in (Audience.MIRROR_GRANTS, Audience.OUTGOING):
         records = [did for did in found if oracle.state(audience, did) == PUBLIC]
-        public = selected(f"{visibility.below_public_sql(with_files=True)} SELECT scope, name FROM below")
-        assert public == {did for record in records for did in oracle.below(audience, record)}, audience
+        below = {did for record in records for did in oracle.below(audience, record) if oracle.types[did] != "F"}
+        assert visibility.public_collections().keys() == below.union(records), audience
 
 
 def check_history(seed, atlas, cms):
@@ -174,9 +191,9 @@ def check_history(seed, atlas, cms):
 
             index.clear(tx.connection)  # as after an upgrade; it is not committed
             check_audience(tx, oracle, Audience.QUERY_MARKS)
-            assert not Visibility(tx.session, Audience.READER).above("atlas", NAMES)
-            visibility = Visibility(tx.session, Audience.PRESERVATION)
-            found = visibility.above_all(tx.catalogue, oracle.dids, tx.rows.held_by(oracle.dids))
+            assert not tx.visibility(Audience.READER).above("atlas", NAMES)
+            visibility = tx.visibility(Audience.PRESERVATION)
+            found = visibility.above_all(tx.catalogue, oracle.dids, tx.rows.links_above(oracle.dids))
             assert found == oracle.above(Audience.PRESERVATION, oracle.attached + oracle.packed)
 
 

@@ -20,6 +20,7 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync import metrics
 from nsync.curation import withdrawn_data
+from nsync.curation.exposed_data import ExposureSearch
 from nsync.errors import ConfigError
 from nsync.instance import jobs
 from nsync.instance.config import Settings
@@ -99,6 +100,7 @@ class Node:
             self._comparing.job(),  # compares public collections, and counts their copies
             self._mirroring.job(),  # makes the rules of mirrors
             self._withdrawn.job(),  # tells peers which withdrawn data are still here
+            ExposureSearch(self.bridge.database, self._threads).job(),  # finds what others have exposed
             runs.job(self.bridge.database, self._threads),  # removes the marks of replicas that are over
             self._observing.heartbeat_job(),  # shows Rucio that the node runs
             self._observing.record_job(),  # shows the same to `nsync status`

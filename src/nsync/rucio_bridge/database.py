@@ -23,6 +23,8 @@ from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.tables import private_values, scope_names
 from nsync.rucio_bridge.tables.private_values import PrivateKeys
 from nsync.rucio_bridge.tables.rows import Rows
+from nsync.rucio_bridge.tables.visibility import Audience, Visibility
+from nsync.store.inheritance import Inheritance
 from nsync.store.peer_log import require_charter
 from nsync.store.sql.own_connection import OwnConnection
 from nsync.store.sql.transactions import begin_writing, reading
@@ -57,6 +59,15 @@ class RucioTransaction(Transaction):
         self.has_snapshot = True
         """Whether Rucio's rows stay as they were when the transaction began."""
         self.merging: Optional[Merging] = None
+
+    @property
+    def inheritance(self) -> Inheritance:
+        """Returns what decides which links pass an open-data state on."""
+        return Inheritance(self, self.me)
+
+    def visibility(self, audience: Audience) -> Visibility:
+        """Returns what decides which DIDs an audience sees."""
+        return Visibility(self.session, audience, self.inheritance)
 
     def may_write_in(self, scope: Optional[str]) -> bool:
         """Tells whether this instance may state more than its replicas in a scope."""

@@ -210,7 +210,7 @@ class Transaction:
         """Shows what an earlier nsync has stored and could not read. Returns how many entries
         change by it (`Catalogue.changes`)."""
         self.catalogue.changes.clear()
-        record_index.catch_up(self.connection)
+        record_index.catch_up(self.catalogue)
         if rules_version.is_outdated(self.connection):
             Updater(self.catalogue).update({})
             feed.add_changes(self.catalogue, "an upgrade of nsync")

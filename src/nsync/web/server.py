@@ -15,6 +15,7 @@ from nsync.web import did_paths, listing_cache
 from nsync.web.guests import login, permission, request_filter
 from nsync.web.limits import turns
 from nsync.web.public import routes as public
+from nsync.web.public import rucio_listing
 from nsync.web.query import views
 from nsync.web.uploads import views as uploads
 
@@ -50,6 +51,7 @@ def blueprint() -> Blueprint:
     made.before_app_request(request_filter.enter)
     made.before_app_request(listing_cache.refresh)
     made.after_app_request(request_filter.leave)
+    made.after_app_request(rucio_listing.leave_out_hidden_files)
     made.teardown_app_request(turns.end)
     made.after_request(_rucio_headers)
     made.register_blueprint(public.blueprint())

@@ -17,8 +17,10 @@ from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.store import schema
 from nsync.store.records import index
 from nsync.store.sql import named_values
+from nsync.store.transaction import Transaction
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.fixed_keys import CHARTER
 from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import guest_token, serving
 from tests.support.web.public_world import FAR, OPEN, RSES, SECRET, SHARED, WORDS, World
@@ -87,7 +89,7 @@ def test_the_index_that_is_filled_after_an_upgrade_equals_the_one_that_was_kept(
         kept = connection.execute(rows).all()
         index.clear(connection)
         named_values.write(connection, "unindexed", b"")
-        index.catch_up(connection)
+        index.catch_up(Transaction(connection, CHARTER).catalogue)
         assert connection.execute(rows).all() == kept != [] and not index.is_behind(connection)
 
 

@@ -18,7 +18,7 @@ from nsync.rucio_bridge.completeness.verdicts import current_sums
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.values import files_in
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.visibility import Audience, Visibility
+from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store.records.rows import document_of
 from nsync.store.sql.queries import chunks
 
@@ -36,7 +36,7 @@ def earlier_imports(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Ea
     """Describes those of these datasets that exist."""
     rows = tx.rows.read_dids(dids)
     drafts = [did for did, row in rows.items() if row.opendata is None]
-    shown = Visibility(tx.session, Audience.PRESERVATION).state(tx.catalogue, drafts) if drafts else {}
+    shown = tx.visibility(Audience.PRESERVATION).state(tx.catalogue, drafts) if drafts else {}
     within = {did for did, located in shown.items() if located.state is not None}
     return {
         did: EarlierImport(row.opendata, document_of(row), row.opendata is not None or did in within)

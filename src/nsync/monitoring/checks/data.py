@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
 from sqlalchemy.orm import Session
 
-from nsync.errors import ConfigError
+from nsync.core.namespace.keys import Did
+from nsync.curation import exposed_data
+from nsync.curation.exposed_data import ExposedData
+from nsync.errors import ConfigError, some_of
 from nsync.instance.checks import Fault, Needs, Subject
+from nsync.monitoring.checks import installation
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.outgoing import at_private_rses
 from nsync.rucio_bridge.completeness.verdicts import current_sums
@@ -89,6 +94,48 @@ def misnamed_rses(subject: Subject) -> Iterator[Fault]:
         return
     if wrong := shared_rses.misnamed(chosen):
         yield Fault(f"[nsync] rse_expression = {expression} {wrong}")
+
+
+def leaked_data(subject: Subject) -> Iterator[Fault]:
+    """Finds own data that are shared only because another member's collection held them (R5.9)."""
+    found = subject.cached(_exposed_data)
+    by_collection: dict[Did, list[str]] = {}
+    for case in found.leaked:
+        by_collection.setdefault(case.collection, []).append(str(case.did))
+    for collection, names in by_collection.items():
+        listed = shlex.join(names)
+        withdraw_each = f'for did in {listed}; do nsync did withdraw "$did"; done'
+        yield Fault(
+            f"{some_of(names)}: shared only because of {collection}, a collection of another member. All members have"
+            " the names and addresses, and readers may have got them (docs/operator/taking_back.md)",
+            f"nsync did withdraw {listed}" if len(names) == 1 else withdraw_each,
+            len(names),
+        )
+    if more := found.further_leaked:
+        yield Fault(
+            f"{more} more DIDs were shared in that way; they are named after those above", things=more, is_rest=True
+        )
+
+
+def listed_by_rucio(subject: Subject) -> Iterator[Fault]:
+    """Finds data that are not public, and that Rucio's own public route lists (R5.9)."""
+    cases = subject.cached(_exposed_data).listed
+    if cases and installation.has_unfiltered_listing():
+        named = some_of([f"{case.did} in {case.collection}" for case in cases])
+        yield Fault(
+            f"Rucio's /opendata/public lists data that their home has not made public, with all their files: {named}."
+            " Set '[api] endpoints_add = nsync' here and for Rucio's servers, and restart them"
+        )
+
+
+def _exposed_data(subject: Subject) -> ExposedData:
+    found = exposed_data.stored(subject.connection)
+    if not found.leaked and not found.listed:
+        return found
+    tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, subject.settings.me)
+    with scope_names.in_effect(subject.connection):
+        leaked, listed = exposed_data.still_leaked(tx, found.leaked), exposed_data.still_listed(tx, found.listed)
+    return found._replace(leaked=leaked, listed=listed)
 
 
 def unreadable_files(subject: Subject) -> Iterator[Fault]:

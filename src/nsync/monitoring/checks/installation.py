@@ -131,6 +131,13 @@ def silent_address(subject: Subject) -> Iterator[Fault]:
 # ---- Rucio's server
 
 
+def has_unfiltered_listing() -> bool:
+    """Tells whether Rucio's server has its public route for open data, and does not load nsync."""
+    named = _api("endpoints")
+    has_route = "opendata_public" in named if named else "opendata_public" not in _api("endpoints_remove")
+    return has_route and "nsync" not in (*_api("endpoints_add"), *named)
+
+
 def no_guests(subject: Subject) -> Iterator[Fault]:
     """Finds why users of other instances cannot work at this Rucio. It calls the server as another
     instance would."""

@@ -195,6 +195,16 @@ _ROWS = (
                 "1 segment is damaged", "{} segments are damaged",
                 fix="nsync doctor --segments", needs=Needs.TABLES, doctor="segments",
                 advice="A stored segment is [damaged](databases.md#damaged-segments). The node fetches it again."),
+    HealthCheck("leaked-data", QUICK, data.leaked_data,
+                "1 private DID was shared through another member", "{} private DIDs were shared through other members",
+                fix="nsync did withdraw", needs=Needs.KNOWN_RUCIO, doctor="exposed data",
+                advice="A node up to 0.4.0 has [shared your private data](taking_back.md#data-that-another-member-has-"
+                       "exposed), because another member's collection held them. Run the command in the message."),
+    HealthCheck("listed-by-rucio", QUICK, data.listed_by_rucio,
+                "Rucio's public route lists data that are not public",
+                needs=Needs.KNOWN_RUCIO, doctor="exposed data",
+                advice="A PUBLIC collection holds data that their home has not made public, and [Rucio's own"
+                       " route](readers.md#rucios-own-public-route) lists them. Load nsync in Rucio's servers."),
     HealthCheck("approval", QUICK, federation.approvals,
                 "1 organisation waits for your approval", "{} organisations wait for your approval",
                 fix="nsync approve", doctor="join requests",
@@ -416,7 +426,15 @@ _ROWS = (
 
 CHECKS = {check.code: check for check in _ROWS}
 
-NOT_ON_SIDECAR = ("anybody-publishes", "no-guests", "no-source", "open-redirect", "pooler", "unlisted-rse")
+NOT_ON_SIDECAR = (
+    "anybody-publishes",
+    "listed-by-rucio",
+    "no-guests",
+    "no-source",
+    "open-redirect",
+    "pooler",
+    "unlisted-rse",
+)
 """Names the checks of Rucio's server and daemons. A sidecar has neither."""
 
 

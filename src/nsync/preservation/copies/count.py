@@ -12,16 +12,16 @@ from typing import NamedTuple, Optional
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import SignedCheck
-from nsync.core.namespace.keys import Did, Rse
+from nsync.core.namespace.keys import Attachment, Did, Rse
 from nsync.preservation.copies import tables
 from nsync.preservation.copies.definition import CopyDefinition, CountedRse, Words
 from nsync.preservation.copies.reasons import FOUND_BAD, rank
 from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
 from nsync.rucio_bridge.completeness.verdicts import current_sums
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.sums.summing import Sums, shared_types
 from nsync.rucio_bridge.sums.values import SHOWN, FileSum, Spread, by_spread, files_in
-from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
+from nsync.rucio_bridge.tables.visibility import Audience, Located
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.peers.freshness import LEFT, SILENT
 from nsync.store.transaction import Transaction
@@ -45,7 +45,7 @@ class Counting:
         self._catalogue = sums.tx.catalogue
         self._charter = sums.tx.charter
         self._me = sums.tx.me
-        self.visibility = Visibility(sums.tx.session, Audience.PRESERVATION)
+        self.visibility = sums.tx.visibility(Audience.PRESERVATION)
         self.definition = CopyDefinition(sums.tx)
 
     def countable(self, dids: Collection[Did]) -> dict[Did, Located]:
@@ -57,13 +57,24 @@ class Counting:
         """Counts datasets and single files, by their types."""
         datasets = self._sums.of({did: kind for did, kind in types.items() if kind != fields.FILE})
         files = self._sums.of_files(types.keys() - datasets.keys())
-        spreads = {did: _shown([files[did]] if did in files else files_in(datasets.get(did, ()))) for did in types}
+        spreads = {}
+        for did in types:
+            its_files = [files[did]] if did in files else files_in(datasets.get(did, ()))
+            spreads[did] = _shown(self._sums.as_readers_see(its_files))
         datasets_of = {did: spread.datasets for did, (spread, _) in files.items()}
         checks = self._checks(spreads, datasets_of)
         # A PUBLIC file goes by its own word, since only that makes its stored count due.
         public = tables.of(self._sums.tx.connection, files) if files else {}
         words = self.definition.words(spreads, {did: datasets_of[did] for did in files if did not in public})
         return {did: self._counted(did, types[did], spreads[did], checks[did], words[did]) for did in types}
+
+    def listing_files_of(self, datasets: Collection[Did]) -> set[Did]:
+        """Returns the datasets that hold a file of these, and have another home than that file."""
+        inheritance, found = self._sums.tx.inheritance, set[Did]()
+        for ranges in self._sums.of(shared_types(self._sums.tx, datasets)).values():
+            for spread, _ in files_in(ranges):
+                found.update(other for other in spread.datasets if inheritance.crosses(other.scope, spread.scope))
+        return found
 
     def of_files(self, files: Collection[Did]) -> dict[Did, JudgedFile]:
         """Judges the replicas of single files, also of suspended ones."""
@@ -109,8 +120,11 @@ class Counting:
     def _counted(self, did: Did, kind: str, spreads: Spreads, checks: Checks, words: Words) -> PublicDataset:
         distrusted, bad = distrusted_copies(checks), bad_at(checks)
         groups = []
-        for file, (spread, amount) in self._sums.of_files(bad).items():
-            if spread.visibility == SHOWN and did in (file, *spread.datasets) and _take_out(spreads, spread, amount):
+        bad_files = self._sums.of_files(bad)
+        links = [Attachment(did, file) for file, (spread, _) in bad_files.items() if did in spread.datasets]
+        counted = {did, *(link.child for link in self.visibility.shown_links(links))}
+        for file, (spread, amount) in bad_files.items():
+            if spread.visibility == SHOWN and file in counted and _take_out(spreads, spread, amount):
                 groups.append(self._group(spread, amount, words, distrusted | bad[file]))
         groups += [self._group(spread, amount, words, distrusted) for spread, amount in spreads.items()]
         found = holdings(groups, checks, words)

@@ -27,6 +27,7 @@ from nsync.rucio_bridge.sums.table import holders_at
 from nsync.rucio_bridge.tables import opendata
 from nsync.store import comparisons, due, schema
 from nsync.store.due import DueRow
+from nsync.store.inheritance import PUBLISH
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 
@@ -46,6 +47,9 @@ class Recount(NamedTuple):
     """The datasets of each PUBLIC container."""
     gone: list[DueRow]
     """What is not public any more."""
+    dependent: set[Did]
+    """The datasets that list files of another home, of which one dataset has begun or ceased to be
+    public."""
     basis: Optional[bytes] = None
     """The basis, if it has changed."""
 
@@ -57,7 +61,7 @@ class Recount(NamedTuple):
 
 def read_due(sums: Sums) -> Optional[Recount]:
     """Counts the datasets that have waited longest; None if none is due. It writes nothing."""
-    tx, found, began_s = sums.tx, Recount({}, {}, []), time.monotonic()
+    tx, found, began_s = sums.tx, Recount({}, {}, [], set()), time.monotonic()
     before = copies.basis(tx.connection)
     if before and not copies.has_any(tx.connection):
         return None
@@ -79,11 +83,23 @@ def record(tx: RucioTransaction, found: Recount, now_ms: int) -> None:
     _note_spoilt(tx, found.datasets.values())
     for row in found.gone:
         if row.did_type == fields.CONTAINER:
-            copies.link(tx.connection, tx.charter, row.did, ())
+            _link(tx, row.did, ())
     listed = {row: PublicDataset(row.did, fields.CONTAINER, _home(tx, row.did)) for row in found.containers}
     copies.save(tx.connection, {**found.datasets, **listed, **dict.fromkeys(found.gone)}, now_ms)
     for row, datasets in found.containers.items():
-        copies.link(tx.connection, tx.charter, row.did, datasets)
+        _link(tx, row.did, datasets)
+    due.COUNTS.mark(tx.connection, found.dependent)
+
+
+def _link(tx: RucioTransaction, container: Did, datasets: Collection[Did]) -> None:
+    """Stores the datasets of a container. Containers of other homes may show those too that have
+    changed, but only while this one does (R5.9)."""
+    above, inheritance = DueCollections(tx), tx.inheritance
+    changed = copies.link(tx.connection, tx.charter, container, datasets)
+    above.add_above(changed)
+    scopes = {did.scope for did in changed}
+    others = [did for did in above.datasets - {container} if any(inheritance.crosses(did.scope, it) for it in scopes)]
+    due.COUNTS.mark(tx.connection, others)
 
 
 def _note_spoilt(tx: RucioTransaction, datasets: Collection[PublicDataset]) -> None:
@@ -118,17 +134,25 @@ def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: R
             found.datasets[row] = counted[row.did]
         else:
             found.containers[row] = counting.visibility.below(row.did)
+    changed = [row.did for row in rows if row.did_type == fields.DATASET and (row.did not in types or not row.saved_ms)]
+    found.dependent.update(counting.listing_files_of(changed))
 
 
 def _basis(tx: RucioTransaction, counting: Counting) -> bytes:
     """Returns a digest for each member, and for each RSE with the grants of its instance."""
     members = [_digest(member.name, member.organisation, member.is_closed) for member in tx.charter.instances]
     members += [_digest(home.name, sorted(home.scopes)) for home in tx.charter.organisations]
+    members.append(_digest(_publish_grants(tx)))
     grants = {name: _digest(*its) for name, its in groupby(replica_grants(tx.catalogue), itemgetter(0))}
     rses = {
         rse_id: _digest(place, grants.get(place.rse.instance)) for rse_id, place in counting.definition.rses.items()
     }
     return json.dumps([sorted(members), rses], sort_keys=True).encode()
+
+
+def _publish_grants(tx: RucioTransaction) -> list[str]:
+    grants = (recorded for home in tx.charter.organisations for recorded in tx.branches.grants_of(home))
+    return sorted(recorded.name for recorded in grants if PUBLISH in recorded.grant.verbs and not recorded.revocations)
 
 
 def _change_basis(tx: RucioTransaction, basis: bytes) -> None:

@@ -30,7 +30,7 @@ from nsync.preservation.copies.tables import PublicDataset
 from nsync.records.relations import PART
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
+from nsync.rucio_bridge.tables.visibility import Audience, Located
 from nsync.store import schema
 from nsync.store.records.documents import published_documents, related_records
 from nsync.store.sql.name_patterns import matches
@@ -59,7 +59,7 @@ def resolve(tx: RucioTransaction, typed: Iterable[str]) -> list[NamedData]:
 def datasets(tx: RucioTransaction, named: Iterable[NamedData]) -> Iterator[PublicDataset]:
     """Yields the public datasets among or in what was named, each once and by name. One that the
     node has not listed yet is due, and has no numbers."""
-    visibility = Visibility(tx.session, Audience.PRESERVATION)
+    visibility = tx.visibility(Audience.PRESERVATION)
     types: dict[Did, str] = {}
     for data in named:
         if data.did_type == fields.CONTAINER:
@@ -190,4 +190,4 @@ def _matching(tx: RucioTransaction, pattern: Did) -> list[Did]:
 
 def _with_holders(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Located]:
     """Returns what is shared of `dids` and of all that holds them, with the states."""
-    return Visibility(tx.session, Audience.PRESERVATION).above_all(tx.catalogue, dids, tx.rows.held_by(dids))
+    return tx.visibility(Audience.PRESERVATION).above_all(tx.catalogue, dids, tx.rows.links_above(dids))

@@ -296,11 +296,14 @@ def save(connection: Connection, counts: Mapping[DueRow, Optional[PublicDataset]
     due.COUNTS.save(connection, results, now_ms)
 
 
-def link(connection: Connection, charter: Charter, container: Did, datasets: Collection[Did]) -> None:
-    """Stores which datasets a container makes public now. Those that it has lost are due."""
+def link(connection: Connection, charter: Charter, container: Did, datasets: Collection[Did]) -> set[Did]:
+    """Stores which datasets a container makes public now. Those that it has lost are due. Returns
+    those that it has gained or lost."""
     digest, by_digest = checks.digest_of(container), {checks.digest_of(did): did for did in datasets}
-    rows = select(_IN.dataset, _ROW.digest).outerjoin(schema.dataset, _IN.dataset == _ROW.digest)
-    before = {linked: known for linked, known in connection.execute(rows.where(_IN.container == digest))}
+    rows = select(_IN.dataset, _ROW.scope, _ROW.name).outerjoin(schema.dataset, _IN.dataset == _ROW.digest)
+    before: dict[str, Optional[Did]] = {}
+    for linked, scope, name in connection.execute(rows.where(_IN.container == digest)):
+        before[linked] = None if name is None else Did(scope, name)
     gone = before.keys() - by_digest.keys()
     for some in chunks(gone):
         connection.execute(delete(schema.dataset_in).where(_IN.container == digest, _IN.dataset.in_(some)))
@@ -309,6 +312,7 @@ def link(connection: Connection, charter: Charter, container: Did, datasets: Col
     due.recount(connection, gone)
     without_row = [did for member, did in by_digest.items() if before.get(member) is None]
     due.add_to_counts(connection, charter, dict.fromkeys(without_row, fields.DATASET))
+    return {did for did in before.values() if did is not None}.symmetric_difference(datasets)
 
 
 # ---- rows

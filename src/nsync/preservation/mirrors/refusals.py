@@ -3,6 +3,7 @@
 | code | the rule would |
 |---|---|
 | `overlap` | copy files onto themselves, and its end would let the reaper delete the originals |
+| `not-public` | copy files that their home has not made public (R5.9) |
 | `denied` | pass by the permissions of the site, which Rucio's core does not check |
 | those of `routes` | be stuck, since no transfer reaches its RSE |
 
@@ -19,7 +20,9 @@ from typing import Optional
 from rucio.common.exception import RucioException
 from sqlalchemy import text
 
+from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.errors import some_of
 from nsync.preservation.mirrors import targets
 from nsync.preservation.mirrors.plan import FILES
 from nsync.preservation.mirrors.routes import TransferRoutes
@@ -27,11 +30,14 @@ from nsync.preservation.mirrors.tables import Mirror, MirroredDataset, MirrorPro
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host.release import worded
 from nsync.rucio_bridge.storage import own_storage
+from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.sums.values import NOT_PUBLIC, files_in
 from nsync.rucio_bridge.tables.lookup import internal
 from nsync.rucio_bridge.tables.rows import RSES
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.sql.queries import using_indexes
+from nsync.wording import counted
 
 OVERLAP = "overlap"
 
@@ -48,10 +54,10 @@ ones."""
 def of_datasets(tx: RucioTransaction, mirror: Mirror, rows: Iterable[MirroredDataset]) -> dict[Did, MirrorProblem]:
     """Returns the datasets that are refused. Raises ConfigError if the mirror has no RSE."""
     storage = _Storage(tx, targets.rses(tx, mirror.rse_expression))
-    refused = {}
+    sums, refused = Sums(tx), {}
     with using_indexes(tx.connection):
         for row in rows:
-            if problem := storage.problem(row) or _denial(tx, mirror, row):
+            if problem := hidden_files(sums, row.did) or storage.problem(row) or _denial(tx, mirror, row):
                 refused[row.did] = problem
     return refused
 
@@ -101,6 +107,20 @@ class _Storage:
             if sources and (problem := self._routes.problem(sources, target)):
                 return problem._replace(text=f"no transfer can reach {target.name}: {problem.text}")
         return None
+
+
+def hidden_files(sums: Sums, did: Did) -> Optional[MirrorProblem]:
+    """Refuses a dataset that lists hidden files of another home. A rule would take those too."""
+    files = sums.as_readers_see(files_in(sums.of({did: fields.DATASET})[did]))
+    hidden = [(spread.scope, amount.files) for spread, amount in files if spread.visibility == NOT_PUBLIC]
+    if not hidden:
+        return None
+    scopes, count = sorted({scope for scope, _ in hidden}), sum(files for _, files in hidden)
+    return MirrorProblem(
+        "not-public",
+        f"it lists {counted(count, 'file')} of {some_of(scopes)} that their home has not made public",
+        "ask their home to publish them, or the home of the dataset to detach them",
+    )
 
 
 def _denial(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Optional[MirrorProblem]:

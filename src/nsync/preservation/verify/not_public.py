@@ -14,7 +14,7 @@ from nsync.preservation.copies import tables as copies
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.visibility import Audience, Visibility
+from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store import schema
 
 
@@ -35,7 +35,7 @@ def among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
     unlisted = set(dids) - copies.of(tx.connection, dids).keys()
     if not unlisted:
         return set()
-    shared = Visibility(tx.session, Audience.PRESERVATION).above_all(tx.catalogue, unlisted, tx.rows.held_by(unlisted))
+    shared = tx.visibility(Audience.PRESERVATION).above_all(tx.catalogue, unlisted, tx.rows.links_above(unlisted))
     return {did for did in unlisted if did not in shared or shared[did].state != fields.PUBLIC}
 
 
@@ -60,7 +60,7 @@ def _datasets_in(tx: RucioTransaction, roots: Collection[Did]) -> dict[Did, str]
     for scope, name, did_type in list(look_up(tx.session, columns, "dids d", key, list(map(names_of, roots)))):
         did = Did(external(scope), name)
         if did_type == fields.CONTAINER:
-            found.update(dict.fromkeys(Visibility(tx.session, Audience.OWN_USER).below(did), fields.DATASET))
+            found.update(dict.fromkeys(tx.visibility(Audience.OWN_USER).below(did), fields.DATASET))
         else:
             found[did] = did_type
     return found

@@ -12,14 +12,13 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.captured_tables import rse_ids
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.sums.values import distinct_files
+from nsync.rucio_bridge.sums.values import NOT_PUBLIC, distinct_files
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.rucio_bridge.tables.visibility import Audience, Visibility
+from nsync.rucio_bridge.tables.visibility import Audience, all_public_sql
 from nsync.store.sql.queries import using_indexes
 
 
@@ -83,17 +82,16 @@ def at_private_rses(sums: Sums, expression: str) -> list[NotShared]:
     tx = sums.tx
     shared_at = set(shared_rses.selected(tx.session, expression))
     shared_at.update(rse.id for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name)  # mirrors
-    query = f"{Visibility(tx.session, Audience.OUTGOING).below_public_sql()} SELECT * FROM below"
-    with using_indexes(tx.connection):
-        types = {Did(external(scope), name): did_type for scope, name, did_type in tx.connection.execute(text(query))}
+    types = tx.visibility(Audience.OUTGOING).public_collections()
     datasets = sums.of({did: did_type for did, did_type in types.items() if did_type == fields.DATASET})
-    files = list(distinct_files(datasets))
+    files = sums.as_readers_see(distinct_files(datasets))
     for spread, amount in sums.of_files([did for did in types if types[did] == fields.FILE]).values():
         if not any(dataset in datasets for dataset in spread.datasets):
             files.append((spread, amount))
     names, found = {rse_id: name for name, rse_id in rse_ids(tx.connection).items()}, Counter[str]()
     for spread, amount in files:
-        if shared_at.isdisjoint(spread.available_at()) and tx.charter.is_home(tx.me, spread.scope):
+        is_own_and_public = tx.charter.is_home(tx.me, spread.scope) and spread.visibility != NOT_PUBLIC
+        if is_own_and_public and shared_at.isdisjoint(spread.available_at()):
             found.update({names.get(rse_id, rse_id): amount.files for rse_id in spread.available_at()})
     return [NotShared(rse, count) for rse, count in sorted(found.items())]
 
@@ -102,7 +100,7 @@ def _public(session: Session) -> str:
     """Spells the query that counts what is PUBLIC, with all that is in it: by scope, by
     type, and by the RSEs at which they are available."""
     joined = "string_agg" if session.connection().dialect.name == "postgresql" else "group_concat"
-    return f"""{Visibility(session, Audience.OUTGOING).below_public_sql(with_files=True)}
+    return f"""{all_public_sql(session)}
         SELECT b.scope, b.did_type, (
             SELECT {joined}({RSE_ID}, ' ')
             FROM replicas c WHERE c.scope = b.scope AND c.name = b.name AND CAST(c.state AS text) = 'A'

@@ -20,7 +20,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, anchor
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.content import HeldDid
-from nsync.rucio_bridge.sums.values import Digest
+from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Spread
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import schema
 from nsync.store.sql.query_cache import is_known_empty
@@ -76,12 +76,19 @@ class RowDigester:
             self._is_home[did.scope] = self._tx.charter.is_home(self._tx.me, did.scope)
         return self._is_home[did.scope]
 
+    def stays_here(self, spread: Spread) -> bool:
+        """Tells whether DIDs are own and private. Another member's collection may hold their
+        dataset, and its inventory does not have them (R5.9)."""
+        return spread.visibility == PRIVATE and self.is_own(Did(spread.scope, ""))
+
     def digest(self, way: str, holder: Did, holder_type: str, children: Sequence[HeldDid]) -> Digest:
         """Sums up DIDs that were read with their entries."""
         link: type[Union[Attachment, Constituent]] = Constituent if holder_type == fields.FILE else Attachment
         members = []
         for child in children:
             assert child.entry is not None
+            if way != AS_KEEPER and self.is_own(holder) and self.stays_here(child.spread):
+                continue
             members.append(Member(link(holder, child.did), child.did, child.entry))
         return self.of_members(way, members)
 

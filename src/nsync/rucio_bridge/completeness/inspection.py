@@ -21,11 +21,12 @@ from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable
 from nsync.rucio_bridge.completeness.digests import AS_KEEPER, AS_PEER, THOROUGH, Member, RowDigester
 from nsync.rucio_bridge.storage.readable import readable_rses
-from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, amount_in, files_in
+from nsync.rucio_bridge.sums.summing import Sums, shared_types
+from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, RangeSums, amount_in, files_in
 from nsync.store import comparisons as codes
 from nsync.store import withheld
 from nsync.store.comparisons import COMPLETE, NOT_COMPARED, UNSTATED, Verdict
+from nsync.store.inheritance import reached_from
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.records.documents import shortfalls
 from nsync.store.records.rows import document_of
@@ -169,6 +170,8 @@ class _Inspection:
         """Adds up the collection's own row and all ranges in it, with their causes."""
         types = {self.root.did: self.root.row.identity.type}
         below = self.sums.below(types, way)
+        if not self.is_keeper:
+            below = self._without_private_collections(below)
         ranges = [sums for its_ranges in below.values() for sums in its_ranges]
         types.update(item for sums in ranges for item in sums.inner.items())
         self.collections = {did: sum(sums.links for sums in below[did]) for did in below if types[did] != fields.FILE}
@@ -176,13 +179,23 @@ class _Inspection:
         for count in (count for digest in digests for count in digest.causes):
             self.causes.add(count.cause, count.text, count.fix, count.cases)
         for spread, amount in files_in(ranges):
-            if self.rse_ids.isdisjoint(spread.available_at(self.archives)):
+            is_compared_here = self.is_keeper or not self.digester.stays_here(spread)
+            if is_compared_here and self.rse_ids.isdisjoint(spread.available_at(self.archives)):
                 self._add_unreadable(Did(spread.scope, amount.example), amount.files)
         for did in sorted(self.spoilt.keys() & below.keys()):
             text = f"verification has found every shared replica of {counted(self.spoilt[did], 'file')} of {did} bad"
             self.causes.add(codes.UNREADABLE, text, f"'nsync copies {did}' names them", self.spoilt[did])
         self._find_shortfalls({did: amount_in(below[did]) for did in below if types[did] == fields.DATASET})
         return added(digest.inventory for digest in digests)
+
+    def _without_private_collections(self, below: dict[Did, list[RangeSums]]) -> dict[Did, list[RangeSums]]:
+        """Leaves out the own holders that are not shared, with their content (R5.9)."""
+        own = {did for did in below if self.digester.is_own(did)}
+        private = own - shared_types(self.tx, own).keys()
+        if not private:
+            return below
+        held = {did: {inner for sums in below[did] for inner in sums.inner} - private for did in below}
+        return {did: below[did] for did in reached_from([self.root.did], held)}
 
     def _find_shortfalls(self, datasets: Mapping[Did, tuple[int, int]]) -> None:
         """Compares the files and bytes of datasets with what their documents state (R7.19)."""

@@ -122,14 +122,14 @@ class Leaving:
 
     def _unheld(self, dids: set[Did], shared: FactSet) -> set[Did]:
         """Returns those of `dids` that are no open data themselves, and that nothing shared holds.
-        A collection that is SUSPENDED is shared."""
+        A collection that is SUSPENDED is shared. A link that passes no state on does not hold."""
         entries, rows = self._tx.catalogue.entries(dids), self._tx.rows.read_states(dids)
         plain = {
             did
             for did, row in rows.items()
             if isinstance(entry := entries.get(did), DidEntry) and entry.opendata is None and not is_public(row)
         }
-        links = set(self._links(_CHILD, plain))
+        links = self._sharing.passing(self._links(_CHILD, plain))
         holding = self._tx.catalogue.entries(links).keys() | shared.among(links) - self._sharing.late
         holding -= self.among(holding)
         return plain - {link.child for link in links if link in holding}

@@ -124,7 +124,7 @@ class NewFiles:
         if not dids:
             return
         with using_indexes(self.session.connection()):
-            opening = self.rows.collections_below(dids, through)
+            opening = self.rows.collections_below(dids, through, self.tx.inheritance.passing)
             self._opening |= opening
             for scope, collections in self.candidates.scopes_in(opening - self.whole(opening), FILES_MIN).items():
                 if self._is_own(scope):

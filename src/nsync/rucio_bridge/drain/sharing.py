@@ -1,10 +1,11 @@
 """Decides which facts of this Rucio are shared (R7.2): those in shared scopes, those that the
-catalogue shows, and all that lies in something PUBLIC."""
+catalogue shows, and all that inherits the state PUBLIC from a collection (R5.9)."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
+from itertools import islice
 from typing import Optional, Union
 
 from sqlalchemy import select
@@ -21,7 +22,9 @@ from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.rucio_bridge.tables.did_rows import DidState
 from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store import schema, withdrawn
+from nsync.store.inheritance import children_by_parent
 from nsync.store.sql import direct
+from nsync.store.sql.bound_rows import KEYS_MAX
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
@@ -36,7 +39,7 @@ class Sharing:
         self.limit = limit or PublishLimit(tx)
         self._plan = plan
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
-        self.charter, self.me = tx.charter, tx.me
+        self.charter, self.me, self.passing = tx.charter, tx.me, tx.inheritance.passing
         self.scopes = set(direct.scalars(tx.connection, _SHARED_SCOPES))
         self.new_files: Optional[NewFiles] = None
         """The new files that are published together, while the outbox is drained."""
@@ -144,16 +147,21 @@ class Sharing:
             return self._with_content(start), opened
 
     def _with_content(self, start: FactSet) -> FactSet:
-        """Returns `start` with all that is in it, except for late attachments."""
+        """Returns `start` with all that is in it, except for late attachments. A child whose link
+        passes no state on is shared already: it is included for that link, without its content."""
 
         def through(dids: set[Did]) -> set[Did]:
             return self._followed(dids) - (set() if self.new_files is None else self.new_files.whole(dids))
 
-        found, done = self.rows.with_content(start, through, self._in_sheets), set[Did]()
+        found, done = self.rows.with_content(start, through, self.passing, self._in_sheets), set[Did]()
         while reopened := found.among(self._reopened - done - self.limit.held):
             done |= reopened
-            content = FactSet(link.child for link in self.rows.attached(reopened, since_closed=False))
-            for part in self.rows.with_content(content, self._followed, self._in_sheets).parts():
+            content = FactSet()
+            early = self.rows.attached(reopened, since_closed=False)
+            while links := list(islice(early, KEYS_MAX)):
+                content.update(link.child for link in self.passing(links))
+                found.update(link.child for link in links)
+            for part in self.rows.with_content(content, self._followed, self.passing, self._in_sheets).parts():
                 found.update(part)
         return found
 
@@ -170,8 +178,8 @@ class Sharing:
         self.late.update(self.rows.attached(reopened, since_closed=True))
 
     def _inside_public(self, dids: set[Did]) -> set[Did]:
-        """Returns those of `dids` that lie in something PUBLIC, at any depth."""
-        held = self.rows.held_by(dids)
+        """Returns those of `dids` that inherit the state PUBLIC, at any depth."""
+        held = children_by_parent(self.passing(self.rows.links_above(dids)))
         self._find_late(set(held))
         frontier = self._public(held, self.catalogue.entries(held.keys()))
         found: set[Did] = set()

@@ -16,6 +16,7 @@ from sqlalchemy import bindparam, exists, func, select, text
 
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Did
 from nsync.core.namespace.ops import Grant
 from nsync.errors import some_of
 from nsync.rucio_bridge.capture import granted_scopes, triggers
@@ -23,9 +24,10 @@ from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.tables.visibility import Audience, Visibility
+from nsync.rucio_bridge.tables import scope_names
+from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
+from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store import schema
-from nsync.store.sql.bound_rows import KeyedSql
 from nsync.store.sql.queries import using_indexes
 from nsync.store.transaction import Applied
 
@@ -196,7 +198,11 @@ def _lacks_own_ops(tx: RucioTransaction) -> bool:
 # because a replica needs a grant in the scope of its file, which need not be that of its dataset.
 
 
+PAGE_LINKS = 1000
+"""How many links of a collection are judged at once."""
+
 _ENTRY, _RECORD = schema.entry.c, schema.record.c
+_IN_SCOPE = ("c.scope", "c.name", "c.child_scope")
 
 
 def own_scopes(tx: RucioTransaction) -> set[str]:
@@ -214,16 +220,33 @@ def scopes_with_records(tx: RucioTransaction, scopes: Collection[str]) -> set[st
 def scopes_with_content(tx: RucioTransaction, scopes: Collection[str]) -> set[str]:
     """Returns those of `scopes` in which a DID lies in something PUBLIC. It may read the content of
     all public collections."""
-    query = text(_with_content(tx)).bindparams(bindparam("scopes", expanding=True))
-    with using_indexes(tx.connection):
-        return set(tx.connection.execute(query, {"scopes": sorted(scopes)}).scalars())
+    found: set[str] = set()
+    with scope_names.in_effect(tx.connection):
+        public = list(map(names_of, tx.visibility(Audience.MIRROR_GRANTS).public_collections()))
+        with using_indexes(tx.connection):
+            rows = list(look_up(tx.session, f"DISTINCT {', '.join(_IN_SCOPE)}", "contents c", _IN_SCOPE[:2], public))
+            for scope, name, local_child_scope in rows:
+                parent, child_scope = Did(external(scope), name), external(local_child_scope)
+                if child_scope in scopes and child_scope not in found and _makes_public(tx, parent, child_scope):
+                    found.add(child_scope)
+    return found
 
 
-def _with_content(tx: RucioTransaction) -> str:
-    content = KeyedSql.of(tx.connection).join("contents", "c", "c.scope = b.scope AND c.name = b.name")
-    # Own scopes have no second name, so this condition does not need the map of scopes.
-    is_mirrored = Visibility(tx.session, Audience.PRESERVATION).shows_sql("c.child_scope", "c.child_name")
-    return f"""{Visibility(tx.session, Audience.MIRROR_GRANTS).below_public_sql()}
-        SELECT DISTINCT c.child_scope FROM below b {content}
-        WHERE c.child_scope || '' IN :scopes AND {is_mirrored}
+def _makes_public(tx: RucioTransaction, parent: Did, scope: str) -> bool:
+    """Tells whether a DID of `scope` inherits the state of a public collection (R5.9)."""
+    if not tx.inheritance.may_pass(parent.scope, scope):
+        return False
+    is_mirrored = tx.visibility(Audience.PRESERVATION).shows_sql("c.child_scope", "c.child_name")
+    query = text(
+        f"""
+        SELECT c.child_name FROM contents c
+        WHERE c.scope = :scope AND c.name = :name AND c.child_scope = :child_scope AND c.child_name > :after
+        AND {is_mirrored} ORDER BY c.child_name LIMIT {PAGE_LINKS}
         """
+    )
+    values = {"scope": internal(parent.scope), "name": parent.name, "child_scope": internal(scope), "after": ""}
+    while names := tx.connection.execute(query, values).scalars().all():
+        if tx.inheritance.passing(Attachment(parent, Did(scope, name)) for name in names):
+            return True
+        values["after"] = names[-1]
+    return False

@@ -56,6 +56,9 @@ class SheetRows:
         self, tx: RucioTransaction, inserts: Inserts, checks: EntryChecks, needed: Prerequisites, ranges: ChangedRanges
     ) -> None:
         self._ranges = ranges
+        self._now = literal(utc_now(), DateTime())
+        """The date of all rows. By it, `sums.content` knows the attachments that came with their
+        files."""
         self.session, self.rows, self.instance, self.packed = tx.session, tx.rows, tx.me.name, tx.catalogue.packed
         self.inserts, self.checks, self.prerequisites = inserts, checks, needed
         self.datasets: set[Did] = set()
@@ -188,8 +191,7 @@ class SheetRows:
         self.inserts.written["replicas"] += count
 
     def _insert(self, table: Any, values: dict[str, Any], *conditions: ColumnElement[bool]) -> int:
-        now = literal(utc_now(), DateTime())
-        values = {**values, "created_at": now, "updated_at": now}
+        values = {**values, "created_at": self._now, "updated_at": self._now}
         statement = insert(table).from_select(list(values), select(*values.values()).where(*conditions))
         return self.session.connection().execute(statement.execution_options(preserve_rowcount=True)).rowcount
 

@@ -15,13 +15,13 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, holds
-from nsync.core.namespace.keys import Did, Replica
+from nsync.core.namespace.keys import Attachment, Did, Replica
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.values import AVAILABLE, BAD, PRIVATE, SHOWN, SUSPENDED, Spread, StoredAt
 from nsync.rucio_bridge.tables.did_rows import DidRows
 from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
 from nsync.rucio_bridge.tables.replica_marks import is_about, is_protected_sql
-from nsync.rucio_bridge.tables.visibility import is_shared_sql
+from nsync.rucio_bridge.tables.visibility import Audience, is_shared_sql
 from nsync.store.catalogue import acknowledgements
 from nsync.store.sql.bound_rows import BoundQuery, BoundRows, KeyedSql, has_row, same
 
@@ -64,6 +64,8 @@ class HeldDid(NamedTuple):
     """Without the prefix of a grant."""
     entry: Optional[DidEntry]
     """None unless it was asked for."""
+    is_signed: bool
+    """True if the rows alone show that its link to the holder came from a log."""
 
 
 class ContentReader:
@@ -81,19 +83,49 @@ class ContentReader:
     def first_in(self, spans: Sequence[Span], holder_type: str, most: int) -> list[list[HeldDid]]:
         """Returns the first DIDs of each span, in the order of the database."""
         table = "archive_contents" if holder_type == fields.FILE else "contents"
-        columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})")
+        # Only nsync gives one date to new files and their attachments (`materialise.sheet_rows`).
+        is_signed = "c.created_at = d.created_at"
+        columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})", is_signed=is_signed)
         bound = [(number, *span.row()) for number, span in enumerate(spans)]
         found: list[list[HeldDid]] = [[] for _ in spans]
         rows = _first_children(table, columns, self._source, most).rows(self._tx.connection, bound)
         for number, its_rows in groupby(rows, itemgetter(-1)):
             found[number] += self._without_retracted(list(self._children(list(its_rows))))
+        if holder_type == fields.DATASET:
+            return self._with_inheritance([span.holder for span in spans], found)
         return found
 
     def named(self, dids: Collection[Did]) -> dict[Did, HeldDid]:
         """Returns those of `dids` that have a row."""
-        columns, names = f"{self._columns(is_other='TRUE')}, 0 AS span", [names_of(did) for did in dids]
+        columns, names = (
+            f"{self._columns(is_other='TRUE', is_signed='FALSE')}, 0 AS span",
+            [names_of(did) for did in dids],
+        )
         rows = list(look_up(self._tx.session, columns, self._source, ("d.scope", "d.name"), names))
         return {child.did: child for child in self._without_retracted(list(self._children(rows)))}
+
+    def _with_inheritance(self, datasets: Sequence[Did], content: list[list[HeldDid]]) -> list[list[HeldDid]]:
+        """Fills `Spread.public_through` for the files of each dataset (R5.9)."""
+        inheritance, doubtful = self._tx.inheritance, {}
+        for dataset, files in zip(datasets, content):
+            is_foreign = inheritance.is_foreign(dataset.scope)
+            for file in files:
+                if inheritance.crosses(dataset.scope, file.did.scope) or (is_foreign and not file.is_signed):
+                    doubtful[Attachment(dataset, file.did)] = file.spread.datasets
+        blocked = doubtful.keys() - inheritance.passing(doubtful)
+        if not blocked:
+            return content
+        own_states = self._tx.visibility(Audience.PRESERVATION).state(self._tx.catalogue, {it.child for it in blocked})
+        other_ways = inheritance.passing(Attachment(other, link.child) for link in blocked for other in doubtful[link])
+
+        def judged(dataset: Did, file: HeldDid) -> HeldDid:
+            is_public = file.did in own_states and own_states[file.did].state == fields.PUBLIC
+            if is_public or Attachment(dataset, file.did) not in blocked:
+                return file
+            sources = tuple(other for other in file.spread.datasets if Attachment(other, file.did) in other_ways)
+            return file._replace(spread=file.spread._replace(public_through=sources))
+
+        return [[judged(dataset, file) for file in files] for dataset, files in zip(datasets, content)]
 
     def _without_retracted(self, children: list[HeldDid]) -> list[HeldDid]:
         """Leaves out the replicas whose retraction waits for the home. Their rows are still
@@ -132,13 +164,14 @@ class ContentReader:
             read = self._entries.entries(rows)
         spreads: dict[tuple[Any, ...], Spread] = {}
         for row, did, entry in read:
-            did_type, size, is_archive, visibility, replicas, archives, datasets, _ = row[-8:]
+            did_type, size, is_archive, visibility, replicas, archives, datasets, is_signed, _ = row[-9:]
             listed = (did.scope, visibility, replicas, archives, datasets)
             if listed not in spreads:
                 spreads[listed] = _spread(*listed)
-            yield HeldDid(did, did_type, size or 0, bool(is_archive) or did_type != fields.FILE, spreads[listed], entry)
+            is_holder = bool(is_archive) or did_type != fields.FILE
+            yield HeldDid(did, did_type, size or 0, is_holder, spreads[listed], entry, bool(is_signed))
 
-    def _columns(self, is_other: str) -> str:
+    def _columns(self, is_other: str, is_signed: str) -> str:
         """Returns the columns about a DID `d`. `is_other` selects among its attachments `h`."""
         joined, array = "group_concat", "json_group_array(json_array(h.scope, h.name))"
         if self._sql.is_postgresql:
@@ -157,7 +190,8 @@ class ContentReader:
              {self._sql.join("replicas", "p", same("p", "scope", "name", "bytes", of="z"))}
              WHERE a.child_scope = d.scope AND a.child_name = d.name) AS archived,
             (SELECT {array} FROM contents h WHERE h.child_scope = d.scope AND h.child_name = d.name AND {is_other}
-             AND {is_shared_sql(self._tx.session, "h.scope", "h.name")}) AS datasets
+             AND {is_shared_sql(self._tx.session, "h.scope", "h.name")}) AS datasets,
+            {is_signed} AS is_signed
             """
 
     def _visibility(self, did: str, state: str) -> str:
@@ -210,5 +244,5 @@ def links_sql(sql: KeyedSql) -> str:
         f"s.end_scope <> s.start_scope AND {from_start} AND {scope} < s.end_scope",
         f"{scope} = s.end_scope AND {name} >= {start_name} AND {name} < s.end_name",
     )
-    columns, in_holder = "c.child_scope, c.child_name, c.child_type", same("c", "scope", "name")
+    columns, in_holder = "c.scope, c.name, c.child_scope, c.child_name, c.child_type", same("c", "scope", "name")
     return " UNION ALL ".join(sql.select(columns, "contents c", f"{in_holder} AND {part}") for part in parts)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from operator import attrgetter
 from typing import NamedTuple, Optional, Protocol
@@ -19,8 +19,9 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums import table
 from nsync.rucio_bridge.sums.content import ContentReader, HeldDid
 from nsync.rucio_bridge.sums.table import SummedRange
-from nsync.rucio_bridge.sums.values import Digest, FileSum, RangeSums, Spread, joined
+from nsync.rucio_bridge.sums.values import NOT_PUBLIC, PRIVATE, Digest, FileSum, Publishers, RangeSums, Spread, joined
 from nsync.rucio_bridge.tables.lookup import Names, names_of
+from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.bound_rows import among_dids
@@ -71,6 +72,7 @@ class Sums:
         """Only the node needs a `digester`. `changed` has the keys of rows that are not marked yet.
         After `read_s_max`, to read a further range raises ConfigError."""
         self.tx = tx
+        self._inheritance = tx.inheritance
         self._digester = digester
         self._changed = changed
         self._ends_s = time.monotonic() + read_s_max
@@ -105,6 +107,18 @@ class Sums:
         children = ContentReader(self.tx, with_entries=False).named(files) if files else {}
         return {did: item for did, child in children.items() for item in self._spreads([child]).items()}
 
+    def as_readers_see(self, files: Iterable[tuple[Spread, FileSum]]) -> list[tuple[Spread, FileSum]]:
+        """Marks the files of public datasets as NOT_PUBLIC that are public in no way."""
+        listed = list(files)
+        sources = {dataset for spread, _ in listed for dataset in spread.public_through or ()}
+        public = self.tx.visibility(Audience.PRESERVATION).public_among(sources)
+        judged = []
+        for spread, amount in listed:
+            is_hidden = spread.public_through is not None and public.isdisjoint(spread.public_through)
+            visibility = NOT_PUBLIC if is_hidden and spread.visibility != PRIVATE else spread.visibility
+            judged.append((spread._replace(visibility=visibility, public_through=None), amount))
+        return judged
+
     def renew_due(self) -> Renewed:
         """Reads the marked ranges that have waited longest. Returns them with all that was read
         before."""
@@ -124,7 +138,10 @@ class Sums:
         sums = summed.sums
         if sums is None or not summed.is_valid:
             return False
-        return (way is None or way in sums.digests) and sums.prefixes == self._prefixes_for(sums.spreads)
+        if way is not None and way not in sums.digests:
+            return False
+        grants = self._prefixes_for(sums.spreads), self._publishers_for(summed.span.holder, sums.spreads)
+        return (sums.prefixes, sums.publishers) == grants
 
     def _renew(self, outdated: Sequence[SummedRange], holder_type: str, way: Optional[str]) -> None:
         """Replaces ranges by those that their rows make now. Then it joins small neighbours."""
@@ -164,6 +181,7 @@ class Sums:
                 inner={child.did: child.did_type for child in children if child.is_holder},
                 digests=self._digests(summed, holder_type, children, way),
                 prefixes=self._prefixes_for(spreads),
+                publishers=self._publishers_for(span.holder, spreads),
             )
             pieces.append(SummedRange(span, sums, is_valid=True, versions=summed.versions))
         return pieces
@@ -205,6 +223,10 @@ class Sums:
     def _prefixes_for(self, spreads: Collection[Spread]) -> tuple[tuple[str, str], ...]:
         scopes = sorted({spread.scope for spread in spreads})
         return tuple((scope, prefix) for scope in scopes for prefix in self._prefixes.get(scope, ()))
+
+    def _publishers_for(self, holder: Did, spreads: Collection[Spread]) -> Publishers:
+        scopes = sorted({spread.scope for spread in spreads if self._inheritance.crosses(holder.scope, spread.scope)})
+        return tuple((scope, repr(self._inheritance.publish_grants(scope))) for scope in scopes)
 
 
 def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:

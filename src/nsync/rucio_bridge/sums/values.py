@@ -18,6 +18,9 @@ from nsync.core.namespace.keys import Did
 
 PRIVATE, SUSPENDED, SHOWN = "private", "suspended", "shown"
 """What a file or an archive is to readers. A suspended one is shared."""
+NOT_PUBLIC = "not public"
+"""What a shared file is to readers if its home has not made it public, whoever lists it (R5.9). It
+depends on other collections, so it is never stored (`Sums.as_readers_see`)."""
 
 AVAILABLE: str = ReplicaState.AVAILABLE.value
 BAD = (ReplicaState.BAD.value, ReplicaState.TEMPORARY_UNAVAILABLE.value)
@@ -45,6 +48,9 @@ class Spread(NamedTuple):
     replicas: tuple[StoredAt, ...]
     datasets: tuple[Did, ...]
     """The shared datasets that hold it, besides the holder that was read."""
+    public_through: Optional[tuple[Did, ...]] = None
+    """None if the file is PUBLIC, or inherits the state of that holder. Otherwise those of
+    `datasets` whose state it inherits."""
 
     def available_at(self, archives: Collection[str] = ()) -> set[str]:
         """Returns the ids of the RSEs that have the file, or an archive of these kinds with it."""
@@ -77,6 +83,11 @@ class Digest(NamedTuple):
     causes: tuple[CauseCount, ...]
 
 
+Publishers = tuple[tuple[str, str], ...]
+"""The scopes in a range whose home is not that of the holder, each with a text that stands for its
+grants of `publish`. The spreads were made by these grants."""
+
+
 class RangeSums(NamedTuple):
     """What a holder has within a range of names."""
 
@@ -91,6 +102,7 @@ class RangeSums(NamedTuple):
     """By the way in which they were compared (`completeness.digests`)."""
     prefixes: tuple[tuple[str, str], ...]
     """The scopes and prefixes of the grants by which the spreads were made."""
+    publishers: Publishers = ()
 
     @property
     def rse_ids(self) -> set[str]:
@@ -112,6 +124,7 @@ def joined(first: RangeSums, second: RangeSums) -> RangeSums:
         {**first.inner, **second.inner},
         digests,
         tuple(sorted({*first.prefixes, *second.prefixes})),
+        tuple(sorted({*first.publishers, *second.publishers})),
     )
 
 
@@ -149,25 +162,29 @@ def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tupl
 
 def encode(sums: RangeSums) -> str:
     """Returns the stored form."""
-    spreads = [
-        (spread.scope, spread.prefix, spread.visibility, spread.replicas, _names(spread.datasets), amount)
-        for spread, amount in sums.spreads.items()
-    ]
+    spreads = []
+    for spread, amount in sums.spreads.items():
+        listed = [spread.scope, spread.prefix, spread.visibility, spread.replicas, _names(spread.datasets), amount]
+        if spread.public_through is not None:
+            listed.append(_names(spread.public_through))
+        spreads.append(listed)
     inner = [(*did.names, did_type) for did, did_type in sums.inner.items()]
     digests = {
         way: (inventory.files, inventory.content.hex(), inventory.metadata.hex(), causes)
         for way, (inventory, causes) in sorted(sums.digests.items())
     }
-    values = [sums.links, _names(sums.bounds or ()), spreads, inner, digests, sums.prefixes]
+    values = [sums.links, _names(sums.bounds or ()), spreads, inner, digests, sums.prefixes, *sums.publishers]
     return json.dumps(values, separators=(",", ":"))
 
 
 def decode(text: str) -> RangeSums:
     """Reads the stored form."""
-    links, bounds, listed_spreads, inner, listed_digests, prefixes = json.loads(text)
+    links, bounds, listed_spreads, inner, listed_digests, prefixes, *publishers = json.loads(text)
     spreads, digests = {}, {}
-    for scope, prefix, visibility, replicas, datasets, amount in listed_spreads:
-        spread = Spread(scope, prefix, visibility, tuple(map(StoredAt._make, replicas)), _dids(datasets))
+    for scope, prefix, visibility, replicas, datasets, amount, *rest in listed_spreads:
+        public_through = _dids(rest[0]) if rest else None
+        stored_at = tuple(map(StoredAt._make, replicas))
+        spread = Spread(scope, prefix, visibility, stored_at, _dids(datasets), public_through)
         spreads[spread] = FileSum(*amount)
     for way, (files, content, metadata, causes) in listed_digests.items():
         inventory = Inventory(files, bytes.fromhex(content), bytes.fromhex(metadata))
@@ -179,6 +196,7 @@ def decode(text: str) -> RangeSums:
         {Did(scope, name): did_type for scope, name, did_type in inner},
         digests,
         tuple(map(tuple, prefixes)),
+        tuple(map(tuple, publishers)),
     )
 
 

@@ -7,7 +7,8 @@ that differ from the rows. Both use the same comparison (`matches`).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Optional, TypeVar, Union
+from itertools import islice
+from typing import Any, Optional, TypeVar
 
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import ReplicaState
@@ -52,7 +53,9 @@ from nsync.rucio_bridge.tables.rse_rows import (
     shared_attributes,
 )
 from nsync.store import schema
+from nsync.store.inheritance import ContentLink, children_by_parent
 from nsync.store.sql import direct
+from nsync.store.sql.bound_rows import KEYS_MAX
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import FEW_ROWS
 from nsync.store.sql.watch import BY_KEY
@@ -62,6 +65,8 @@ RSES = models.RSE.__table__
 SCOPES = models.Scope.__table__
 
 Edge = TypeVar("Edge", Attachment, Constituent)
+
+LinkFilter = Callable[[Sequence[ContentLink]], set[ContentLink]]
 
 Excluded = Optional[str]
 """Names a table with the columns `scope` and `name`. The DIDs in it are left out of the collections
@@ -277,11 +282,15 @@ class Rows:
     # ---- finding
 
     def with_content(
-        self, dids: FactSet, through: Callable[[set[Did]], set[Did]], excluded: Excluded = None
+        self,
+        dids: FactSet,
+        through: Callable[[set[Did]], set[Did]],
+        passing: LinkFilter = set,
+        excluded: Excluded = None,
     ) -> FactSet:
         """Returns `dids` with everything that lies in them, at any depth, also in archives. It only
-        follows the collections that `through` returns."""
-        found = FactSet()
+        opens the collections that `through` returns, and that it reaches by `passing` links."""
+        found, unopened = FactSet(), FactSet()
         while dids:
             level, dids = dids, FactSet()
             for part in level.parts():
@@ -289,18 +298,25 @@ class Rows:
                 found.update(fresh)
                 wanted = list(map(names_of, through(fresh)))
                 rows = look_up_all(self.session, _link_searches(_PARENT, excluded), wanted, many=True)
-                dids.update(Did(external(row[2]), row[3]) for row in rows)
+                while links := [_link(row) for row in islice(rows, KEYS_MAX)]:
+                    passed = passing(links)
+                    dids.update(link.child for link in passed)
+                    unopened.update(link.child for link in links if link not in passed)
+        for part in unopened.parts():
+            found.update(part)
         return found
 
-    def collections_below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> set[Did]:
+    def collections_below(
+        self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]], passing: LinkFilter = set
+    ) -> set[Did]:
         """Returns those of `dids`, and of the collections in them at any depth, that `through`
-        returns."""
+        returns. It only follows `passing` links."""
         found: set[Did] = set()
         frontier, source = set(dids), f"(SELECT * FROM {CONTENTS.name} WHERE child_type <> 'F') c"
         while frontier := through(frontier):
             found |= frontier
-            rows = self._look_up(", ".join(_CHILD), source, _PARENT, list(map(names_of, frontier)))
-            frontier = {Did(external(scope), name) for scope, name in rows} - found
+            rows = self._look_up(_EDGE, source, _PARENT, list(map(names_of, frontier)))
+            frontier = {link.child for link in passing([_edge(Attachment, row) for row in rows])} - found
         return found
 
     def reopened(self, dids: Collection[Did]) -> set[Did]:
@@ -318,17 +334,18 @@ class Rows:
     def held_by(self, dids: Collection[Did]) -> dict[Did, set[Did]]:
         """Returns the collections and archives that hold one of `dids`, at any depth, each with
         what it holds of that directly."""
-        held: dict[Did, set[Did]] = {}
-        frontier = set(dids)
+        return children_by_parent(self.links_above(dids))
+
+    def links_above(self, dids: Collection[Did]) -> set[ContentLink]:
+        """Returns the links by which `dids` lie in collections and archives, at any depth."""
+        found: set[ContentLink] = set()
+        seen, frontier = set(dids), set(dids)
         while frontier:
-            level = set()
-            for link in self._links(_CHILD, frontier):
-                parent = did_of(link)
-                if parent not in held:
-                    level.add(parent)
-                held.setdefault(parent, set()).add(link.child)
-            frontier = level
-        return held
+            links = self._links(_CHILD, frontier)
+            found.update(links)
+            frontier = set(map(did_of, links)) - seen
+            seen |= frontier
+        return found
 
     def links_to(self, dids: Collection[Did]) -> set[Fact]:
         """Returns the attachments and constituents with one of `dids` at either end, and the
@@ -346,12 +363,10 @@ class Rows:
         rses = self.rses({rse_id for _, rse_id in located})
         return {*found, *(Replica(did, rses[rse_id].fact) for did, rse_id in located)}
 
-    def _links(
-        self, end: Names, dids: Collection[Did], excluded: Excluded = None
-    ) -> list[Union[Attachment, Constituent]]:
+    def _links(self, end: Names, dids: Collection[Did], excluded: Excluded = None) -> list[ContentLink]:
         wanted, key_at = list(map(names_of, dids)), 0 if end == _PARENT else len(_PARENT)
         rows = look_up_once(self.session, _link_searches(end, excluded), wanted, key_at)
-        return [_edge(Constituent, row) if row[-1] else _edge(Attachment, row) for row in rows]
+        return [_link(row) for row in rows]
 
 
 def matches(entry: Optional[Entry], row: Optional[Entry]) -> bool:
@@ -386,6 +401,11 @@ def _link_searches(end: Names, excluded: Excluded) -> tuple[Search, ...]:
     constituent."""
     tables = enumerate((CONTENTS, ARCHIVES))
     return tuple(Search(f"{_EDGE}, {kind}", _links_in(table, excluded), end) for kind, table in tables)
+
+
+def _link(row: Sequence[Any]) -> ContentLink:
+    """Reads a row that `_link_searches` has found."""
+    return _edge(Constituent, row) if row[-1] else _edge(Attachment, row)
 
 
 def _edge(kind: type[Edge], row: Sequence[str]) -> Edge:

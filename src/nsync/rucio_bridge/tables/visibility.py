@@ -4,8 +4,10 @@
               private one here. Each other DID of this Rucio is private.
     state     A DID that is PUBLIC or SUSPENDED itself is a record. A draft is no record.
     above     Any other DID has the state of the nearest records above it, and of these PUBLIC wins.
-              No state passes through a private collection.
-    below     A collection holds what is reached without passing a DID that is hidden.
+              No state passes through a private collection, or against the will of the DID's home
+              (`store.inheritance`).
+    below     A collection holds what is reached without passing a DID that is hidden. A part that
+              does not inherit its state is hidden from readers, unless it is public by other ways.
 
 `POLICIES` has all that differs between those who ask. What becomes shared is another question,
 which `drain.sharing` answers. What a grant shows to a guest in addition is in `web.guests.rights`.
@@ -17,7 +19,7 @@ PostgreSQL may read all DIDs. With another collation than theirs, it does not us
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from enum import Enum, auto
 from typing import Any, NamedTuple, Optional
 
@@ -25,14 +27,16 @@ from sqlalchemy import ColumnElement, Connection, bindparam, exists, select, tex
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace.fields import PUBLIC, SUSPENDED
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.fields import DATASET, PUBLIC, SUSPENDED
+from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge.tables.scope_names import swapped_sql
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.inheritance import AnyLink, ContentLink, Inheritance, children_by_parent, reached_from
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.bound_rows import KeyedSql, has_row, same
+from nsync.store.sql.queries import chunks, using_indexes
 
 
 class Audience(Enum):
@@ -74,6 +78,7 @@ class AudiencePolicy(NamedTuple):
     finds: Finds
     hides_private: bool
     hides_suspended: bool
+    """Also hides the parts that inherit no state, and that their own home has not made public."""
 
 
 POLICIES = {
@@ -92,8 +97,7 @@ POLICIES = {
     # The search for scopes in which mirrors need a grant. Mirrors act on what is signed. A grant
     # shows nothing, so the search saves a look-up for each collection that it passes.
     Audience.MIRROR_GRANTS: AudiencePolicy(StateSource.SIGNED, Finds.SHARED, hides_private=False, hides_suspended=True),
-    # The warning of what will leave this Rucio. It is given before nsync has tables, and a
-    # SUSPENDED part of a PUBLIC collection leaves too (R7.2).
+    # What leaves this Rucio. A SUSPENDED part of a PUBLIC collection leaves too (R7.2).
     Audience.OUTGOING: AudiencePolicy(StateSource.ROW, Finds.ALL, hides_private=False, hides_suspended=False),
 }
 
@@ -121,8 +125,9 @@ class Visibility:
     The methods that return SQL take `scope` and `name` as columns of Rucio.
     """
 
-    def __init__(self, session: Session, audience: Audience) -> None:
+    def __init__(self, session: Session, audience: Audience, inheritance: Inheritance) -> None:
         self._session = session
+        self._inheritance = inheritance
         self._sql = KeyedSql.of(session.connection())
         self.policy = POLICIES[audience]
 
@@ -168,54 +173,78 @@ class Visibility:
 
     def above(self, scope: str, names: Collection[str]) -> dict[Did, Located]:
         """Returns the DIDs of these names that the audience finds, each with its own state or that
-        of the records above it. It sends one statement, the same for private and absent DIDs."""
+        of the records above it. For private and absent DIDs it sends the same one statement."""
         query = text(self._above_sql()).bindparams(bindparam("names", expanding=True))
         types: dict[Did, str] = {}
-        nearest: dict[Did, dict[Did, str]] = defaultdict(dict)
+        records: dict[Did, str] = {}
+        links = []
         for row in self._session.execute(query, {"scope": internal(scope), "names": list(names)}):
-            asked = Did(scope, row.asked)
-            types[asked] = row.asked_type
+            did = Did(external(row.scope), row.name)
             if row.state is not None:
-                nearest[asked][Did(external(row.scope), row.name)] = row.state
-        found = {did: _located(did, did_type, nearest[did]) for did, did_type in types.items()}
+                records[did] = row.state
+            if row.child_name is None:
+                types[did] = row.did_type
+            else:
+                links.append(Attachment(did, Did(external(row.child_scope), row.child_name)))
+        found = self._with_states(types, records, links)
         if self.policy.finds is Finds.PUBLIC:
             return {did: located for did, located in found.items() if located.state == PUBLIC}
         return found
 
+    def above_each(self, dids: Iterable[Did]) -> dict[Did, Located]:
+        """Does the same for any number of DIDs, of any scopes."""
+        by_scope: dict[str, set[str]] = defaultdict(set)
+        for did in dids:
+            by_scope[did.scope].add(did.name)
+        found = {}
+        for scope, names in by_scope.items():
+            for some in chunks(sorted(names)):
+                found.update(self.above(scope, some))
+        return found
+
+    def public_among(self, dids: Iterable[Did]) -> set[Did]:
+        """Returns those of `dids` that are PUBLIC, or inherit that state."""
+        return {did for did, located in self.above_each(dids).items() if located.state == PUBLIC}
+
     def above_all(
-        self, catalogue: Catalogue, dids: Collection[Did], held: Mapping[Did, set[Did]]
+        self, catalogue: Catalogue, dids: Collection[Did], links: Collection[ContentLink]
     ) -> dict[Did, Located]:
-        """Does the same for `dids` and for all that holds them, as `Rows.held_by` has read it.
+        """Does what `above` does for `dids` and for all that holds them, by `Rows.links_above`.
 
         Here an archive passes its state on too, since whoever keeps it keeps the files in it.
         Readers find only the files that a collection lists.
         """
-        shared = self.state(catalogue, {*dids, *held})
-        heirs = {did for did, located in shared.items() if located.state is None}
+        shared = self.state(catalogue, {*dids, *map(did_of, links)})
+        types = {did: located.did_type for did, located in shared.items()}
+        records = {did: located.state for did, located in shared.items() if located.state is not None}
+        return self._with_states(types, records, [link for link in links if link.child in shared])
+
+    def _with_states(
+        self, types: Mapping[Did, str], records: Mapping[Did, str], links: Iterable[ContentLink]
+    ) -> dict[Did, Located]:
+        """Gives each DID in `types` the state of its nearest records."""
+        held = children_by_parent(self._inheritance.passing(link for link in links if link.child not in records))
         nearest: dict[Did, dict[Did, str]] = defaultdict(dict)
-        for record in shared.values():
-            if record.state is None:
-                continue
-            pending = [record.did]
-            while pending:
-                did = pending.pop()
-                if record.did not in nearest[did]:
-                    nearest[did][record.did] = record.state
-                    pending.extend(heirs.intersection(held.get(did, ())))
-        return {did: _located(did, located.did_type, nearest[did]) for did, located in shared.items()}
+        for record, state in records.items():
+            for did in reached_from([record], held):
+                nearest[did][record] = state
+        return {did: _located(did, did_type, nearest[did]) for did, did_type in types.items()}
 
     def _above_sql(self) -> str:
+        """Spells the query for the DIDs that were asked for, which have no child in it, and for the
+        links from there up to the nearest records."""
         is_found = "1 = 1" if self.policy.finds is Finds.ALL else is_shared_sql(self._session, "d.scope", "d.name")
         return f"""
-            WITH RECURSIVE above (asked, asked_type, scope, name, state) AS (
-                SELECT d.name, CAST(d.did_type AS TEXT), {_as_text("d.scope", "d.name")},
+            WITH RECURSIVE above (scope, name, did_type, child_scope, child_name, state) AS (
+                SELECT {_as_text("d.scope", "d.name", "d.did_type", "NULL", "NULL")},
                     {self.state_sql("d.scope", "d.name")}
                 FROM dids d WHERE d.scope = :scope AND d.name IN :names AND {is_found}
                 UNION
-                SELECT a.asked, a.asked_type, {_as_text("c.scope", "c.name")}, {self.state_sql("c.scope", "c.name")}
+                SELECT {_as_text("c.scope", "c.name", "c.did_type", "c.child_scope", "c.child_name")},
+                    {self.state_sql("c.scope", "c.name")}
                 FROM above a JOIN contents c ON c.child_scope = a.scope AND c.child_name = a.name
                 WHERE a.state IS NULL AND {is_shared_sql(self._session, "c.scope", "c.name")}
-            ) SELECT * FROM above WHERE name = asked OR state IS NOT NULL
+            ) SELECT * FROM above
             """
 
     # ---- below
@@ -223,34 +252,49 @@ class Visibility:
     def below(self, container: Did) -> set[Did]:
         """Returns the datasets that are shown in a container, at any depth. The caller must have
         found the container itself."""
-        root = f"SELECT {_as_text(':scope', ':name')}, CAST('C' AS TEXT)"
-        query = text(f"{self._walk_down_sql(root)} SELECT scope, name FROM below WHERE did_type = 'D'")
-        rows = self._session.execute(query, {"scope": internal(container.scope), "name": container.name})
-        return {Did(external(scope), name) for scope, name in rows}
+        return {did for did, did_type in self.collections_in(container).items() if did_type == DATASET}
+
+    def collections_in(self, did: Did) -> dict[Did, str]:
+        """Returns a DID and the collections that are shown in it at any depth, with their types."""
+        rows = self._session.execute(
+            text(f"{self.below_sql()} SELECT * FROM below"), {"scope": internal(did.scope), "name": did.name}
+        )
+        roots, types, links = _read_walk(rows)
+        return {found: types[found] for found in reached_from(roots, children_by_parent(self.shown_links(links)))}
+
+    def public_collections(self) -> dict[Did, str]:
+        """Returns all PUBLIC records and the collections that inherit their state, with their
+        types."""
+        assert self.policy.source is not StateSource.BOTH
+        roots_sql = _public_rows_sql(self._sql) if self.policy.source is StateSource.ROW else self._signed_public_sql()
+        query = f"{self._walk_down_sql(roots_sql, has_many_roots=True)} SELECT * FROM below"
+        with using_indexes(self._session.connection()):
+            roots, types, links = _read_walk(self._session.execute(text(query)))
+        held = children_by_parent(self._inheritance.passing(links))
+        return {found: types[found] for found in reached_from(roots, held)}
+
+    def shown_links(self, links: Collection[AnyLink]) -> set[AnyLink]:
+        """Returns the links whose children are shown, if `shows_sql` holds for them."""
+        if not self.policy.hides_suspended:
+            return set(links)
+        passing = self._inheritance.passing(links)
+        public = self.public_among(link.child for link in links if link not in passing)
+        return {link for link in links if link in passing or link.child in public}
 
     def below_sql(self) -> str:
-        """Begins a query with the table `below (scope, name, did_type)`. It has the DID that
-        `:scope` and `:name` give, and the collections that are shown in it at any depth."""
-        columns = _as_text("d.scope", "d.name", "d.did_type")
-        return self._walk_down_sql(f"SELECT {columns} FROM dids d WHERE d.scope = :scope AND d.name = :name")
+        """Begins a query with the table `below (scope, name, did_type, parent_scope, parent_name)`.
+        It has the DID that `:scope` and `:name` give, and the collections in it at any depth for
+        which `shows_sql` holds. It does not ask `shown_links`."""
+        return self._walk_down_sql("dids d WHERE d.scope = :scope AND d.name = :name")
 
-    def below_public_sql(self, with_files: bool = False) -> str:
-        """Begins a query with the same table for all PUBLIC records. Run it with `using_indexes`.
-        The map of scopes need not be in effect."""
-        assert self.policy.source is not StateSource.BOTH
-        if self.policy.source is StateSource.ROW:
-            did = self._sql.join("dids", "d", same("d", "scope", "name", of="o"))
-            records = f"dids_opendata o {did} WHERE o.state = 'P'"
-        else:
-            collation = _collate(self._session, "default")
-            is_its_row = f"d.scope = coalesce(m.local, r.scope{collation}) AND d.name = r.name{collation}"
-            records = f"""
-                nsync_record r LEFT JOIN nsync_scope_name m ON m.scope = r.scope{collation}
-                {self._sql.join("dids", "d", is_its_row)}
-                WHERE r.state = '{PUBLIC}' AND NOT {_is_parked_sql("r")}
-                """
-        roots = f"SELECT {_as_text('d.scope', 'd.name', 'd.did_type')} FROM {records}"
-        return self._walk_down_sql(roots, with_files, has_many_roots=True)
+    def _signed_public_sql(self) -> str:
+        collation = _collate(self._session, "default")
+        is_its_row = f"d.scope = coalesce(m.local, r.scope{collation}) AND d.name = r.name{collation}"
+        return f"""
+            nsync_record r LEFT JOIN nsync_scope_name m ON m.scope = r.scope{collation}
+            {self._sql.join("dids", "d", is_its_row)}
+            WHERE r.state = '{PUBLIC}' AND NOT {_is_parked_sql("r")}
+            """
 
     def shows_sql(self, scope: str, name: str) -> str:
         """Returns the SQL condition that a DID is shown within a collection that is shown.
@@ -265,20 +309,51 @@ class Visibility:
             conditions.append(f"coalesce({_row_state_sql(scope, name)}, '') <> 'S'")
         return f"({' AND '.join(conditions)})" if conditions else "1 = 1"
 
-    def _walk_down_sql(self, roots: str, with_files: bool = False, has_many_roots: bool = False) -> str:
+    def _walk_down_sql(self, roots: str, has_many_roots: bool = False) -> str:
+        """`roots` is a source with the DIDs `d`."""
         is_content = same("c", "scope", "name", of="b")
         content = f"JOIN contents c ON {is_content}"
         if has_many_roots:  # PostgreSQL would then read all attachments, the private ones too
             content = self._sql.join("contents", "c", is_content)
-        is_opened = "b.did_type <> 'F'" if with_files else "b.did_type = 'C'"
         return f"""
-            WITH RECURSIVE below (scope, name, did_type) AS (
-                {roots}
+            WITH RECURSIVE below (scope, name, did_type, parent_scope, parent_name) AS (
+                SELECT {_as_text("d.scope", "d.name", "d.did_type", "NULL", "NULL")} FROM {roots}
                 UNION
-                SELECT {_as_text("c.child_scope", "c.child_name", "c.child_type")}
+                SELECT {_as_text("c.child_scope", "c.child_name", "c.child_type", "c.scope", "c.name")}
                 FROM below b {content}
-                WHERE {is_opened} AND {self.shows_sql("c.child_scope", "c.child_name")}
+                WHERE b.did_type = 'C' AND {self.shows_sql("c.child_scope", "c.child_name")}
             )"""
+
+
+def _read_walk(rows: Iterable[Any]) -> tuple[list[Did], dict[Did, str], list[Attachment]]:
+    """Returns the roots in the table `below`, the types of all DIDs, and the links among them."""
+    roots, types, links = [], {}, []
+    for row in rows:
+        did = Did(external(row.scope), row.name)
+        types[did] = row.did_type
+        if row.parent_name is None:
+            roots.append(did)
+        else:
+            links.append(Attachment(Did(external(row.parent_scope), row.parent_name), did))
+    return roots, types, links
+
+
+def _public_rows_sql(sql: KeyedSql) -> str:
+    return f"dids_opendata o {sql.join('dids', 'd', same('d', 'scope', 'name', of='o'))} WHERE o.state = 'P'"
+
+
+def all_public_sql(session: Session) -> str:
+    """Begins a query with the table `below (scope, name, did_type)` of all PUBLIC rows and their
+    content. It needs no table of nsync, and so takes each link for one that local users have made.
+    Run it with `using_indexes`."""
+    sql = KeyedSql.of(session.connection())
+    return f"""
+        WITH RECURSIVE below (scope, name, did_type) AS (
+            SELECT {_as_text("d.scope", "d.name", "d.did_type")} FROM {_public_rows_sql(sql)}
+            UNION
+            SELECT {_as_text("c.child_scope", "c.child_name", "c.child_type")}
+            FROM below b {sql.join("contents", "c", same("c", "scope", "name", of="b"))} WHERE b.did_type <> 'F'
+        )"""
 
 
 def _located(did: Did, did_type: str, nearest: Mapping[Did, str]) -> Located:

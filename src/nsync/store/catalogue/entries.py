@@ -15,7 +15,6 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, ends_of, key_bytes, key_of
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
-from nsync.store.records import index as record_index
 from nsync.store.sql import long_keys, query_cache
 from nsync.store.sql.bound_rows import BoundQuery, is_among
 from nsync.store.sql.bulk_insert import bulk_insert
@@ -35,8 +34,7 @@ _ENTRY, _CONFLICT = schema.entry.c, schema.conflict.c
 
 
 class CatalogueTables:
-    """Reads and writes `nsync_entry` and `nsync_conflict` within one transaction, and keeps the
-    search index equal to them."""
+    """Reads and writes `nsync_entry` and `nsync_conflict` within one transaction."""
 
     def __init__(self, names: DidNames) -> None:
         self.connection = names.connection
@@ -117,7 +115,6 @@ class CatalogueTables:
         for table in (schema.entry, schema.conflict):
             self.connection.execute(delete(table))
         self.names.clear()
-        record_index.clear(self.connection)
 
     def update(
         self, derived: Derived, before: Mapping[Fact, Entry], conflicts: Mapping[Fact, list[Conflict]]
@@ -144,7 +141,6 @@ class CatalogueTables:
             self.connection.execute(delete(schema.entry).where(is_among(self.connection, _ENTRY.key, chunk)))
         self._write_names(derived, before)
         self._write_conflicts(derived, conflicts)
-        record_index.update(self.connection, derived.entries, before)
         # Their rows are written next, and for that they need not be read again.
         written = {fact: derived.entries[fact] for fact, _, _ in differ}
         query_cache.remember_each(self.connection, _ENTRIES, "entries", written)

@@ -11,11 +11,12 @@ from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.store import schema
+from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records import full_text
 from nsync.store.records.rows import id_of, row_of
 from nsync.store.schema.records import RANKS, WORDS
 from nsync.store.sql import long_keys, named_values
-from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, same
+from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, among_dids, same
 from nsync.store.sql.queries import chunks
 
 PART_RECORDS = 100
@@ -48,14 +49,14 @@ def _adding(sql: KeyedSql) -> str:
 _ADD = BoundQuery([column.name + (" bigint" if column.name in _NUMBERS else "") for column in _ROW], _adding)
 
 
-def update(connection: Connection, entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]) -> None:
+def update(catalogue: Catalogue, entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]) -> None:
     """Lets the index show `entries` in place of those `before`. The catalogue has them already."""
-    changed = _with_other_children(entries, before)
+    changed = {**_with_other_children(entries, before), **_above_other_states(catalogue, entries, before)}
     for did, entry in entries.items():
         if isinstance(did, Did) and (now := _indexed(did, entry)) != _indexed(did, before.get(did)):
             changed[did] = now
-    _delete(connection, [did for did, entry in changed.items() if entry is None])
-    _add(connection, {did: entry for did, entry in changed.items() if entry is not None})
+    _delete(catalogue.connection, [did for did, entry in changed.items() if entry is None])
+    _add(catalogue, {did: entry for did, entry in changed.items() if entry is not None})
 
 
 def clear(connection: Connection) -> None:
@@ -71,12 +72,17 @@ def is_behind(connection: Connection) -> bool:
     return named_values.read(connection, _UNINDEXED) is not None
 
 
-def catch_up(connection: Connection) -> None:
+def catch_up(catalogue: Catalogue) -> None:
     """Indexes the whole catalogue if the index is behind."""
+    connection = catalogue.connection
     if is_behind(connection):
         clear(connection)
+        containers = []
         for part in _candidates(connection):
-            update(connection, part, {})
+            update(catalogue, part, {})
+            containers += [did for did, entry in part.items() if _is_container(entry)]
+        for some in chunks(containers, PART_RECORDS):  # only now has the index the states of their children
+            update(catalogue, catalogue.entries(some), {})
 
 
 def _indexed(did: Did, entry: Optional[Entry]) -> Optional[DidEntry]:
@@ -95,17 +101,60 @@ def _with_other_children(
         fact.parent for fact, entry in entries.items() if isinstance(fact, Attachment) and entry != before.get(fact)
     }
     records = {parent: _indexed(parent, before.get(parent)) for parent in parents}
-    return {did: entry for did, entry in records.items() if entry and entry.identity.type == fields.CONTAINER}
+    return {did: entry for did, entry in records.items() if _is_container(entry)}
 
 
-def _children(connection: Connection, did: Did, entry: DidEntry) -> list[str]:
-    """Returns the names of the collections that are directly in a container."""
-    if entry.identity.type != fields.CONTAINER:
+def _is_container(entry: Optional[Entry]) -> bool:
+    return isinstance(entry, DidEntry) and entry.identity.type == fields.CONTAINER
+
+
+def _above_other_states(
+    catalogue: Catalogue, entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]
+) -> dict[Did, Optional[DidEntry]]:
+    """Returns the records that hold a collection whose own state has changed."""
+    changed = []
+    for did, entry in entries.items():
+        was = before.get(did)
+        if not (isinstance(did, Did) and isinstance(entry, DidEntry) and isinstance(was, DidEntry)):
+            continue
+        if entry.identity.type != fields.FILE and entry.opendata != was.opendata:
+            changed.append(did)
+    if not changed:
+        return {}
+    keys = (key for about in catalogue.about(changed).values() for key in about.slots)
+    parents = {key.parent for key in keys if isinstance(key, Attachment)}
+    shown = catalogue.entries(parents)
+    records = {parent: _indexed(parent, shown.get(parent)) for parent in parents}
+    return {did: entry for did, entry in records.items() if entry is not None}
+
+
+def _children(catalogue: Catalogue, did: Did, new: Mapping[Did, DidEntry]) -> list[str]:
+    """Returns the names of the collections directly in a container that readers are sure to get:
+    PUBLIC ones, and those of the same home that have no state of their own (R5.9). `new` has the
+    records that are being indexed, such as this one."""
+    if new[did].identity.type != fields.CONTAINER:
         return []
     prefix = long_keys.key_column(Attachment(did, did))[: long_keys.prefix_bytes(did)]
     query = select(_ENTRY.key, _ENTRY.whole).where(_ENTRY.key > prefix, _ENTRY.key < prefix + b"\xff")
-    links = map(long_keys.key_in, connection.execute(query.order_by(_ENTRY.key).limit(CHILDREN_MAX)))
-    return [link.child.name for link in links if isinstance(link, Attachment) and link.parent == did]
+    links = map(long_keys.key_in, catalogue.connection.execute(query.order_by(_ENTRY.key).limit(CHILDREN_MAX)))
+    children = [link.child for link in links if isinstance(link, Attachment) and link.parent == did]
+    states, home = _states(catalogue.connection, children), catalogue.charter.home
+    states.update((child, new[child].opendata) for child in children if child in new)
+    names = []
+    for child in children:
+        inherits = child not in states and home(child.scope) == home(did.scope)
+        if inherits or states.get(child) == fields.PUBLIC:
+            names.append(child.name)
+    return names
+
+
+def _states(connection: Connection, dids: Collection[Did]) -> dict[Did, Optional[str]]:
+    """Returns the states that the index has of these DIDs."""
+    states = {}
+    for is_named in among_dids(connection, schema.record, dids):
+        for scope, name, state in connection.execute(select(_ROW.scope, _ROW.name, _ROW.state).where(is_named)):
+            states[Did(scope, name)] = state
+    return states
 
 
 def _delete(connection: Connection, dids: Collection[Did]) -> None:
@@ -114,10 +163,11 @@ def _delete(connection: Connection, dids: Collection[Did]) -> None:
         connection.execute(_DELETE_WORDS, [{"id": id_of(did)} for did in dids])
 
 
-def _add(connection: Connection, records: Mapping[Did, DidEntry]) -> None:
+def _add(catalogue: Catalogue, records: Mapping[Did, DidEntry]) -> None:
+    connection = catalogue.connection
     is_postgresql = connection.dialect.name == "postgresql"
     for some in chunks(sorted(records), PART_RECORDS):
-        rows = [row_of(did, records[did], _children(connection, did, records[did]), is_postgresql) for did in some]
+        rows = [row_of(did, records[did], _children(catalogue, did, records), is_postgresql) for did in some]
         _ADD.run(connection, [[row[column.name] for column in _ROW] for row in rows])
         if not is_postgresql:
             connection.execute(_ADD_WORDS, rows)

@@ -25,6 +25,7 @@ from nsync.store.catalogue.changes import SheetFiles
 from nsync.store.catalogue.entries import ChangedFact
 from nsync.store.catalogue.run_index import run_in
 from nsync.store.logs.op_reader import DecodedOp
+from nsync.store.records import index as record_index
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
 from nsync.store.update.run_check import RunCheck
@@ -120,7 +121,9 @@ class Deriver:
         changed = [fact for fact in known if derived.entries[fact] != before.get(fact)]
         self._note_hidden([fact for fact in changed if derived.entries[fact] is None and fact.tag in _LINKS])
         self._unpack(changed, before)
-        return self.catalogue.tables.update(derived, before, self.catalogue.conflicts(known))
+        written = self.catalogue.tables.update(derived, before, self.catalogue.conflicts(known))
+        record_index.update(self.catalogue, derived.entries, before)
+        return written
 
     def _note_hidden(self, links: Sequence[Fact]) -> None:
         """Notes those of `links` that a waiting sheet may state. Their dataset or RSE may come in a

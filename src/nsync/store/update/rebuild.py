@@ -19,6 +19,7 @@ from nsync.errors import RejectedSegment
 from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.records import index as record_index
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.update.deriver import Deriver
 
@@ -44,6 +45,7 @@ def rebuild(state: Catalogue) -> int:
     """Derives the whole catalogue. Returns how many ops were read."""
     rses = list(_shown_rses(state))
     state.tables.clear()
+    record_index.clear(state.connection)
     until = dict.fromkeys(state.branches.by_id, 0)
     deriver = Deriver(state, until)
     deriver.changed_keys.update(rses)

@@ -15,9 +15,10 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy import Row, text
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.sums.content import SPANS, Span, links_sql
 from nsync.rucio_bridge.sums.table import SummedRange
+from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.visibility import as_in_nsync, as_in_rucio
 from nsync.store.sql.queries import using_indexes
 from nsync.web.public import storage
@@ -69,14 +70,18 @@ def _children(
         if len(rows) == most:
             read_until = Did(rows[-1].scope, rows[-1].name)
             last = min(last or read_until, read_until)
-        for row in rows:
-            if row.is_shown and (last is None or Did(row.scope, row.name) <= last):
-                found[Did(row.scope, row.name)] = row
+        links = {_link(row): row for row in rows if row.is_shown and (last is None or Did(row.scope, row.name) <= last)}
+        shown_links = view.visibility.shown_links(links)
+        found.update((link.child, row) for link, row in links.items() if link in shown_links)
         if last is None:
             break
         after, most = last, PAGE_MAX + 1
     shown = list(found.values())[:limit]
     return shown, f"{shown[-1].scope}:{shown[-1].name}" if len(found) > limit else None
+
+
+def _link(row: Row[Any]) -> Attachment:
+    return Attachment(Did(external(row.parent_scope), row.parent_name), Did(row.scope, row.name))
 
 
 def _spans_after(ranges: Sequence[SummedRange], after: Did, count: int) -> tuple[list[Span], Optional[Did]]:
@@ -108,7 +113,8 @@ def _first_children(view: PublicView, spans: Sequence[Span], after: Did, most: i
         SELECT s.*, {view.visibility.shows_sql(*row)} AS is_shown,
             (SELECT d.bytes FROM dids d WHERE d.scope = {row[0]} AND d.name = {row[1]}) AS bytes
         FROM (
-            SELECT {scope} AS scope, {name} AS name, CAST(c.child_type AS TEXT) AS did_type
+            SELECT {scope} AS scope, {name} AS name, CAST(c.child_type AS TEXT) AS did_type,
+                c.scope AS parent_scope, c.name AS parent_name
             FROM ({links_sql(SPANS.sql(connection))}) c
             WHERE ({scope}, {name}) > (:after_scope, :after_name) ORDER BY 1, 2 LIMIT {most}
         ) s ORDER BY s.scope, s.name

@@ -18,7 +18,16 @@ from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.records.file_lists import shortfall
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, FileSum, Spread, amount_in, distinct_files
+from nsync.rucio_bridge.sums.values import (
+    NOT_PUBLIC,
+    PRIVATE,
+    SHOWN,
+    SUSPENDED,
+    FileSum,
+    Spread,
+    amount_in,
+    distinct_files,
+)
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.visibility import Audience, Located, is_withdrawn_sql
 from nsync.store import comparisons, schema
@@ -37,7 +46,9 @@ def holdings(view: PublicView, found: Located, document: Any) -> dict[str, Any]:
     else:
         files = list(distinct_files(view.sums.of(view.datasets_in(found.did))))
     policy = view.visibility.policy
-    is_hidden = {PRIVATE: policy.hides_private, SUSPENDED: policy.hides_suspended, SHOWN: False}
+    if policy.hides_suspended:
+        files = view.sums.as_readers_see(files)
+    is_hidden = {PRIVATE: policy.hides_private, SUSPENDED: policy.hides_suspended, NOT_PUBLIC: True, SHOWN: False}
     shown = [(spread, amount) for spread, amount in files if not is_hidden[spread.visibility]]
     hidden = sum(amount.files for spread, amount in files if is_hidden[spread.visibility])
     datasets = counts(view, found)
@@ -93,7 +104,21 @@ def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]
         """,
         did,
     )
-    return [view.named(did) for did in sorted(Did(external(scope), name) for scope, name in rows)]
+    suspended = {Did(external(scope), name) for scope, name in rows} | _suspended_at_home(view, did, files)
+    return [view.named(did) for did in sorted(suspended)]
+
+
+def _suspended_at_home(view: PublicView, did: Did, files: Files) -> set[Did]:
+    """Returns the SUSPENDED records whose state the parts of other homes inherit."""
+    sources = [[part] for part in view.collections_in(did) if view.sums.tx.inheritance.crosses(did.scope, part.scope)]
+    sources += [list(spread.public_through) for spread, _ in files if spread.public_through]
+    located = view.visibility.above_each(source for of_one_part in sources for source in of_one_part)
+    records: set[Did] = set()
+    for of_one_part in sources:
+        found = [located[source] for source in of_one_part if source in located]
+        if not any(source.state == fields.PUBLIC for source in found):
+            records.update(record for source in found if source.state for record in source.within or [source.did])
+    return records
 
 
 def _incomplete(view: PublicView, found: Located, hidden_files: int) -> Optional[str]:
@@ -101,11 +126,16 @@ def _incomplete(view: PublicView, found: Located, hidden_files: int) -> Optional
     collections = _hidden_collections(view, found.did) if found.did_type == fields.CONTAINER else 0
     reasons = []
     if hidden := hidden_files + collections:
-        reasons.append(f"{hidden} of the files or datasets in it {'is' if hidden == 1 else 'are'} not public")
+        reasons.append(not_public(hidden))
     # The files of a hidden dataset would count as missing too.
     if not collections and (missing := _missing(view, found)):
         reasons.append(missing)
     return "; ".join(reasons) or None
+
+
+def not_public(count: int) -> str:
+    """Tells readers that parts are hidden, and nothing of their names."""
+    return f"{count} of the files or datasets in it {'is' if count == 1 else 'are'} not public"
 
 
 def _short(view: PublicView, found: Located, document: Any) -> Optional[str]:

@@ -19,7 +19,7 @@ from nsync.records.tombstones import tombstone_of
 from nsync.rucio_bridge.completeness.verdicts import current_sums
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.tables.lookup import external, internal
+from nsync.rucio_bridge.tables.lookup import internal
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store.catalogue.catalogue import Catalogue
@@ -46,7 +46,6 @@ class PublicView:
         self.audience = audience
         self.charter = charter
         self.me = me
-        self.visibility = Visibility(session, audience)
         self.is_postgresql = session.connection().dialect.name == "postgresql"
         self._collections: dict[Did, dict[Did, str]] = {}
 
@@ -55,6 +54,11 @@ class PublicView:
         me = self.charter.by_name(self.me)
         assert me is not None, "the name was read from the charter"
         return RucioTransaction(self.session, self.charter, me)
+
+    @cached_property
+    def visibility(self) -> Visibility:
+        """Returns what decides which DIDs the audience sees."""
+        return self._tx.visibility(self.audience)
 
     @property
     def catalogue(self) -> Catalogue:
@@ -69,8 +73,7 @@ class PublicView:
     def collections_in(self, did: Did) -> dict[Did, str]:
         """Returns a collection and those that are shown in it, with their types."""
         if did not in self._collections:
-            rows = self.query(f"{self.visibility.below_sql()} SELECT scope, name, did_type FROM below", did)
-            self._collections[did] = {Did(external(scope), name): did_type for scope, name, did_type in rows}
+            self._collections[did] = self.visibility.collections_in(did)
         return self._collections[did]
 
     def datasets_in(self, did: Did) -> dict[Did, str]:
@@ -103,7 +106,7 @@ class PublicView:
 
     def tombstone(self, did: Did) -> Optional[dict[str, Any]]:
         """Returns the tombstone of a shared record that is SUSPENDED itself, if it has one."""
-        found = Visibility(self.session, Audience.GUEST).above(did.scope, [did.name]).get(did)
+        found = self._tx.visibility(Audience.GUEST).above(did.scope, [did.name]).get(did)
         if found is None or not found.is_record or found.state != SUSPENDED:
             return None
         entry = self.catalogue.entries([did])[did]

@@ -25,6 +25,7 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, holds_json
 from nsync.rucio_bridge.tables.opendata import DOIS, OPEN
 from nsync.rucio_bridge.tables.visibility import Audience, Visibility, is_parked
 from nsync.store import schema
+from nsync.store.inheritance import Inheritance
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.records import rows
 from nsync.store.sql.queries import chunks
@@ -104,8 +105,9 @@ class OpenData:
 
     def _suspended(self, scope: str, names: list[str]) -> list[DidName]:
         """Returns those of some DIDs that are SUSPENDED, or whose nearest records all are."""
+        inheritance = Inheritance(Transaction(self._session.connection(), self._charter), me=None)
         with scope_names.in_effect(self._session.connection()):
-            found = Visibility(self._session, Audience.QUERY_MARKS).above(scope, names)
+            found = Visibility(self._session, Audience.QUERY_MARKS, inheritance).above(scope, names)
         return [DidName(scope, did.name) for did, located in found.items() if located.state == fields.SUSPENDED]
 
     def _withdrawn(self, scope: str, names: list[str]) -> Iterable[str]:

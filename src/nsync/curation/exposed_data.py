@@ -1,0 +1,239 @@
+"""Finds data that another member's collection has exposed against the will of their home (R5.9).
+
+    leaked    Own DIDs that a node up to 0.4.0 has shared, or has left shared, only because such a
+              collection held them. They stay in the namespace until the operator withdraws them.
+    listed    DIDs that are not public, and lie in a public collection of another home. Rucio's own
+              public route lists them, unless nsync is loaded in its server.
+
+The search reads all shared collections. So the node runs it without a lock and stores the first
+cases, and `nsync status` only looks at those again.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from functools import cache
+from itertools import islice
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection, func, select, text
+
+from nsync.core.catalogue.readings import SlotReader
+from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
+from nsync.crdt import Slot
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
+from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables.lookup import Search, external, look_up_all, names_of
+from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.store import schema
+from nsync.store.inheritance import ContentLink
+from nsync.store.sql import named_values
+from nsync.store.sql.queries import chunks, using_indexes
+
+CASES_MAX = 200
+"""How many cases of each kind are stored."""
+PART_LINKS = 1000
+"""How many links are judged at once."""
+LOOK_S, REST_TIMES = 30.0, 100
+"""How often the node looks whether the logs have grown, and how many times as long as a search took
+it rests."""
+
+_STORED = "exposed data"
+_PARENT = ("c.scope", "c.name")
+_LINK = "c.scope, c.name, c.child_scope, c.child_name"
+_INTO_OTHER_SCOPES = (  # two ranges of the index, between which most links lie
+    Search(_LINK, "(SELECT * FROM contents WHERE child_scope < scope) c", _PARENT),
+    Search(_LINK, "(SELECT * FROM contents WHERE child_scope > scope) c", _PARENT),
+)
+_CONTENT = (Search(_LINK, "contents c", _PARENT), Search(_LINK, "archive_contents c", _PARENT))
+
+
+class ExposedDid(NamedTuple):
+    """One case."""
+
+    did: Did
+    collection: Did
+    """The collection of another member through which it is or was exposed."""
+
+
+class ExposedData(NamedTuple):
+    """The result of a search."""
+
+    leaked: list[ExposedDid]
+    """Only the outermost ones: their content leaves with them."""
+    further_leaked: int
+    listed: list[ExposedDid]
+
+
+# ---- searching
+
+
+def search(tx: RucioTransaction) -> ExposedData:
+    """Reads all cases. The map of scopes must be in effect."""
+    named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
+    collections = [Did(*row) for row in tx.connection.execute(named)]
+    leaked: dict[Did, Did] = {}
+    listed: list[ExposedDid] = []
+    with using_indexes(tx.connection):
+        for some in chunks([did for did in collections if _is_own(tx, did)]):
+            leaked.update(_leaked_through(tx, _stated_by_others(tx, some)))
+        for links in _links_from(tx, _INTO_OTHER_SCOPES, collections):
+            inheritance = tx.inheritance
+            crossing = {link for link in links if inheritance.crosses(link.parent.scope, link.child.scope)}
+            blocked = crossing - inheritance.passing(crossing)
+            leaked.update(_leaked_through(tx, [link for link in blocked if _is_own(tx, link.child)]))
+            if len(listed) < CASES_MAX:
+                listed += still_listed(tx, [ExposedDid(link.child, link.parent) for link in sorted(blocked)])
+    first = [ExposedDid(did, leaked[did]) for did in sorted(leaked)[:CASES_MAX]]
+    return ExposedData(first, len(leaked) - len(first), listed[:CASES_MAX])
+
+
+def _stated_by_others(tx: RucioTransaction, collections: Collection[Did]) -> set[Attachment]:
+    """Returns the links into foreign collections that the logs have, also if they are retracted."""
+    links: list[Attachment] = []
+    for about in tx.catalogue.about(_without_state(tx, collections)).values():
+        links += [key for key in about.slots if isinstance(key, Attachment) and not _is_own(tx, key.parent)]
+    rows = tx.rows.read(links)
+    return set(links) - tx.inheritance.passing(link for link in links if link in rows)
+
+
+def _leaked_through(tx: RucioTransaction, links: Iterable[ContentLink]) -> dict[Did, Did]:
+    """Returns the leaked DIDs at and below the children of `links`, each with the parent of its
+    link."""
+    first_assert = cache(lambda link: _first_assert(tx, link))
+    reader, shared_scopes = SlotReader(tx.catalogue.rulings), _shared_scopes(tx.connection)
+    level: dict[Did, set[ContentLink]] = defaultdict(set)
+    for link in links:
+        level[link.child].add(link)
+    leaked: dict[Did, Did] = {}
+    while level:
+        plain = _without_state(tx, level)
+        for did, decisions in _decisions(tx, [did for did in plain if did.scope not in shared_scopes]):
+            for link in sorted(level[did]):
+                attached = first_assert(link)
+                if attached is not None and any(reader.saw(decision, attached) for decision in decisions):
+                    leaked.setdefault(did, did_of(link))
+        below: dict[Did, set[ContentLink]] = defaultdict(set)
+        for inner_links in _links_from(tx, _CONTENT, plain - leaked.keys()):
+            for inner in inner_links:
+                if _is_own(tx, inner.child):
+                    below[inner.child] |= level[inner.parent]
+        level = below
+    return leaked
+
+
+def _decisions(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tuple[Did, list[Slot]]]:
+    """Yields for each DID the statements by which it was shared, or detached and left shared. If
+    none had seen a foreign link, that link was not the reason."""
+    for some in chunks(dids):
+        for did, about in tx.catalogue.about(some).items():
+            found = list(about.slots.get(did, ()))
+            for key, slots in about.slots.items():
+                if isinstance(key, (Attachment, Constituent)) and _is_own(tx, did_of(key)):
+                    found += [slot for slot in slots if slot.retract]
+            yield did, found
+
+
+def _first_assert(tx: RucioTransaction, link: ContentLink) -> Optional[Slot]:
+    slots = (statement.slot for statement, _ in tx.catalogue.statements.history(link))
+    return next((slot for slot in slots if not slot.retract), None)
+
+
+def _links_from(
+    tx: RucioTransaction, searches: tuple[Search, ...], parents: Collection[Did]
+) -> Iterator[list[Attachment]]:
+    """Yields the rows that `searches` find, in parts. Only their ends matter here."""
+    rows = look_up_all(tx.session, searches, list(map(names_of, parents)), many=True)
+    while part := list(islice(rows, PART_LINKS)):
+        yield [Attachment(Did(external(row[0]), row[1]), Did(external(row[2]), row[3])) for row in part]
+
+
+def _without_state(tx: RucioTransaction, dids: Iterable[Did]) -> set[Did]:
+    """Returns those of `dids` that are shared, and neither are open data nor inherit a state."""
+    return {did for did, located in tx.visibility(Audience.GUEST).above_each(dids).items() if located.state is None}
+
+
+def _is_own(tx: RucioTransaction, did: Did) -> bool:
+    return tx.charter.is_home(tx.me, did.scope)
+
+
+def _shared_scopes(connection: Connection) -> set[str]:
+    return set(connection.execute(select(schema.shared_scope.c.scope)).scalars())
+
+
+# ---- looking at stored cases again
+
+
+def still_leaked(tx: RucioTransaction, cases: Collection[ExposedDid]) -> list[ExposedDid]:
+    """Leaves out what the operator has withdrawn, published or shared since."""
+    plain, shared_scopes = _without_state(tx, [case.did for case in cases]), _shared_scopes(tx.connection)
+    return [case for case in cases if case.did in plain and case.did.scope not in shared_scopes]
+
+
+def still_listed(tx: RucioTransaction, cases: Collection[ExposedDid]) -> list[ExposedDid]:
+    """Returns the cases in which a public collection has a row for a child that is not public."""
+    links = {case: Attachment(case.collection, case.did) for case in cases}
+    rows = tx.rows.read(list(links.values()))
+    public = tx.visibility(Audience.READER).public_among(did for case in cases for did in case)
+    return [case for case in cases if links[case] in rows and case.collection in public and case.did not in public]
+
+
+def stored(connection: Connection) -> ExposedData:
+    """Returns what the node has found last."""
+    leaked, further_leaked, listed = json.loads(named_values.read(connection, _STORED) or "[[], 0, []]")
+    return ExposedData(_read_cases(leaked), further_leaked, _read_cases(listed))
+
+
+def store(connection: Connection, found: ExposedData) -> None:
+    """Replaces the last result."""
+    values = [_case_names(found.leaked), found.further_leaked, _case_names(found.listed)]
+    named_values.write(connection, _STORED, json.dumps(values).encode())
+
+
+def _case_names(cases: Iterable[ExposedDid]) -> list[list[str]]:
+    return [[*case.did.names, *case.collection.names] for case in cases]
+
+
+def _read_cases(names: Iterable[list[str]]) -> list[ExposedDid]:
+    return [ExposedDid(Did(scope, name), Did(*collection)) for scope, name, *collection in names]
+
+
+# ---- the job of the node
+
+
+class ExposureSearch:
+    """Repeats the search whenever the logs have grown."""
+
+    def __init__(self, database: RucioDatabase, threads: JobThreads) -> None:
+        self._database = database
+        self._threads = threads
+        self._searched_ops: Optional[int] = None
+
+    def job(self) -> Job:
+        """Returns the job."""
+        return Job(self._step, ErrorPolicy("exposed data were not searched for", Pause(LOOK_S)), once=self._step)
+
+    async def _step(self) -> Pause:
+        began_s = time.monotonic()
+        ops, changed = await self._threads.run(self._read)
+        took_s = time.monotonic() - began_s
+        if changed is not None:
+            await self._threads.write(self._write, changed)
+        self._searched_ops = ops
+        return Pause(max(LOOK_S, REST_TIMES * took_s))
+
+    def _read(self) -> tuple[Optional[int], Optional[ExposedData]]:
+        """Returns how many ops are applied, and the result if it is a new one."""
+        with self._database.reading() as tx:
+            ops = tx.connection.scalar(select(func.coalesce(func.sum(schema.branch.c.applied), 0)))
+            if ops == self._searched_ops or not self._database.is_known(tx):
+                return self._searched_ops, None
+            found = search(tx)
+            return ops, None if found == stored(tx.connection) else found
+
+    def _write(self, found: ExposedData) -> None:
+        with self._database.writing() as tx:
+            store(tx.connection, found)

@@ -1,0 +1,95 @@
+"""Filters the files that Rucio's own public route lists (R5.9).
+
+That route needs no login, and lists all files below a PUBLIC DID. Any member could so expose the
+private or SUSPENDED files of another, by attaching their dataset to a collection of its own.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from typing import Any
+
+import flask
+from rucio.common.exception import ServiceUnavailable
+from sqlalchemy import inspect
+from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables import scope_names
+from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.store import documents, schema, token_key
+from nsync.store.inheritance import children_by_parent, reached_from
+from nsync.web.guests import accounts
+from nsync.web.guests.request_filter import refusal
+from nsync.web.public.holdings import not_public
+from nsync.web.public.view import QUERY_S_MAX
+
+LOG = logging.getLogger(__name__)
+
+
+def leave_out_hidden_files(response: flask.Response) -> flask.Response:
+    """Runs after each request. If it cannot tell which files are public, the answer is 503."""
+    request = flask.request
+    if request.blueprint != "opendata_public" or request.args.get("files") != "1" or response.status_code != 200:
+        return response
+    answer = json.loads(response.get_data())
+    if not answer.get("files"):
+        return response
+    try:
+        with accounts.reading() as session:
+            shown = _shown_files(session, answer)
+    except SQLAlchemyError as error:
+        LOG.warning("the files of %s:%s are not listed: %s", answer["scope"], answer["name"], error)
+        return refusal(503, ServiceUnavailable("this server cannot list the files now; try again later"))
+    if hidden := len(answer["files"]) - len(shown):
+        answer.update(files=shown, incomplete=not_public(hidden))
+        if "files_summary" in answer:
+            answer["files_summary"].update(_summary(shown))
+        response.set_data(json.dumps(answer))
+    return response
+
+
+def _shown_files(session: Session, answer: dict[str, Any]) -> list[dict[str, Any]]:
+    """Returns the files that inherit the state of the listed DID, or are public by other ways. What
+    is not shared is no matter of the federation, and stays as Rucio lists it."""
+    files: list[dict[str, Any]] = answer["files"]
+    connection = session.connection()
+    if not inspect(connection).has_table(schema.kept.name):
+        return files
+    charter, key = documents.in_effect(connection), token_key.load(connection)
+    me = charter.by_author(key.author) if charter is not None and key is not None else None
+    if charter is None or me is None:
+        return files
+    if connection.dialect.name == "postgresql":
+        connection.exec_driver_sql(f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'")
+    with scope_names.in_effect(connection):
+        tx, root = RucioTransaction(session, charter, me), _did(answer)
+        if not tx.visibility(Audience.GUEST).above(root.scope, [root.name]):
+            return files
+        dids = list(map(_did, files))
+        passing = tx.inheritance.passing(tx.rows.links_above(dids))
+        readers = tx.visibility(Audience.READER)
+        # A local user may have set the state of a foreign DID.
+        roots = readers.public_among([root]) if tx.inheritance.is_foreign(root.scope) else {root}
+        shown = reached_from(roots, children_by_parent(passing))
+        shown |= readers.public_among(set(dids) - shown)
+    return [file for did, file in zip(dids, files) if did in shown]
+
+
+def _did(named: dict[str, Any]) -> Did:
+    return Did(swapped(named["scope"]), named["name"])
+
+
+def _summary(files: list[dict[str, Any]]) -> dict[str, Any]:
+    """Returns the keys of Rucio's summary that depend on the files."""
+    names = {uri.rpartition("/")[2] for file in files for uri in file.get("uris", ())}
+    return {
+        "length": len(files),
+        "bytes": sum(file["bytes"] for file in files),
+        "extensions": sorted({name.rpartition(".")[2] for name in names if "." in name}),
+        "replicas_missing": len([file for file in files if not file.get("uris")]),
+    }
