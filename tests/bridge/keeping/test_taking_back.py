@@ -11,7 +11,7 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.tables.visibility import Audience, Visibility
+from nsync.rucio_bridge.tables.visibility import Audience
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.taking_back import audited, change, publish, withdraw
@@ -219,7 +219,7 @@ def waiting(at):
 
 def offered(at):
     with at.bridge.database.reading() as tx:
-        found = Visibility(tx.session, Audience.READER).above(SCOPE, ["d", "d.f0", "d.f1"])
+        found = tx.visibility(Audience.READER).above(SCOPE, ["d", "d.f0", "d.f1"])
         return {did for did, located in found.items() if located.state == "PUBLIC"}
 
 
@@ -306,7 +306,7 @@ def test_the_home_keeps_all_its_rows_while_a_dataset_is_emptied(either, scope):
     only_begin(atlas, dataset)
     while waiting(atlas):
         with atlas.bridge.database.reading() as tx:
-            assert Visibility(tx.session, Audience.READER).below(C) == set(), "not through its container either"
+            assert tx.visibility(Audience.READER).below(C) == set(), "not through its container either"
         step(atlas, cms)
         assert [set(atlas.query(query)) for query in queries] == before
     audited(pair)
