@@ -225,7 +225,8 @@ class Namespace:
         return Gossiping(self._database, GossipOptions(listen, interval, context, self._proxy))
 
     def proposals(self) -> dict[str, str]:
-        """Returns the changes of the charter that wait for approval: a text for each id."""
+        """Returns the changes of the charter that wait for approval: for each id, a text with all
+        that it changes. An id names one document, so it changes when the charter does."""
         from nsync.library import joining
 
         with self._database.reading() as tx:

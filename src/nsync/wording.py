@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import json
 import re
 from collections.abc import Collection, Iterable
 from typing import Optional
@@ -42,6 +43,12 @@ def counted(count: int, noun: str) -> str:
 def copies_of(count: int) -> str:
     """Returns a number of whole copies."""
     return {0: "no copy", 1: "1 copy"}.get(count, f"{count} copies")
+
+
+def quoted(text: str) -> str:
+    """Returns a word that others have written, so that it cannot pass for a part of the message or
+    control a terminal. Unless it is plain, it stands in quotes, with escapes."""
+    return text if re.fullmatch(r"[\w./:@+=~\[\]-]+", text, re.ASCII) else json.dumps(text)
 
 
 def meant(typed: str, known: Iterable[str], likeness: float = ALIKE) -> Optional[str]:

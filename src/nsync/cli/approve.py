@@ -4,7 +4,7 @@ entry."""
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Optional
+from typing import Any, Optional
 
 import click
 
@@ -14,10 +14,8 @@ from nsync.cli.output import Terminal, as_json
 from nsync.cli.signing import print_states, signs_charter
 from nsync.core.charter import amendments
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.requests import Request
 from nsync.federation.signing import Signing
-
-if TYPE_CHECKING:
-    from nsync.federation.proposals import Asked
 
 
 @click.command(epilog=examples("nsync approve", "nsync approve dune"))
@@ -26,7 +24,7 @@ if TYPE_CHECKING:
     "--proposal",
     type=param_types.NAME,
     metavar="ID",
-    help="Which one to sign, if several change the same organisation.",
+    help="Sign exactly the request with this id. Needed if a name fits several, or if the request changes more.",
 )
 @signs_charter
 def approve(
@@ -36,7 +34,7 @@ def approve(
     prefixes or root keys.
 
     Shows what you sign, and asks. More than half of the members must approve. Without a name, it
-    lists the pending requests.
+    lists the pending requests, each with its id and all that it changes.
 
     Exit codes: 0 done, 1 failed.
     """
@@ -48,14 +46,18 @@ def approve(
         _print_waiting(*library.approval.pending(), json_)
 
 
-def _print_waiting(known: KnownDocuments, waiting: Sequence[Asked], json_: bool) -> None:
+def _print_waiting(known: KnownDocuments, waiting: Sequence[Request], json_: bool) -> None:
     if json_:
-        as_json([{**request.entry, "url": request.url, "proposal": request.proposal} for request in waiting])
+        as_json([{**entry, **_content(request)} for request in waiting for entry in request.entries.values()])
         return
+    missing = {proposal.document.hash: "; ".join(proposal.missing) for proposal in amendments.open_proposals(known)}
     for request in waiting:
-        which = f"proposal {request.proposal}" if request.change else f"root keys {', '.join(request.entry['roots'])}"
-        click.echo(f"{request}; {which}")
-    for proposal in amendments.open_proposals(known):
-        click.echo("; ".join(proposal.missing))
+        click.echo(request.text())
+        if request.document.hash in missing:
+            click.echo(f"  {missing[request.document.hash]}")
     if not waiting:
         click.echo("nobody waits for an approval")
+
+
+def _content(request: Request) -> dict[str, Any]:
+    return {"url": request.url, "proposal": request.id, "changes": request.words, "obstacle": request.obstacle}

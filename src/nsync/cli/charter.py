@@ -23,6 +23,7 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.roots import heir_of
 from nsync.federation.signing import Signing, sign_file
 from nsync.signing import SigningKey
+from nsync.wording import quoted
 
 
 @click.group(epilog=examples("nsync charter show"))
@@ -52,7 +53,8 @@ def keygen(path: Path) -> None:
 def sign(path: Path, roots: Sequence[Path], yes: bool) -> None:
     """Sign what another command has exported to FILE.
 
-    Shows it as a whole, and asks. This needs no Rucio and no network.
+    Shows it as a whole, says what a new version of the charter changes, and asks. This needs no
+    Rucio and no network.
     """
     sign_file(path, roots, Terminal(yes))
     click.echo(f"{path} is signed; run the command that exported it again, with --import")
@@ -71,9 +73,21 @@ def sign(path: Path, roots: Sequence[Path], yes: bool) -> None:
     metavar="ID",
     help="With --stolen: the last manifest that is right. Without this option the command lists them.",
 )
+@click.option(
+    "--heir",
+    "as_heir",
+    is_flag=True,
+    help="Record your organisation as the heir. Needed if you give the new keys only as public keys.",
+)
 @signs_charter
 def replace_roots(
-    organisation: str, stolen: bool, trusted: Optional[str], signing: Signing, terminal: Terminal, json_: bool
+    organisation: str,
+    stolen: bool,
+    trusted: Optional[str],
+    as_heir: bool,
+    signing: Signing,
+    terminal: Terminal,
+    json_: bool,
 ) -> None:
     """Replace the root keys of ORGANISATION: after a loss or a theft, to add a spare, or as its
     heir.
@@ -88,7 +102,7 @@ def replace_roots(
         raise click.UsageError("give each root key with --root; 'nsync charter keygen FILE' makes a new one")
     if trusted is not None and not stolen:
         raise click.UsageError("--trust needs --stolen")
-    print_states(library.root_keys.replace(organisation, signing, terminal, stolen, trusted), json_)
+    print_states(library.root_keys.replace(organisation, signing, terminal, stolen, trusted, as_heir), json_)
 
 
 @charter.command(epilog=examples("nsync charter retire babar --root babar.key --storage-gone --curator cms"))
@@ -162,11 +176,13 @@ def show_charter(json_: bool) -> None:
 
 def _print_member(member: Organisation, heir: Optional[str]) -> None:
     left = ", has left" if member.has_left else ""
-    click.echo(f"{member.name}: scopes {', '.join(member.scopes)}; DOIs {', '.join(member.dois) or 'none'}{left}")
+    scopes, dois = ", ".join(map(quoted, member.scopes)), ", ".join(map(quoted, member.dois))
+    click.echo(f"{member.name}: scopes {scopes}; DOIs {dois or 'none'}{left}")
     holder = "" if heir is None else f", held by its heir {heir}"
     click.echo(f"  root keys{holder}: {', '.join(sorted(root.hex() for root in member.roots))}")
     for instance in member.instances:
-        click.echo(f"  {instance.name} at {instance.url}{f', Rucio at {instance.rucio}' if instance.rucio else ''}")
+        rucio = f", Rucio at {instance.rucio}" if instance.rucio else ""
+        click.echo(f"  {instance.name} at {quoted(instance.url)}{rucio}")
         for key in instance.keys:
             click.echo(f"    {key.key.hex()} {key.state_text()}")
 

@@ -181,17 +181,15 @@ def _plain_prefix(text: str, flag: str, example: str) -> str:
 def _scope_prefix(text: str) -> str:
     if text.startswith("YOUR-PREFIX"):
         raise ValueError("is the placeholder of 'nsync invite'; write how your scopes begin, as --scope ska.")
-    if wrong := re.search("[:'\"]|[^!-~]", _plain_prefix(text, "--scope", "ska.")):
-        raise ValueError(
-            f"has {wrong[0]!r}, which is not allowed in a scope; write how your scopes begin, as --scope ska."
-        )
+    if mistake := prefixes.scope_mistake(_plain_prefix(text, "--scope", "ska.")):
+        raise ValueError(f"{mistake}; write how your scopes begin, as --scope ska.")
     return text
 
 
 def _doi_prefix(text: str) -> str:
     bare = re.sub(r"(?i)^(doi:|(https?://)?(dx\.)?doi\.org/)", "", _plain_prefix(text, "--doi", "10.5072/"))
-    if not bare.startswith("10."):
-        raise ValueError("is not a DOI prefix, which begins with '10.'; write it as --doi 10.5072/")
+    if mistake := prefixes.doi_mistake(bare):
+        raise ValueError(f"{mistake}; write it as --doi 10.5072/")
     return bare
 
 

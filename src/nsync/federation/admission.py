@@ -15,11 +15,12 @@ from nsync.core.charter.charter import Organisation
 from nsync.core.charter.invitation import Invitation
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.lines import Anchor
+from nsync.core.charter.requests import JoinRequest, check_applicant
 from nsync.errors import ConfigError, TransportError
 from nsync.instance.dialogue import Dialogue
 from nsync.net import EgressProxy
 from nsync.signing import verify
-from nsync.store.join_requests import JoinRequest, encode
+from nsync.store.join_requests import encode
 from nsync.transport.http.client import ask_unauthenticated, fetch_documents
 from nsync.transport.protocol import messages
 
@@ -58,8 +59,10 @@ class Admission:
         """Asks to admit the organisation `entry`, unless it is a member already."""
         if member_of(theirs, entry) is None:
             _require_one_line(self._invited, theirs, theirs, entry)
+            applicant = JoinRequest(entry, url)
+            check_applicant(theirs, applicant)  # a node of an older release would store it unchecked
             try:
-                self._post("join", encode(self._invited.secret, JoinRequest(entry, url)))
+                self._post("join", encode(self._invited.secret, applicant))
             except ConfigError:
                 # An earlier request may have got its last vote since `theirs` was fetched.
                 if member_of(self.fetch(), entry) is None:

@@ -13,6 +13,7 @@ from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.votes import Votes
 from nsync.errors import ConfigError, TransportError
 from nsync.federation import admission, proposals, revocations, stored
 from nsync.federation.key_rotation import await_peers
@@ -140,6 +141,9 @@ def _prepare(
         drafts = _versions(bridge, known, {})
         check_competing(known, drafts, me.organisation, signing, dialogue)
         _name_other_departures(known, drafts, me.organisation, dialogue)
+        # The operator is asked only once, before the ends of the logs are known.
+        for line in Votes(known.document(known.charter_chain()[-1]), drafts[-1]).in_words([me.organisation]):
+            dialogue.note(line)
         dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
     dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")
     dialogue.note("waiting until every peer answers")

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple, Optional
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments, documents, prefixes, roots, splits
+from nsync.core.charter import amendments, documents, prefixes, requests, roots, splits
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.invitation import SECRET_BYTES, Invitation
 from nsync.core.charter.known_documents import KnownDocuments
@@ -174,7 +174,7 @@ def _other_prefixes(known: KnownDocuments, wanted: Wishes, removed_dois: Sequenc
         return []
     charter = amendments.charter_with(known, [entry])
     try:
-        documents.charter_body(charter)
+        requests.check_version(known, charter)
     except ConfigError as error:
         raise ConfigError(f"{error}. Choose another prefix; 'nsync charter show' lists those that are taken") from error
     return [charter]

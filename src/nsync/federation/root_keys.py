@@ -35,11 +35,20 @@ from nsync.transport.http.client import fetch_documents
 
 
 def replace(
-    organisation: str, signing: Signing, dialogue: Dialogue, stolen: bool = False, trusted: Optional[str] = None
+    organisation: str,
+    signing: Signing,
+    dialogue: Dialogue,
+    stolen: bool = False,
+    trusted: Optional[str] = None,
+    as_heir: bool = False,
 ) -> list[DocumentState]:
     """Makes `signing.roots` the root keys of `organisation`. `trusted` is the id of the last
-    manifest before a theft. Raises ConfigError."""
+    manifest before a theft. `as_heir` says that this organisation holds keys that are given only
+    as public keys. Raises ConfigError."""
     settings = config.read()
+    if as_heir and organisation == settings.me.organisation:
+        raise ConfigError(f"{organisation} cannot be its own heir; leave out --heir")
+    heir = settings.me.organisation if as_heir or _takes_over(settings, organisation, signing) else None
     stolen = stolen or roots.awaits_review(stored.known(get_engine()), organisation)
     if stolen:  # the thief may have cut this node off, by revoking its key or changing its address
         _fetch_from_peers(settings, dialogue)
@@ -47,12 +56,14 @@ def replace(
     wanted = set(signing.public_keys())
     states = []
     if _member(known, organisation).roots != wanted:
-        proposal = _sign_proposal(settings, known, organisation, stolen, signing, dialogue)
+        entry = roots.entry_with_roots(known, organisation, wanted, heir, stolen)
+        charter = _open_proposal(known, entry, as_heir) or amendments.charter_with(known, [entry])
+        proposal = _sign_proposal(settings, known, organisation, charter, signing, dialogue)
         known = stored.save(get_engine(), [proposal], settings.key_file, checked=known)
         states += stored.states(known, [proposal])
     member = _member(known, organisation)
     if member.roots != wanted:
-        dialogue.note(_after_proposal(settings, organisation, signing))
+        dialogue.note(_after_proposal(settings, organisation, signing, heir))
     elif states and signing.imported is not None and roots.needs_manifest(known, organisation):
         dialogue.note("A new root key must still sign a manifest: run this command again, with --export.")
     else:
@@ -81,26 +92,30 @@ def _member(known: KnownDocuments, organisation: str) -> Organisation:
 
 
 def _sign_proposal(
-    settings: Settings, known: KnownDocuments, organisation: str, stolen: bool, signing: Signing, dialogue: Dialogue
+    settings: Settings,
+    known: KnownDocuments,
+    organisation: str,
+    charter: Document,
+    signing: Signing,
+    dialogue: Dialogue,
 ) -> Document:
-    """Returns the next charter, signed by the new keys that are here and by the own root key."""
+    """Returns `charter`, signed by the new keys that are here and by the own root key."""
     wanted, proposer = set(signing.public_keys()), settings.me.organisation
     present = known.lines.versions[known.charter_chain()[-1]].present
     for other in present:
         if other.name != organisation and other.roots & wanted:
             raise ConfigError(f"--root names a root key of {other.name}; make a new one: 'nsync charter keygen FILE'")
-    heir = proposer if _takes_over(settings, organisation, signing) else None
-    entry = roots.entry_with_roots(known, organisation, wanted, heir, stolen)
-    charter = _open_proposal(known, entry) or amendments.charter_with(known, [entry])
     voting = signing
     if _default_root(settings) in roots_of(present):
         voting = signing._replace(roots=(*signing.roots, str(settings.root_key)))
     if signing.export is None and signing.imported is None:
         files = [root for root in voting.roots if not is_public_key(root)]
         _require_vote(organisation, wanted, roots_of(present), charter, files)
-    ((before, after),) = roots.replacements(known, charter)
+    ((_, after),) = roots.replacements(known, charter)
     roots.require_same_manifest(known, after)
-    dialogue.warn(roots.in_words(known, charter, before, after))
+    dialogue.warn(roots.warning(organisation))
+    if organisation != proposer and roots.heir_in(entries_of(charter)[organisation]) is None:
+        dialogue.note(f"This proposal names no heir. If {proposer} takes {organisation} over, add --heir.")
     check_competing(known, [charter], proposer, signing, dialogue)
     (signed,) = sign(known, [charter], voting, settings.root_key, dialogue)
     if Quorum.of_charter(charter_body(signed), known.lines.versions).is_reached(signed):
@@ -117,14 +132,15 @@ def _default_root(settings: Settings) -> Optional[bytes]:
     return SigningKey.load(settings.root_key).public if settings.root_key.exists() else None
 
 
-def _open_proposal(known: KnownDocuments, entry: ListedEntry) -> Optional[Document]:
-    """Returns the stored proposal that makes just this change, whatever it says of an heir or a
-    theft."""
+def _open_proposal(known: KnownDocuments, entry: ListedEntry, needs_heir: bool) -> Optional[Document]:
+    """Returns the stored proposal that makes just this change, whatever it says of a theft. Unless
+    it `needs_heir`, it may also name any heir."""
+    open_fields = (roots.STOLEN,) if needs_heir else (roots.HEIR, roots.STOLEN)
     for proposal in known.proposals:
         if proposal.document.kind == CHARTER:
             proposed = entries_of(proposal.document).get(entry["name"], {})
-            remarks = {field: proposed[field] for field in (roots.HEIR, roots.STOLEN) if field in proposed}
-            change = {field: value for field, value in entry.items() if field not in (roots.HEIR, roots.STOLEN)}
+            remarks = {field: proposed[field] for field in open_fields if field in proposed}
+            change = {field: value for field, value in entry.items() if field not in open_fields}
             if amendments.charter_with(known, [{**change, **remarks}]).hash == proposal.document.hash:
                 return proposal.document
     return None
@@ -146,9 +162,9 @@ def _require_vote(
         )
 
 
-def _after_proposal(settings: Settings, organisation: str, signing: Signing) -> str:
+def _after_proposal(settings: Settings, organisation: str, signing: Signing, heir: Optional[str]) -> str:
     vote = f"The other members vote with 'nsync approve {organisation}'."
-    if _takes_over(settings, organisation, signing):
+    if heir is not None:
         return (
             f"{vote} Then get an invitation with 'nsync invite', and start an instance of {organisation}"
             " (docs/operator/ending.md):\n  nsync join INVITATION --sidecar DATABASE --url URL --name"

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
 from nsync import files
-from nsync.core.charter import amendments, splits
+from nsync.core.charter import amendments, requests, splits
 from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.quorum import roots_of
@@ -113,10 +113,11 @@ def check_competing(
     The operator can overrule that, since votes may be so divided that no proposal gets a majority.
     """
     for document in made:
-        if any(stored.hash == document.hash and organisation in signers(known, stored) for stored in known):
+        same = (stored for stored in known if stored.hash == document.hash)
+        if any(organisation in requests.signers(known, stored.signatures) for stored in same):
             continue  # the command is only repeated
         for other in splits.competing(known, document):
-            title, signed_by = amendments.title(other), signers(known, other)
+            title, signed_by = amendments.title(other), requests.signers(known, other.signatures)
             concerned = ", ".join(sorted(amendments.changed_in(other, known))) or "another change"
             text = f"{' and '.join(signed_by)} signed another {title}, for {concerned}"
             can_split = splits.changes_members(known, document) or splits.changes_members(known, other)
@@ -130,12 +131,6 @@ def check_competing(
                     " one is in effect, and run this again. If it will never be, agree with all members that nobody"
                     " signs it any more, and add --sign-both"
                 )
-
-
-def signers(known: KnownDocuments, document: Document) -> list[str]:
-    """Names the organisations of which a root key has signed `document`."""
-    members = known.charter().organisations
-    return [member.name for member in members if not member.roots.isdisjoint(document.signatures)]
 
 
 def _by_present_roots(known: KnownDocuments, signed: list[Document]) -> list[Document]:
@@ -161,10 +156,17 @@ def sign_file(path: Path, roots: Iterable[Path], dialogue: Dialogue) -> None:
 def _sign_here(
     known: KnownDocuments, made: Sequence[Document], keys: Sequence[SigningKey], dialogue: Dialogue
 ) -> list[Document]:
-    """Shows documents as a whole, with what they change, and signs them if the operator agrees."""
+    """Shows documents as a whole, says what they change, and signs them if the operator agrees.
+    Every signature of a root key under a charter is made here."""
     for document in made:
         dialogue.note(f"{amendments.title(document)}:\n{amendments.changes(document, known)}")
         known, _ = known.with_documents([document], verify)
+    for document in made:  # last, so that the words stand beside the question
+        if document.kind == CHARTER and document.body["version"] > 1:
+            words = requests.in_words(known, document, [key.public for key in keys])
+            dialogue.note(
+                "\n  ".join([f"You vote for {amendments.title(document)}, id {document.hash.hex()}:", *words])
+            )
     dialogue.confirm("Sign this?")
     return [_signed(document, keys) for document in made]
 

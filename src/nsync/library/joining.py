@@ -13,14 +13,14 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Engine
 
-from nsync.core.charter import amendments, documents, splits
+from nsync.core.charter import amendments, documents, requests, splits
 from nsync.core.charter.charter import Charter, Instance, author_id, organisation_of
 from nsync.core.charter.documents import Document
 from nsync.core.charter.invitation import Invitation
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.federation import proposals
-from nsync.federation.admission import Admission, member_of
+from nsync.federation.admission import Admission
 from nsync.federation.branch_ends import applied_ends
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.signing import Signing, check_competing, sign
@@ -93,8 +93,6 @@ def join(
         ):
             raise ConfigError("this database belongs to another federation; join with a new directory and database")
     manifest = _manifest(theirs, files, me)  # before the request, since it checks the arguments
-    if member_of(theirs, entry) is None:
-        documents.charter_body(amendments.charter_with(theirs, [entry]))
     admission.request(theirs, entry, me.url)
     theirs = admission.wait(theirs, entry, wait_s)
     if manifest is not None:
@@ -169,10 +167,8 @@ def _fresh(files: InstanceFiles) -> InstanceFiles:
 
 def open_proposals(tx: Transaction) -> dict[str, str]:
     """Returns what each proposal would change, by its id."""
-    found: dict[str, list[str]] = {}
-    for asked in proposals.waiting(stored.known(tx.connection), {}):
-        found.setdefault(str(asked.proposal), []).append(str(asked))
-    return {proposal: "; ".join(changes) for proposal, changes in found.items()}
+    waiting = requests.waiting(stored.known(tx.connection))
+    return {request.id: "\n".join(request.words) for request in waiting if request.obstacle is None}
 
 
 class _Refusing(Dialogue):
@@ -185,12 +181,10 @@ class _Refusing(Dialogue):
 def approve(tx: Transaction, files: InstanceFiles, organisation: str, proposal: str) -> None:
     """Signs a proposal with the root key. Raises ConfigError."""
     known = stored.known(tx.connection)
-    chosen = [asked for asked in proposals.waiting(known, {}) if asked.proposal == proposal]
-    if not chosen:
-        raise ConfigError(f"proposal={proposal!r} is not open; proposals() lists those that are")
-    (charter,) = (found.document for found in known.proposals if found.document.hash.hex().startswith(proposal))
-    if charter.body["previous"] != known.charter_chain()[-1].hex():
-        charter = amendments.charter_with(known, [asked.entry for asked in chosen])
+    chosen = requests.with_id(requests.waiting(known), proposal)
+    if chosen is None:
+        raise ConfigError(f"proposal={proposal!r} is not open, or has changed; proposals() lists those that are open")
+    charter = chosen.document
     proposals.review(tx.connection, known, charter, _Refusing())
     check_competing(known, [charter], organisation, Signing(), Dialogue())
     _sign_and_store(tx, files, charter)

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import hashlib
 import json
-from typing import Any, NamedTuple
+from typing import Any
 
 from sqlalchemy import Connection
 
-from nsync.core.charter.amendments import charter_with
-from nsync.core.charter.documents import charter_body, config_error_if_malformed
+from nsync.core.charter.documents import config_error_if_malformed, digest
+from nsync.core.charter.requests import JoinRequest, check_applicant
 from nsync.errors import ConfigError, NotAuthorised
 from nsync.store import documents
 from nsync.store.sql import named_values
@@ -24,16 +24,7 @@ VALID_MS = 7 * 86_400_000
 """How long an invitation is valid."""
 INVITATIONS_MAX = 20
 REQUESTS_MAX = 16
-"""How many organisations may ask by one invitation."""
-
-
-class JoinRequest(NamedTuple):
-    """Holds what an organisation says about itself that wants to join."""
-
-    organisation: dict[str, Any]
-    """Its entry for the charter."""
-    url: str
-    """Where its node will answer."""
+"""How many different requests one invitation may store."""
 
 
 def invite(connection: Connection, secret: bytes, now_ms: int) -> None:
@@ -52,8 +43,12 @@ def encode(secret: bytes, request: JoinRequest) -> bytes:
 
 
 def ask(connection: Connection, data: bytes, now_ms: int) -> str:
-    """Stores a request, in place of the last one of the same organisation, and returns its name.
-    Raises NotAuthorised without an invitation, and ConfigError if this organisation cannot join."""
+    """Stores a request, and returns the name of its organisation. Raises NotAuthorised without an
+    invitation, and ConfigError if this organisation cannot join.
+
+    An earlier request under that name stays. Otherwise any holder of the invitation could replace
+    it after an operator has compared its key.
+    """
     found = _read(connection, now_ms)
     with config_error_if_malformed("the request"):
         asked = json.loads(data)
@@ -68,23 +63,21 @@ def ask(connection: Connection, data: bytes, now_ms: int) -> str:
             f"{name} is in the charter already; another organisation needs another name. If it is yours, ask for a"
             " new invitation"
         )
-    charter_body(charter_with(known, [request.organisation]))  # raises for a prefix that belongs to somebody
-    invitation["requests"][name] = [*request]
+    check_applicant(known, request)
+    content = digest(json.dumps(request.organisation, sort_keys=True).encode("ascii"))
+    invitation["requests"][content.hex()] = [*request]
     if len(invitation["requests"]) > REQUESTS_MAX:
-        raise ConfigError(f"{REQUESTS_MAX} organisations have asked by this invitation already; ask for a new one")
+        raise ConfigError(f"this invitation was used for {REQUESTS_MAX} requests already; ask for a new one")
     _write(connection, found)
     return name
 
 
-def waiting(connection: Connection, now_ms: int) -> dict[str, JoinRequest]:
-    """Returns the requests of those who are no members yet, by the name of the organisation."""
-    known = documents.known(connection)
-    return {
-        name: JoinRequest(*request)
-        for invitation in _read(connection, now_ms).values()
-        for name, request in invitation["requests"].items()
-        if known.member(name) is None
-    }
+def waiting(connection: Connection, now_ms: int) -> list[JoinRequest]:
+    """Returns the requests of those who are no members yet. An older release may have stored them
+    with fewer checks."""
+    known, invitations = documents.known(connection), _read(connection, now_ms).values()
+    stored = (JoinRequest(*request) for invitation in invitations for request in invitation["requests"].values())
+    return [request for request in stored if known.member(request.organisation["name"]) is None]
 
 
 def _name(secret: bytes) -> str:

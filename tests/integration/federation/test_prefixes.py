@@ -102,7 +102,7 @@ def test_the_members_approve_a_prefix_and_a_mistyped_proposal_ends(bed: Federati
 
     pass_documents(atlas, cms)
     assert "approval: version 2 of the charter" in says(cms, "status", code=4)
-    assert "atlas wants to add the scope prefix mc42.: " in says(cms, "approve", "atlas", "--yes", code=1)
+    assert "atlas wants to add the scope prefix mc42.\n" in says(cms, "approve", "atlas", "--yes", code=1)
     (right,) = [one["proposal"] for one in waiting(cms) if "mc24." in one["scopes"]]
     assert "is in effect" in says(cms, "approve", "atlas", "--proposal", right, "--yes")
     pass_documents(cms, atlas)

@@ -172,7 +172,7 @@ def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(b
     approve(bed.instances[0], "dune")
     wait_until(lab.proposals, "the proposal")
     ((proposal, text),) = lab.proposals().items()
-    assert text == "dune wants to join, with the scopes dune."
+    assert text.startswith("dune wants to join, with the scopes dune.; DOI prefixes (none); root keys ")
     request = Admission.request
 
     def request_after_the_last_vote(admission, theirs, entry, url):

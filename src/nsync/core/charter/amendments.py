@@ -10,7 +10,7 @@ from typing import Any, Optional
 from nsync.core.charter.charter import AuthorId, Place, author_id
 from nsync.core.charter.documents import CHARTER, MANIFEST, Document, new_manifest
 from nsync.core.charter.known_documents import KnownDocuments
-from nsync.core.charter.prefixes import ListedEntry, proposed_changes
+from nsync.core.charter.prefixes import ListedEntry, amended_members
 from nsync.core.charter.quorum import Proposal
 from nsync.core.charter.roots import awaits_review
 from nsync.errors import ConfigError
@@ -129,8 +129,8 @@ def title(document: Document) -> str:
 
 
 def changed_in(document: Document, known: KnownDocuments) -> set[str]:
-    """Returns the organisations that a charter admits, lets leave, or gives other prefixes or root
-    keys, beyond the one in effect; none for a manifest."""
+    """Returns the organisations that a charter admits, lets leave, or gives another entry, beyond
+    the one in effect; none for a manifest."""
     members = {entry["name"]: known.member(entry["name"]) for entry in document.body.get("organisations", ())}
     leaving_ = {entry["name"] for entry in document.body.get("organisations", ()) if "left" in entry}
     moving = {
@@ -138,7 +138,7 @@ def changed_in(document: Document, known: KnownDocuments) -> set[str]:
         for name, organisation in members.items()
         if organisation is None or (name in leaving_ and not organisation.has_left)
     }
-    return moving.union(proposed_changes(document, known))
+    return moving.union(amended_members(document, known))
 
 
 def open_proposals(known: KnownDocuments) -> list[Proposal]:

@@ -14,18 +14,14 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Optional
 
+from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
+from nsync.wording import quoted
 
 ListedEntry = Mapping[str, Any]
 """What a charter says about an organisation, or a manifest about an instance."""
-
-_CHANGEABLE = (
-    ("scopes", "scope prefix", "scope prefixes"),
-    ("dois", "DOI prefix", "DOI prefixes"),
-    ("roots", "root key", "root keys"),
-)
 
 
 def meant_prefixes(text: str) -> list[str]:
@@ -35,6 +31,34 @@ def meant_prefixes(text: str) -> list[str]:
     It is only for what people type. A signed charter may have any text as a prefix.
     """
     return [prefix for part in re.split(r"[,\s]+", text) if (prefix := part.partition("*")[0])]
+
+
+def scope_mistake(prefix: str) -> Optional[str]:
+    """Says what is wrong with a new scope prefix; None if nothing is."""
+    wrong = re.search("[*,:'\"]|[^!-~]", prefix)
+    return None if wrong is None else f"has {wrong[0]!a}, which is not allowed in a scope"
+
+
+def doi_mistake(prefix: str) -> Optional[str]:
+    """Says what is wrong with a new DOI prefix; None if nothing is."""
+    for character in prefix:
+        if character in "*, " or not character.isprintable():
+            return f"has {character!a}, which is not allowed in a DOI prefix"
+    return None if prefix.startswith("10.") else "is not a DOI prefix, which begins with '10.'"
+
+
+def check_added(before: Optional[Organisation], after: Organisation) -> None:
+    """Raises ConfigError if an organisation gets a malformed prefix. `before` is None for a
+    newcomer."""
+    for added, mistake_in, example in (
+        (set(after.scopes).difference(before.scopes if before else ()), scope_mistake, f"{after.name}."),
+        (set(after.dois).difference(before.dois if before else ()), doi_mistake, "10.5072/"),
+    ):
+        for prefix in sorted(added):
+            if (mistake := mistake_in(prefix)) is not None:
+                raise ConfigError(
+                    f"the prefix {quoted(prefix)} of {after.name} {mistake}; write how the names begin, as {example!r}"
+                )
 
 
 def entry_with(
@@ -62,23 +86,22 @@ def entry_with(
     return after
 
 
-def proposed_changes(document: Document, known: KnownDocuments) -> dict[str, str]:
-    """Returns the members whose prefixes or root keys a proposal would change, each with the change
-    in words.
+def amended_members(document: Document, known: KnownDocuments) -> set[str]:
+    """Returns the members that stay, and whose entries a proposal would change.
 
     A change is overtaken as soon as a version in effect has changed the member's entry, in this way
     or another. So a mistyped proposal ends when the right one takes effect.
     """
     if document.kind != CHARTER or document.body["version"] == 1:
-        return {}
+        return set()
     before = entries_of(known.document(bytes.fromhex(document.body["previous"])))
     since = [entries_of(known.document(digest)) for digest in known.charter_chain()[document.body["version"] - 2 :]]
     return {
-        name: _in_words(before[name], entry)
+        name
         for name, entry in entries_of(document).items()
         if name in before
         and "left" not in entry
-        and _in_words(before[name], entry)
+        and entry != before[name]
         and all(entries.get(name) == before[name] for entries in since)
     }
 
@@ -98,13 +121,3 @@ def _extended(prefixes: Iterable[str], more: Iterable[str], compared: Callable[[
         if not compared(one).startswith(tuple(map(compared, found))):
             found.append(one)
     return found
-
-
-def _in_words(before: ListedEntry, after: ListedEntry) -> str:
-    changes = []
-    for field, singular, plural in _CHANGEABLE:
-        old, new = set(before.get(field, ())), set(after.get(field, ()))
-        for verb, values in (("add", new - old), ("remove", old - new)):
-            if values:
-                changes.append(f"{verb} the {plural if len(values) > 1 else singular} {', '.join(sorted(values))}")
-    return " and ".join(changes)

@@ -7,7 +7,7 @@ counts that only the replaced keys have signed.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Optional
 
 from nsync.core.charter.charter import Organisation
@@ -39,14 +39,15 @@ def entry_with_roots(
 
 def heir_of(known: KnownDocuments, organisation: str) -> Optional[str]:
     """Returns the member that has taken over `organisation`, or None."""
-    return _heir(_entry_in_effect(known, organisation))
+    return heir_in(_entry_in_effect(known, organisation))
 
 
 def _entry_in_effect(known: KnownDocuments, organisation: str) -> ListedEntry:
     return entries_of(known.document(known.charter_chain()[-1])).get(organisation, {})
 
 
-def _heir(entry: ListedEntry) -> Optional[str]:
+def heir_in(entry: ListedEntry) -> Optional[str]:
+    """Returns the heir that an entry names, or None."""
     name = entry.get(HEIR)
     return name if isinstance(name, str) and name.isalnum() else None
 
@@ -76,52 +77,44 @@ def replacements(known: KnownDocuments, charter: Document) -> Iterator[tuple[Org
             yield before, after
 
 
-def in_words(known: KnownDocuments, charter: Document, before: Organisation, after: Organisation) -> str:
-    """Tells a voter what one of the `replacements` means."""
-    name, used = before.name, _used_keys(known, charter)
-    lines = [f"this CHANGES THE ROOT KEYS of {name}. Compare them with their holder by another channel."]
-    for root in sorted(after.roots - before.roots):
-        lines.append(f"added: {root.hex()}{'' if root in used else ' (has signed nothing yet)'}")
-    lines += [f"removed: {root.hex()}" for root in sorted(before.roots - after.roots)]
-    if after.threshold != before.threshold:
-        lines.append(f"{after.threshold} of the keys must sign from now on, instead of {before.threshold}.")
-    if has_signed(charter, before):
-        lines.append(f"A present root key of {name} has signed this.")
+def keys_in(entry: ListedEntry) -> set[bytes]:
+    """Returns the root keys that an entry lists."""
+    return set(map(bytes.fromhex, entry.get("roots", ())))
+
+
+def warning(organisation: str) -> str:
+    """Tells a voter what to do about one of the `replacements`."""
+    return f"this CHANGES THE ROOT KEYS of {organisation}. Compare them with their holder by another channel"
+
+
+def remarks(known: KnownDocuments, before: ListedEntry, after: ListedEntry, signatures: set[bytes]) -> list[str]:
+    """Tells a voter what it means if a member gets other root keys. `signatures` are the keys that
+    have signed the proposal."""
+    name, old, new = before["name"], keys_in(before), keys_in(after)
+    if (old, before["threshold"]) == (new, after["threshold"]):
+        return []
+    lines = [f"The key {root.hex()} has signed nothing yet" for root in sorted(new - old - _used_keys(known))]
+    if len(old & signatures) >= before["threshold"]:
+        lines.append(f"A present root key of {name} has signed this")
     else:
-        lines.append(f"No present root key of {name} has signed this so far.")
-    if after.roots - before.roots:
-        lines.append(_gained_vote(charter, name))
-    return "\n  ".join(lines)
-
-
-def _gained_vote(charter: Document, name: str) -> str:
-    present = {member: entry for member, entry in entries_of(charter).items() if "left" not in entry}
-    heir = _heir(present.get(name, {}))
-    if heir is None:
-        return f"Whoever holds an added key gains the vote of {name}, and can change or withdraw all its data."
-    voters = {heir}
-    while inherited := {member for member, entry in present.items() if _heir(entry) in voters} - voters:
-        voters |= inherited
-    votes = len(voters & present.keys())
-    majority = ", which is A MAJORITY ON ITS OWN" if 2 * votes > len(present) else ""
-    return (
-        f"{heir} is the heir: it gains the vote of {name}, and can change or withdraw all its data."
-        f" It then has {votes} of {len(present)} votes{majority}."
-    )
+        lines.append(f"No present root key of {name} has signed this so far")
+    if new - old:
+        lines.append(f"Whoever holds an added key gains the vote of {name}, and can change or withdraw all its data")
+    return lines
 
 
 def require_usable(known: KnownDocuments, charter: Document, after: Organisation) -> None:
     """Raises ConfigError unless signatures show that somebody holds the new root keys. With a
     mistyped key the member would lose its vote."""
-    if len(after.roots & _used_keys(known, charter)) < after.threshold:
+    if len(after.roots & _used_keys([charter, *known])) < after.threshold:
         raise ConfigError(
             f"nothing is signed: no new root key of {after.name} has signed yet, so it may be mistyped. Its holder"
             f" first runs 'nsync charter roots {after.name}' with the same keys, and with the key's file as --root"
         )
 
 
-def _used_keys(known: KnownDocuments, charter: Document) -> set[bytes]:
-    return {root for document in (charter, *known) for root in document.signatures}
+def _used_keys(documents: Iterable[Document]) -> set[bytes]:
+    return {root for document in documents for root in document.signatures}
 
 
 def require_same_manifest(known: KnownDocuments, after: Organisation) -> None:

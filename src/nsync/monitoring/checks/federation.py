@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nsync.core.charter import departures
-from nsync.core.charter.amendments import changed_in, open_proposals, title
-from nsync.core.charter.documents import CharterBody
+from nsync.core.charter import departures, requests
+from nsync.core.charter.amendments import open_proposals, title
+from nsync.core.charter.documents import MANIFEST, CharterBody
 from nsync.core.charter.listed_keys import unlisted_keys
 from nsync.core.charter.roots import heir_of, needs_manifest
 from nsync.core.charter.splits import member_changes, unsettled_lines
@@ -170,15 +170,18 @@ def void_keys(subject: Subject) -> Iterator[Fault]:
 def approvals(subject: Subject) -> Iterator[Fault]:
     """Finds the requests and proposals that this organisation has not answered."""
     organisation, known = subject.settings.me.organisation, documents.known(subject.connection)
-    requests = join_requests.waiting(subject.connection, subject.now_ms)
-    asked = {name: f"{name} asks to join the federation" for name in requests}
-    for proposal in open_proposals(known):
-        what = title(proposal.document)
-        if organisation in proposal.asked:
-            asked[what] = f"{what} needs the signature of {organisation}"
-        else:
-            asked = {name: text for name, text in asked.items() if name not in changed_in(proposal.document, known)}
-    return map(Fault, asked.values())
+    lacking = {proposal.document.hash for proposal in open_proposals(known) if organisation in proposal.asked}
+    for request in requests.waiting(known, join_requests.waiting(subject.connection, subject.now_ms)):
+        if request.obstacle is not None:
+            continue
+        what, names = title(request.document), " and ".join(request.entries)
+        if not request.proposers:
+            yield Fault(f"{names} asks to join the federation")
+        elif request.document.hash in lacking or (organisation not in request.proposers and not subject.has_left):
+            yield Fault(f"{what} needs the signature of {organisation}, for {names}")
+    for manifest in map(known.document, sorted(lacking)):
+        if manifest.kind == MANIFEST:
+            yield Fault(f"{title(manifest)} needs the signature of {organisation}")
 
 
 def unsigned(subject: Subject) -> Iterator[Fault]:

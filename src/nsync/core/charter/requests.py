@@ -1,0 +1,286 @@
+"""Lists what waits for approval, each request as the one document that a vote would sign (R5.1).
+
+    what waits                          the document
+    a proposal for the next version     that proposal
+    a proposal that was overtaken       the next version, with those of its changes that are open
+    a request to join                   the next version, with the newcomer
+
+The hash of the document is the id of the request. So a request that changes gets another id, and
+two with the same content are one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Optional
+
+from nsync.core.charter import amendments, departures, differences, prefixes, roots
+from nsync.core.charter.documents import CHARTER, Document, charter_body, config_error_if_malformed
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.prefixes import ListedEntry, entries_of
+from nsync.core.charter.succession import check_succession
+from nsync.core.charter.votes import Votes
+from nsync.errors import ConfigError
+from nsync.wording import choices, quoted
+
+ID_DIGITS_MIN = 8
+"""How much of an id must be typed. Older releases show only so many digits. The list has all of
+them, since an applicant could make two requests whose ids begin alike."""
+
+
+class JoinRequest(NamedTuple):
+    """Holds what an organisation says about itself that wants to join."""
+
+    organisation: dict[str, Any]
+    """Its entry for the charter."""
+    url: str
+    """Where its node will answer."""
+
+
+class Request(NamedTuple):
+    """Holds one version of the charter that waits for approval."""
+
+    document: Document
+    """What a vote signs, with the signatures that it has so far."""
+    entries: Mapping[str, ListedEntry]
+    """The new entries of the organisations that it concerns."""
+    proposers: Sequence[str]
+    """Names the members that have signed one of these entries, in this document or another."""
+    words: Sequence[str]
+    """Says all that it changes."""
+    url: Optional[str] = None
+    """Where the node of a newcomer will answer, if it has asked at this node."""
+    obstacle: Optional[str] = None
+    """Says why it cannot be approved."""
+
+    @property
+    def id(self) -> str:
+        """Returns the hash of the document."""
+        return self.document.hash.hex()
+
+    def text(self) -> str:
+        """Returns the request as a list shows it, with the command that approves it."""
+        lines = [*self.words]
+        if self.url is not None:
+            lines.append(f"Its node will answer at {quoted(self.url)}")
+        if self.obstacle is None:
+            lines.append(f"To approve: nsync approve {' '.join(self.entries)} --proposal {self.id}")
+        else:
+            lines.append(f"Request {self.id} cannot be approved: {self.obstacle}")
+        return "\n  ".join(lines)
+
+
+# ---- the list
+
+
+def waiting(known: KnownDocuments, joining: Iterable[JoinRequest] = ()) -> list[Request]:
+    """Returns each distinct request once: the open proposals, and then those who are `joining`."""
+    proposals = _open_charters(known)
+    documents = {proposal.hash: proposal for proposal in proposals if _is_next(known, proposal)}
+    for proposal in proposals:
+        if not _is_next(known, proposal):
+            renewed = amendments.charter_with(known, _open_entries(known, proposal).values())
+            documents.setdefault(renewed.hash, renewed)
+    applicants = {}
+    for applicant in joining:
+        admitting = amendments.charter_with(known, [applicant.organisation])
+        documents.setdefault(admitting.hash, admitting)
+        applicants[admitting.hash] = applicant
+    signed = _signed_entries(known)
+    return [_request(known, document, signed, applicants.get(hash_)) for hash_, document in documents.items()]
+
+
+class _SignedEntry(NamedTuple):
+    entry: ListedEntry
+    signers: Sequence[str]
+
+
+def _request(
+    known: KnownDocuments, document: Document, signed: Sequence[_SignedEntry], applicant: Optional[JoinRequest]
+) -> Request:
+    obstacle = None
+    try:
+        # A peer or an older release may have stored it unchecked, and the charter may have changed.
+        if applicant is None:
+            check_version(known, document)
+        else:
+            check_applicant(known, applicant)
+    except ConfigError as error:
+        obstacle = str(error)
+    entries = _open_entries(known, document)
+    proposers = _proposers(entries.values(), signed)
+    url = None if applicant is None else applicant.url
+    return Request(document, entries, proposers, _words(known, document, signed, ()), url, obstacle)
+
+
+def _open_charters(known: KnownDocuments) -> list[Document]:
+    return [proposal.document for proposal in amendments.open_proposals(known) if proposal.document.kind == CHARTER]
+
+
+def _is_next(known: KnownDocuments, charter: Document) -> bool:
+    return bool(charter.body["previous"] == known.charter_chain()[-1].hex())
+
+
+def _open_entries(known: KnownDocuments, charter: Document) -> dict[str, ListedEntry]:
+    """Returns the entries that a proposal wants in the next version."""
+    changed, current = amendments.changed_in(charter, known), entries_of(known.document(known.charter_chain()[-1]))
+    found = {name: entry for name, entry in entries_of(charter).items() if name in changed}
+    if not _is_next(known, charter):
+        for name, entry in found.items():
+            if "left" in entry and name in current:  # a departure undoes no later change
+                found[name] = {**current[name], "left": entry["left"]}
+    return found
+
+
+def _signed_entries(known: KnownDocuments) -> list[_SignedEntry]:
+    found = []
+    for proposal in _open_charters(known):
+        signed_by = signers(known, proposal.signatures)
+        found += [_SignedEntry(entry, signed_by) for entry in _open_entries(known, proposal).values()]
+    return found
+
+
+def _proposers(entries: Collection[ListedEntry], signed: Sequence[_SignedEntry]) -> list[str]:
+    return sorted({name for entry, signed_by in signed if entry in entries for name in signed_by})
+
+
+def signers(known: KnownDocuments, keys: Collection[bytes]) -> list[str]:
+    """Names the organisations that have one of `keys` as a root key."""
+    return [member.name for member in known.charter().organisations if not member.roots.isdisjoint(keys)]
+
+
+# ---- the words
+
+
+def in_words(known: KnownDocuments, charter: Document, keys: Collection[bytes]) -> list[str]:
+    """Says all that a later version of the charter changes, and how many votes its proposers would
+    hold. The holder of the root keys `keys` proposes what nobody has signed yet."""
+    return _words(known, charter, _signed_entries(known), signers(known, keys))
+
+
+def _words(known: KnownDocuments, charter: Document, signed: Sequence[_SignedEntry], own: Sequence[str]) -> list[str]:
+    before = known.document(bytes.fromhex(charter.body["previous"]))
+    old, new = entries_of(before), entries_of(charter)
+    signatures = _signatures(known, charter)
+    signed_by = signers(known, signatures)
+    lines, proposers = [], []
+    for difference in differences.between(before, charter):
+        name = difference.organisation
+        asking = (_proposers([new[name]], signed) if name in new else []) or signed_by or own
+        if name is not None and name not in old:
+            asking = [*asking, name]
+        lines.append(difference.in_words(asking))
+        proposers += asking
+        if name in old and name in new:
+            lines += roots.remarks(known, old[name], new[name], signatures)
+    return [*lines, *Votes(before, charter).in_words(proposers)]
+
+
+def _signatures(known: KnownDocuments, charter: Document) -> set[bytes]:
+    """Returns the keys that have signed. Those in `charter` itself may come from a file, in which
+    nobody has verified them."""
+    return {key for stored in known if stored.hash == charter.hash for key in stored.signatures}
+
+
+# ---- checks
+
+
+def check_version(known: KnownDocuments, charter: Document) -> None:
+    """Raises ConfigError if `charter` cannot be the next version, or if an entry that it changes is
+    malformed. Nodes accept such an entry once a majority has signed it, so voters must refuse it.
+    """
+    current, after = known.document(known.charter_chain()[-1]), charter_body(charter)
+    before, entries = charter_body(current), entries_of(charter)
+    check_succession(before, after)
+    closed = Counter(bytes.fromhex(key["key"]) for entry in entries.values() for key in entry.get("left", ()))
+    changed = {difference.organisation for difference in differences.between(current, charter)}
+    for member in (member for member in after.organisations if member.name in changed):
+        entry = entries[member.name]
+        for field in ("roots", "scopes", "dois", "left"):
+            if not isinstance(entry.get(field, []), list):
+                raise ConfigError(f"the field {field!r} of {member.name} must be a list")
+        if any(closed[bytes.fromhex(key["key"])] > 1 for key in entry.get("left", ())):
+            raise ConfigError(f"the departure of {member.name} ends a log that this version ends a second time")
+        prefixes.check_added(before.organisation(member.name), member)
+
+
+def check_applicant(known: KnownDocuments, applicant: JoinRequest) -> None:
+    """Raises ConfigError unless an organisation can join as it asks."""
+    entry = applicant.organisation
+    for field, value in entry.items():
+        if field in ("left", roots.HEIR, roots.STOLEN):
+            raise ConfigError(f"a request to join cannot have the field {field!r}; leave it out")
+        # A later release may add fields. Nested ones could be too deep to be read again.
+        if any(isinstance(item, (list, dict)) for item in (value if isinstance(value, list) else [value])):
+            raise ConfigError(f"the field {field!a} of a request to join must be a plain value, or a list of them")
+    if not re.fullmatch(r"https?://\S+", applicant.url) or not applicant.url.isprintable():
+        raise ConfigError(f"the address {quoted(applicant.url)} should be https://HOST[:PORT][/PATH]")
+    with config_error_if_malformed("the request"):
+        admitting = amendments.charter_with(known, [entry])
+    check_version(known, admitting)
+
+
+# ---- the choice
+
+
+def with_id(requests: Sequence[Request], id_: str) -> Optional[Request]:
+    """Returns the one request whose id is or begins with `id_`, or None. Raises ConfigError if it
+    cannot be approved."""
+    found = [request for request in requests if len(id_) >= ID_DIGITS_MIN and request.id.startswith(id_)]
+    if len(found) != 1:
+        return None
+    _require_approvable(found)
+    return found[0]
+
+
+def to_sign(known: KnownDocuments, requests: Sequence[Request], names: Sequence[str], id_: Optional[str]) -> Document:
+    """Returns the version that approves the requests of the organisations `names`. Without an id
+    it changes nothing else. Raises ConfigError unless the choice is clear."""
+    asking = dict.fromkeys(name for request in requests for name in request.entries)
+    for name in names:
+        if name not in asking:
+            raise ConfigError(f"{name} has no pending request. Pending: {choices(name, asking)}")
+    fitting = [request for request in requests if not request.entries.keys().isdisjoint(names)]
+    if id_ is not None:
+        chosen = with_id([request for request in fitting if request.entries.keys() >= set(names)], id_)
+        if chosen is None:
+            raise _refusal(
+                f"{quoted(id_)} is not the id of a request of {' and '.join(names)}, or it has changed", fitting
+            )
+        return chosen.document
+    entries = [_only_entry(fitting, name) for name in names]
+    _require_only_named(known, fitting, names)
+    _require_approvable(fitting)
+    # With a version of its own for each member, none would get enough signatures.
+    if signed := [request.document for request in fitting if request.document.signatures]:
+        return min(signed, key=lambda document: departures.preference(known, document))
+    together = fitting[0].document if len(fitting) == 1 else amendments.charter_with(known, entries)
+    check_version(known, together)
+    return together
+
+
+def _only_entry(fitting: Sequence[Request], name: str) -> ListedEntry:
+    first, *others = (request.entries[name] for request in fitting if name in request.entries)
+    if not all(differences.is_same(first, other) for other in others):
+        raise _refusal(f"there are several requests for {name}", fitting)
+    return first
+
+
+def _require_only_named(known: KnownDocuments, fitting: Sequence[Request], names: Sequence[str]) -> None:
+    current = known.document(known.charter_chain()[-1])
+    for request in fitting:
+        if any(difference.organisation not in names for difference in differences.between(current, request.document)):
+            raise _refusal(f"a request for {' and '.join(names)} has other changes too", fitting)
+
+
+def _require_approvable(requests: Sequence[Request]) -> None:
+    for request in requests:
+        if request.obstacle is not None:
+            raise ConfigError(f"nothing is signed: {request.obstacle}. Its proposer has to make a new request")
+
+
+def _refusal(reason: str, fitting: Sequence[Request]) -> ConfigError:
+    listed = "\n".join(request.text() for request in fitting)
+    return ConfigError(f"nothing is signed: {reason}. Choose by the id:\n{listed}")
