@@ -7,7 +7,8 @@ from rucio.core import did as core_did
 from rucio.core import rule as core_rule
 from rucio.db.sqla.constants import DIDType
 
-from nsync.core.namespace.keys import Did
+from nsync import Assert, Grant, Retract
+from nsync.core.namespace.keys import Did, Replica, Rse, Scope
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.drift.compare import Comparison
@@ -96,6 +97,23 @@ def test_a_protected_copy_stays_whatever_its_home_does(way, either):
     assert ("last-copy" in said) != is_offered
     settle(either)
     assert "nsync.kept" not in repr(atlas.catalogue())
+
+
+@pytest.mark.parametrize("with_dids", [False, True])
+def test_a_home_that_signs_what_no_command_would_deletes_no_protected_copy(with_dids, mirrored):
+    atlas, cms, rule = mirrored
+    atlas.publish(Grant("cms", "atlas", "", ("replica",), None))
+    cms.publish(*(Assert(Replica(Did("atlas", name), Rse("cms", "DISK")), None) for name in sorted(FILES)))
+    settle([atlas, cms])
+    facts = [Replica(Did("atlas", name), Rse(at, "DISK")) for name in sorted(FILES) for at in ("atlas", "cms")]
+    facts.append(Rse("cms", "DISK"))
+    if with_dids:
+        facts += [*(Did("atlas", name) for name in sorted(FILES)), D, Scope("atlas")]
+    atlas.publish(*map(Retract, facts))
+    assert cms.fetch(atlas) == ()
+    cms.work()
+    assert deleted(cms) == set() and rule_of(cms, rule)["locks_ok_cnt"] == 2
+    assert {name for (name,) in cms.query("SELECT name FROM replicas WHERE lock_cnt > 0")} == FILES
 
 
 def test_the_owner_lets_the_copies_go_by_ending_the_rule(mirrored):

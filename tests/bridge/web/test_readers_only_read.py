@@ -22,4 +22,7 @@ def test_no_request_of_a_reader_changes_anything(template_database: Path, tmp_pa
                 for query in ("", "scope=atlas.open&name=d"):
                     with closing(client.get(rule.rule, query_string=query)) as answer:
                         answered.add(answer.status_code)
+                    for method in ("POST", "PUT", "PATCH", "DELETE"):
+                        with closing(client.open(rule.rule, method=method, query_string=query, json={})) as answer:
+                            assert 400 <= answer.status_code < 500, (method, rule.rule)
             assert 200 in answered and everything(atlas) == before

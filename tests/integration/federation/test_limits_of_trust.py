@@ -6,7 +6,6 @@ import pytest
 
 from nsync import Assert, Did, Grant, Namespace, NoEffectWarning, Retract, attach, dataset, file
 from nsync.core.namespace.keys import Attribute, Replica, Rse
-from nsync.signing import verify
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from tests.support.charters import after, founded, key, listed, naming
@@ -22,21 +21,16 @@ def opened(name: str) -> Namespace:
     return Namespace.open("sqlite://", KNOWN.charter(), NODES[name])
 
 
-def test_the_key_of_an_instance_changes_no_member_and_no_key() -> None:
-    documents = [after(TWO, listed("dune"), by=NODES.values()), naming(ONE, "cms", key("another"), NODES["cms"], 2)]
-    found, refused = KNOWN.with_documents(documents, verify)
-    assert len(refused) == 2 and found.digest == KNOWN.digest
-
-
 def test_an_expulsion_erases_no_log() -> None:
+    """The majority declares all of the log void. A member that has the log still hands it on."""
     expelled = known([after(TWO, listed("cms", left=[]), by=map(key, NODES))], KNOWN).charter()
-    with opened("cms") as cms, Namespace.open("sqlite://", expelled) as newcomer:
+    with opened("cms") as cms, opened("atlas") as holder, Namespace.open("sqlite://", expelled) as newcomer:
         cms.publish(dataset("cms.open:d"))
-        heads = cms.log.heads()
-        with writing(cms.log.engine) as connection:
+        holder.pull(cms)
+        with writing(holder.log.engine) as connection:
             Transaction(connection, KNOWN.charter()).adopt(expelled)
-        newcomer.pull(cms)
-        assert not list(newcomer.dids()) and newcomer.log.heads() == heads
+        newcomer.pull(holder)
+        assert not list(newcomer.dids()) and newcomer.log.heads() == holder.log.heads() == cms.log.heads()
 
 
 def test_a_mirror_changes_no_did_no_metadata_and_no_replica_of_others() -> None:

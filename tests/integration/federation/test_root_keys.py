@@ -4,68 +4,18 @@ from __future__ import annotations
 
 import re
 
-import pytest
-
 from nsync.core.charter import amendments
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.unanchored import UnanchoredDocuments
-from nsync.store import documents
-from nsync.store.sql.transactions import writing
-from tests.support.charters import key, naming, valid_keys
+from tests.support.charters import key, valid_keys
 from tests.support.federation_commands import root_of
 from tests.support.fixed_keys import ROOTS
-from tests.support.nodes import Federation, nsync
+from tests.support.nodes import nsync
+from tests.support.voting_members import NEW, SPARE, bed  # noqa: F401 - a fixture
 from tests.support.waiting import wait_until
 
-NEW, SPARE = key("new root"), key("spare root")
 
-
-class Members:
-    """Runs commands at three members, and passes the documents on after each."""
-
-    def __init__(self, federation):
-        self.sites = self.atlas, self.cms, self.belle2 = [federation.site(name) for name in ROOTS]
-        for site in self.sites:
-            root_of(site)
-        self.new, self.spare = federation.directory / "new.key", federation.directory / "spare.key"
-        NEW.save(self.new)
-        SPARE.save(self.spare)
-
-    def known(self, site):
-        with site.engine.connect() as connection:
-            return documents.known(connection)
-
-    def spread(self, new):
-        for site in self.sites:
-            with writing(site.engine) as connection:
-                assert not documents.learn(connection, new)[1]
-
-    def says(self, site, *words, code=0):
-        done = nsync(site, *words, "--yes")
-        assert done.returncode == code, done.stdout + done.stderr
-        self.spread(self.known(site))
-        return done.stdout + done.stderr
-
-    def roots(self, site, *keys, code=0):
-        options = [word for root in keys for word in ("--root", root)]
-        return self.says(site, "charter", "roots", "atlas", *options, code=code)
-
-    def instances(self):
-        return self.known(self.cms).charter().instances
-
-    def list_with_old_root(self, number):
-        first = next(iter(self.known(self.cms)))
-        self.spread([naming(first, "atlas-x", key(f"stray {number}"), ROOTS["atlas"], number)])
-
-
-@pytest.fixture
-def bed(template_database, tmp_path):
-    federation = Federation(template_database, tmp_path)
-    yield Members(federation)
-    federation.close()
-
-
-def test_a_lost_root_key_is_replaced_and_the_old_one_then_lists_nothing(bed):
+def test_a_lost_root_key_is_replaced_and_the_old_one_then_lists_nothing(bed):  # noqa: F811
     before, keys = bed.instances(), valid_keys(bed.known(bed.cms).charter())
     root_of(bed.atlas).unlink()
     assert f"nsync charter roots atlas --root {NEW.public.hex()}" in bed.roots(bed.atlas, bed.new, code=1)
@@ -85,7 +35,7 @@ def test_a_lost_root_key_is_replaced_and_the_old_one_then_lists_nothing(bed):
     assert "may have been replaced" in bed.says(bed.atlas, "charter", "expel", "cms", code=1)
 
 
-def test_a_spare_key_votes_and_never_brings_an_old_manifest_back(bed):
+def test_a_spare_key_votes_and_never_brings_an_old_manifest_back(bed):  # noqa: F811
     bed.roots(bed.atlas, root_of(bed.atlas), SPARE.public.hex())
     assert "has signed nothing yet" in bed.says(bed.cms, "approve", "atlas")
     bed.says(bed.atlas, "key", "rotate", "--stolen", "--root", bed.spare)
@@ -95,7 +45,7 @@ def test_a_spare_key_votes_and_never_brings_an_old_manifest_back(bed):
     assert "is in effect" in bed.says(bed.cms, "approve", "atlas")
 
 
-def test_a_voter_learns_that_the_heir_becomes_a_majority_also_after_another_change(bed):
+def test_a_voter_learns_that_the_heir_becomes_a_majority_also_after_another_change(bed):  # noqa: F811
     assert "a root key of cms" in bed.roots(bed.cms, root_of(bed.cms), code=1)
     bed.roots(bed.cms, bed.new)
     bed.says(bed.belle2, "init", "--scope", "kek.")
@@ -105,7 +55,7 @@ def test_a_voter_learns_that_the_heir_becomes_a_majority_also_after_another_chan
     assert "manifest 2 of atlas is in effect" in bed.roots(bed.cms, bed.new)
 
 
-def test_offline_keys_sign_both_steps(bed, tmp_path):
+def test_offline_keys_sign_both_steps(bed, tmp_path):  # noqa: F811
     command, path = ("charter", "roots", "atlas", "--root", NEW.public.hex()), tmp_path / "to_sign.json"
 
     def sign_offline(*options):
@@ -118,7 +68,7 @@ def test_offline_keys_sign_both_steps(bed, tmp_path):
     assert "manifest 2 of atlas is in effect" in sign_offline()
 
 
-def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):
+def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):  # noqa: F811
     known = bed.known(bed.atlas)
     right, keys = known.manifest("atlas").hash.hex(), valid_keys(known.charter())
     entry = {**amendments.instance_entry(known, "atlas", "atlas"), "url": "http://127.0.0.1:1"}

@@ -165,7 +165,7 @@ def _words(known: KnownDocuments, charter: Document, signed: Sequence[_SignedEnt
     old, new = entries_of(before), entries_of(charter)
     signatures = _signatures(known, charter)
     signed_by = signers(known, signatures)
-    lines, proposers = [], []
+    lines, proposers = list[str](), list[str]()
     for difference in differences.between(before, charter):
         name = difference.organisation
         asking = (_proposers([new[name]], signed) if name in new else []) or signed_by or own
