@@ -9,6 +9,7 @@ from rucio.db.sqla.constants import DIDType
 
 from nsync import Assert, Grant, Retract
 from nsync.core.namespace.keys import Did, Replica, Rse, Scope
+from nsync.core.namespace.ops import encode_grant
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.drift.compare import Comparison
@@ -102,8 +103,9 @@ def test_a_protected_copy_stays_whatever_its_home_does(way, either):
 @pytest.mark.parametrize("with_dids", [False, True])
 def test_a_home_that_signs_what_no_command_would_deletes_no_protected_copy(with_dids, mirrored):
     atlas, cms, rule = mirrored
-    atlas.publish(Grant("cms", "atlas", "", ("replica",), None))
-    cms.publish(*(Assert(Replica(Did("atlas", name), Rse("cms", "DISK")), None) for name in sorted(FILES)))
+    atlas.bridge.publish_ops([encode_grant(Grant("cms", "atlas", "", ("replica",), None))], atlas.now_ms)
+    settle([atlas, cms])
+    cms.publish(*(Assert(Replica(Did("atlas", name), Rse("cms", "DISK")), f"atlas/{name}") for name in sorted(FILES)))
     settle([atlas, cms])
     facts = [Replica(Did("atlas", name), Rse(at, "DISK")) for name in sorted(FILES) for at in ("atlas", "cms")]
     facts.append(Rse("cms", "DISK"))

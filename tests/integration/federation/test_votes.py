@@ -1,4 +1,4 @@
-"""Tests that a vote is for the one document that was put into words (R5.1, ADR 47)."""
+"""Tests that a vote is for the one document that was put into words (R5.1, ADR 20)."""
 
 # ruff: noqa: F811 - the fixture is imported
 
@@ -114,8 +114,8 @@ def test_what_an_older_release_has_stored_stays_text_and_is_checked(bed):
     listing = bed.says(bed.atlas, "approve")
     assert [line.split()[0] for line in listing.splitlines() if line[0] != " "] == ["cta", "lab", "dune"]
     assert "\x1b" not in listing and listing.count("cannot be approved") == 2
-    for name in ("lab", "cta"):
-        assert "not allowed in a scope" in bed.says(bed.atlas, "approve", name, code=1)
+    for name, reason in (("lab", "should be https://HOST"), ("cta", "not allowed in a scope")):
+        assert reason in bed.says(bed.atlas, "approve", name, code=1)
     assert "still needs" in bed.says(bed.atlas, "approve", "dune")
 
 

@@ -21,7 +21,7 @@ _OF_EACH_VERSION = ("version", "previous", "federation", "organisations")
 """The fields of a charter that name its place in the line, and the one that has the entries."""
 
 
-class Difference(NamedTuple):
+class CharterDifference(NamedTuple):
     """Holds what a version changes in the entry of one organisation, or outside the entries."""
 
     organisation: Optional[str]
@@ -41,21 +41,21 @@ class Difference(NamedTuple):
         return f"{who} proposed for {name} to {what}"
 
 
-def between(before: Document, after: Document) -> list[Difference]:
+def between(before: Document, after: Document) -> list[CharterDifference]:
     """Returns all that the version `after` changes."""
     old, new = entries_of(before), entries_of(after)
     found = []
     for name, entry in new.items():
         if name not in old:
-            found.append(Difference(name, _admission(entry)))
+            found.append(CharterDifference(name, _admission(entry)))
         elif clauses := list(_clauses(old[name], entry, _ENTRY_FIELDS)):
-            found.append(Difference(name, clauses, "left" in entry and "left" not in old[name]))
-    found += [Difference(name, ["be erased from the charter"]) for name in old if name not in new]
+            found.append(CharterDifference(name, clauses, "left" in entry and "left" not in old[name]))
+    found += [CharterDifference(name, ["be erased from the charter"]) for name in old if name not in new]
     general = list(_clauses(_outside_entries(before), _outside_entries(after), {}))
     if [*new][: len(old)] != [*old]:
         general.append(f"list the organisations in the order {', '.join(new)}")
     if general:
-        found.append(Difference(None, general))
+        found.append(CharterDifference(None, general))
     return found
 
 
