@@ -129,7 +129,9 @@ def test_who_joined_by_a_losing_version_is_admitted_again_only_with_approval(two
 
     hidden = listed("ska", key("false root"), dois=["10.5072/"])
     bring(ska, [after(known(ska).document(known(ska).anchor.version), listed("cta"), hidden, by=[root(dune)])])
-    assert "CHANGES THE ROOT KEYS of ska" in ska.says("approve", "cta", "--yes", code=1)
+    refusal = ska.says("approve", "cta", "--yes", code=1)
+    assert "dune proposed for ska to add the root key" in refusal
+    assert "CHANGES THE ROOT KEYS of ska" in ska.says(*refusal.rpartition("nsync ")[2].split(), "--yes", code=1)
 
 
 def ask_to_join(at: NewMember, newcomer: NewMember):
