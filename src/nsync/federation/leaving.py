@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments, departures
+from nsync.core.charter import amendments, departures, requests
 from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.documents import Document
@@ -99,7 +99,7 @@ def _remaining_versions(
     if departures.has_voted(known, organisation) and not signing.sign_both:
         return []
     # This instance receives no logs any more, so it cannot check where those of others end.
-    earlier = departures.pending(known)
+    earlier = requests.departures_to_sign(known)
     own = earlier.pop(organisation, None) or amendments.leaving(known, organisation, {})
     made = departures.to_sign(known, own, list(earlier.values()))
     check_competing(known, made, organisation, signing, dialogue)
@@ -168,7 +168,7 @@ def _versions(bridge: Bridge, known: KnownDocuments, ends: Ends) -> list[Documen
     A departure that `nsync approve` would refuse here is left to the other members."""
     earlier = []
     with bridge.engine.connect() as connection:
-        for entry in departures.pending(known).values():
+        for entry in requests.departures_to_sign(known).values():
             with suppress(ConfigError):
                 proposals.review(connection, known, amendments.charter_with(known, [entry]), Dialogue())
                 earlier.append(entry)

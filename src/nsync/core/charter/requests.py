@@ -12,8 +12,8 @@ two with the same content are one.
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.charter import amendments, departures, differences, prefixes, roots
@@ -194,16 +194,26 @@ def check_version(known: KnownDocuments, charter: Document) -> None:
     current, after = known.document(known.charter_chain()[-1]), charter_body(charter)
     before, entries = charter_body(current), entries_of(charter)
     check_succession(before, after)
-    closed = Counter(bytes.fromhex(key["key"]) for entry in entries.values() for key in entry.get("left", ()))
     changed = {difference.organisation for difference in differences.between(current, charter)}
     for member in (member for member in after.organisations if member.name in changed):
-        entry = entries[member.name]
         for field in ("roots", "scopes", "dois", "left"):
-            if not isinstance(entry.get(field, []), list):
+            if not isinstance(entries[member.name].get(field, []), list):
                 raise ConfigError(f"the field {field!r} of {member.name} must be a list")
-        if any(closed[bytes.fromhex(key["key"])] > 1 for key in entry.get("left", ())):
-            raise ConfigError(f"the departure of {member.name} ends a log that this version ends a second time")
+        _require_own_logs(known, entries[member.name])
         prefixes.check_added(before.organisation(member.name), member)
+
+
+def _require_own_logs(known: KnownDocuments, entry: ListedEntry) -> None:
+    """Raises ConfigError if a departure names a key twice, or one of another organisation. The last
+    mention of a key in the charter decides where its log ends."""
+    named = [bytes.fromhex(key["key"]) for key in entry.get("left", ())]
+    if len(set(named)) < len(named):
+        raise ConfigError(f"the departure of {entry['name']} names a key twice")
+    keys = {member.name: {key.key for key in member.keys} for member in known.charter().organisations}
+    foreign = set(named) - keys.get(entry["name"], set())
+    for name, its_keys in keys.items():
+        if foreign & its_keys:
+            raise ConfigError(f"the departure of {entry['name']} would end a log of {name}")
 
 
 def check_applicant(known: KnownDocuments, applicant: JoinRequest) -> None:
@@ -259,6 +269,17 @@ def to_sign(known: KnownDocuments, requests: Sequence[Request], names: Sequence[
     together = fitting[0].document if len(fitting) == 1 else amendments.charter_with(known, entries)
     check_version(known, together)
     return together
+
+
+def departures_to_sign(known: KnownDocuments) -> dict[str, ListedEntry]:
+    """Returns the pending departures that are well formed, so that a leaving member may sign them
+    with its own."""
+    found = {}
+    for name, entry in departures.pending(known).items():
+        with suppress(ConfigError):
+            check_version(known, amendments.charter_with(known, [entry]))
+            found[name] = entry
+    return found
 
 
 def _only_entry(fitting: Sequence[Request], name: str) -> ListedEntry:

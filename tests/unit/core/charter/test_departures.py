@@ -4,7 +4,7 @@ from itertools import combinations
 
 import pytest
 
-from nsync.core.charter import amendments, departures, splits
+from nsync.core.charter import amendments, departures, requests, splits
 from nsync.core.charter.documents import new_charter
 from nsync.core.charter.known_documents import KnownDocuments
 from tests.support.charters import after, key, listed, naming, signed
@@ -65,3 +65,15 @@ def test_a_leaving_member_signs_neither_an_expulsion_nor_what_comes_with_a_depar
     members.leave("belle2")
     (version,) = (p.document for p in members.known.proposals if "belle2" not in p.asked)
     assert version.body["organisations"][2:] == members.first.body["organisations"][2:]
+
+
+def test_nobody_signs_a_departure_that_ends_the_log_of_another_member():
+    members = Members(NAMES[:4])
+    manifest = amendments.instance_entry(members.known, "dune", "dune")
+    manifest["keys"][0]["ends"] = []
+    members.learn(amendments.manifest_with(members.known, "dune", manifest).with_signature(key("dune")))
+    foreign = [{"key": key("atlas node").public.hex(), "ends": []}]
+    members.learn(after(members.first, listed("dune", left=foreign), by=[key("dune")]))
+    (request,) = requests.waiting(members.known)
+    assert request.obstacle == "the departure of dune would end a log of atlas"
+    assert "dune" in departures.pending(members.known) and not requests.departures_to_sign(members.known)
