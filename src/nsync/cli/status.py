@@ -46,9 +46,9 @@ def _print(found: CheckedInstance) -> None:
     for problem in report.summary.problems:
         if problem.code != "node-down":  # the headline has all of it
             click.echo(f"\n{problem.code}: {problem.text}\n  {problem.command}")
-    if report.progress.behind:
+    if report.progress.behind or report.catching_up.waiting_records:
         own = f"; {counted(report.found.outbox, 'local change')} not published yet" if report.found.outbox else ""
-        click.echo(f"\ncatching up: {report.progress}{own}")
+        click.echo(f"\ncatching up: {report.progress}{report.catching_up}{own}")
     for note in report.summary.notes:
         click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())
     for audit in dict.fromkeys(report.audits):

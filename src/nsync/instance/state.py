@@ -13,10 +13,11 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, PeerWord, heads_digest
 from nsync.instance.config import PublicSettings
 from nsync.peer_record import PeerRecord
+from nsync.rucio_bridge import waiting_states
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.tables import opendata, returned
 from nsync.rucio_bridge.tables.returned import Returned
-from nsync.store import comparisons, documents, due
+from nsync.store import backlog, comparisons, documents, due
 from nsync.store.comparisons import Tally
 from nsync.store.logs import progress
 from nsync.store.logs.damage import Damage, list_damage
@@ -25,6 +26,7 @@ from nsync.store.peers import peer_table, running_nodes
 from nsync.store.peers.peer_progress import PeerProgress, local_progress, peer_progress
 from nsync.store.transaction import Transaction
 from nsync.transport.peer_state import clock_problem_from
+from nsync.wording import counted
 
 
 class HomeStatus(NamedTuple):
@@ -34,6 +36,24 @@ class HomeStatus(NamedTuple):
     scopes: tuple[str, ...]
     here: PeerProgress
     peers: dict[str, PeerProgress]
+
+
+class CatchUpStatus(NamedTuple):
+    """Says what waits while the node is behind (R7.21)."""
+
+    seconds_left: Optional[int]
+    waiting_records: int
+
+    def __str__(self) -> str:
+        left = "" if self.seconds_left is None else f"; about {_duration(self.seconds_left)} left"
+        waiting = f"; {counted(self.waiting_records, 'record')} will be PUBLIC here after that"
+        return left + waiting if self.waiting_records else left
+
+
+def _duration(seconds: int) -> str:
+    if seconds < 100:
+        return f"{max(seconds, 1)} s"
+    return f"{seconds / 60:.0f} min" if seconds < 6000 else f"{seconds / 3600:.1f} h"
 
 
 class StatusReport(NamedTuple):
@@ -47,6 +67,7 @@ class StatusReport(NamedTuple):
     """Why the node signs nothing at the moment; None if it may sign."""
     homes: dict[str, HomeStatus]
     progress: Progress
+    catching_up: CatchUpStatus
     audits: Sequence[str]
     """The audits that are to be done."""
     damaged: Sequence[Damage]
@@ -84,6 +105,7 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
     nodes = running_nodes.load(connection)
     running = [node for node in nodes if node.runs(now_ms)]
     lacking = overall.known - min(overall.stored, overall.applied)
+    seconds_left = backlog.load(connection).seconds_left(overall.applied, overall.known, now_ms) if running else None
     summary = InstanceSummary(
         runs=bool(running),
         seen_s=(now_ms - nodes[0].seen_ms) // 1000 if nodes else None,
@@ -102,6 +124,7 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         clock=clock_problem_from(records, now_ms),
         homes=_homes(connection, log, logs.values(), peer_heads, known_peers),
         progress=overall,
+        catching_up=CatchUpStatus(seconds_left, waiting_states.count(connection)),
         audits=audits,
         damaged=list_damage(connection, charter),
         branched=progress.branched_logs(connection, charter),

@@ -53,6 +53,7 @@ class CheckedInstance(NamedTuple):
                 for name, home in report.homes.items()
             },
             "progress": report.progress._asdict(),
+            "catching_up": report.catching_up._asdict(),
             "collections": {**tally._asdict(), "incomplete": dict(tally.incomplete)},
             "compared_at": {
                 peer.name: peer.compared

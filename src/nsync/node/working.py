@@ -30,6 +30,7 @@ from nsync.rucio_bridge.host import database_metrics
 from nsync.rucio_bridge.tables import left_uploads
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, Turn
 from nsync.store import schema, token_key
+from nsync.store.logs import progress
 from nsync.store.sql import single_statements
 from nsync.transport.gossip import Gossip
 from nsync.transport.peer_state import clock_problem
@@ -102,6 +103,7 @@ class Working:
     async def transact(self, transaction: Callable[[], WorkReport]) -> WorkReport:
         """Runs a transaction of the bridge that may sign or apply changesets."""
         self._bridge.publisher.held_back = clock_problem(self._gossip.clock_ahead_ms())
+        self._bridge.note_announced(progress.believed_heads(self._gossip.records(), self._bridge.charter))
         worked = await self._threads.write(transaction)
         for listener in self.listeners:
             listener(worked)

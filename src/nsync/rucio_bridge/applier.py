@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from collections.abc import Callable
 from typing import Optional
 
 from nsync.failpoints import failpoint
@@ -11,6 +12,7 @@ from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.completeness import unseen_changes
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.store.catalogue.net_changes import NetChanges, NoNetResult
 from nsync.store.logs import retries
 from nsync.store.transaction import Applied
 
@@ -25,9 +27,15 @@ IN_USE_SKIP_MS = 15_000
 FAILURES_MIN = 3
 """After how many failures in a row a changeset is a problem in `nsync status`."""
 
+SMALL_OPS_MAX = 64
+"""Up to how many ops a changeset is small. The rows of a larger one cost more than to write them
+by themselves."""
+NET_FACTS_MAX = 8000
+"""After how many changed entries no further changeset is added to a net result."""
+
 
 class Applier:
-    """Applies one changeset after the other, and counts the failures of each.
+    """Applies changesets, several small ones together, and counts the failures of each.
 
     Every method works within a transaction that the bridge has begun.
     """
@@ -38,8 +46,56 @@ class Applier:
         """The authors whose next changeset failed, and until when (ms) they are skipped."""
         self._failures: Counter[bytes] = Counter()
         self._last_failed: Optional[bytes] = None
+        self._singly = 0
+        """How many of the next changesets are applied singly, since their net result has failed."""
         self.unreported: dict[bytes, str] = {}
         """The authors whose next changeset fails again and again, each with the last reason."""
+
+    def apply_together(self, tx: RucioTransaction, now_ms: int, has_time: Callable[[], bool]) -> list[Applied]:
+        """Applies small changesets while it `has_time`, and writes the rows of their net result.
+        Returns none if the next one must be applied singly."""
+        if self._singly or self._failures or not tx.has_several_waiting():
+            return []
+        merged: list[Applied] = []
+        try:
+            with tx.session.begin_nested():
+                tx.session.connection()  # only this sends the SAVEPOINT
+                self._merge_and_write(tx, now_ms, has_time, merged)
+        except Exception as error:
+            if failures.is_passing(error) and not failures.is_in_use(error):
+                raise
+            LOG.debug("%d changesets are applied singly: %r", len(merged), error)
+            self._singly = max(len(merged), 1)
+            tx.forget()
+            return []
+        for applied in merged:
+            _warn_of_void(tx, applied)
+        return merged
+
+    def _merge_and_write(
+        self, tx: RucioTransaction, now_ms: int, has_time: Callable[[], bool], merged: list[Applied]
+    ) -> None:
+        def is_small_and_foreign(author: bytes, ops: int) -> bool:
+            # What comes back in the own log is written by other rules (R7.17).
+            return ops <= SMALL_OPS_MAX and tx.charter.name_of(author) != tx.me.name
+
+        net = NetChanges(tx.catalogue)
+        while (applied := tx.apply_next(now_ms, self._skipped(now_ms), is_small_and_foreign)) is not None:
+            merged.append(applied)
+            net.take()
+            if len(net) >= NET_FACTS_MAX or not has_time():
+                break
+        if not merged:
+            return
+        failpoint("apply-state-moved")
+        if tx.rows.read(net.put()):
+            raise NoNetResult("this Rucio has a row with the name of a fact that has come and gone")
+        self._writer.write_net(tx, tx.name_of(merged[-1]), now_ms)
+        for applied in merged:
+            unseen_changes.follow_up(tx, applied)
+        for author in {applied.author for applied in merged}:
+            retries.forget(tx.connection, author)
+        failpoint("apply-rows-written")
 
     def apply_one(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
         """Applies the next changeset that can be applied. Returns None if there is none."""
@@ -51,6 +107,7 @@ class Applier:
                 self._count_failure(tx.applying, error, now_ms)
             raise
         if applied is not None:
+            self._singly = max(0, self._singly - 1)
             del self._failures[applied.author]
             self.unreported.pop(applied.author, None)
             retries.forget(tx.connection, applied.author)
@@ -76,8 +133,11 @@ class Applier:
         if self._failures[author] >= FAILURES_MIN:
             self.unreported[author] = failures.first_line(error)
 
+    def _skipped(self, now_ms: int) -> list[bytes]:
+        return [author for author, until in self._skipped_until.items() if now_ms < until]
+
     def _apply_next(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
-        skipped = [author for author, until in self._skipped_until.items() if now_ms < until]
+        skipped = self._skipped(now_ms)
         applied = None
         # What has failed comes first: only for the first changeset is a transaction repeated.
         if failed := self._failures.keys() - skipped:
@@ -88,12 +148,14 @@ class Applier:
         if applied is None:
             return None
         failpoint("apply-state-moved")
-        batch = tx.name_of(applied)
-        if applied.void:
-            LOG.warning(
-                "%s: %d statements are void: the charter does not let their author make them", batch, applied.void
-            )
-        self._writer.write(tx, batch, now_ms)
+        _warn_of_void(tx, applied)
+        self._writer.write(tx, tx.name_of(applied), now_ms)
         unseen_changes.follow_up(tx, applied)
         failpoint("apply-rows-written")
         return applied
+
+
+def _warn_of_void(tx: RucioTransaction, applied: Applied) -> None:
+    if applied.void:
+        text = "%s: %d statements are void: the charter does not let their author make them"
+        LOG.warning(text, tx.name_of(applied), applied.void)

@@ -16,6 +16,7 @@ from sqlalchemy import Engine, func, select
 
 from nsync.core.charter.charter import Charter, Instance, Verify
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.log.heads import Head
 from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
@@ -204,6 +205,10 @@ class Bridge:
         failed, so that a changeset that cannot be applied does not stop publishing.
         """
         return self._worker.step(now_ms, publish_only, turn)
+
+    def note_announced(self, heads: Sequence[Head]) -> None:
+        """Notes the heads that peers have reported. New PUBLIC states wait for them (R7.21)."""
+        self._worker.catching_up.announced = heads
 
     def can_rest(self, now_ms: int) -> bool:
         """Tells whether `work` and `update_grants` would do nothing, unless the tables have changed

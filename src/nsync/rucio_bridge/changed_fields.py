@@ -19,7 +19,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.crdt import Slot, maximal
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.metadata import was_stated
 from nsync.rucio_bridge.tables.rows import matches
@@ -85,11 +85,12 @@ class ChangedFields:
         changed = self._changed(part, both)
         found = {did: changed[did] & different_fields(entry, row) for did, (entry, row) in both.items()}
         stated = {did: both[did][0].stated() for did, names in found.items() if names}
+        waiting = waiting_states.among(self._tx.connection, stated) if self._has_unwritten else {}
         doubtful = [
             Attribute(did, field)
             for did in stated
             for field in found[did]
-            if self.is_captured or field not in stated[did]
+            if (self.is_captured and field not in waiting.get(did, ())) or field not in stated[did]
         ]
         for key in self._not_asked_for(doubtful, both):
             found[key.fact].remove(key.field)
@@ -174,7 +175,8 @@ def fields_of(connection: Connection, dids: Collection[Fact]) -> dict[Fact, dict
 
 def without_their_number(connection: Connection) -> list[Did]:
     """Returns the DIDs that are here without their record id, because a local DID has it."""
-    rows = connection.execute(select(_UNWRITTEN.key, _UNWRITTEN.whole).where(_UNWRITTEN.reason.is_not(None)))
+    is_taken = (_UNWRITTEN.field == fields.RECORD) & _UNWRITTEN.reason.is_not(None)
+    rows = connection.execute(select(_UNWRITTEN.key, _UNWRITTEN.whole).where(is_taken))
     return [Did(*key_in(row)[1:]) for row in rows]
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
+from functools import cached_property
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Engine
@@ -24,7 +25,9 @@ from nsync.rucio_bridge.tables import private_values, scope_names
 from nsync.rucio_bridge.tables.private_values import PrivateKeys
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.visibility import Audience, Visibility
-from nsync.store.inheritance import Inheritance
+from nsync.store.backlog import Backlog
+from nsync.store.backlog import load as load_backlog
+from nsync.store.inheritance import AnyLink, Inheritance
 from nsync.store.peer_log import require_charter
 from nsync.store.sql.own_connection import OwnConnection
 from nsync.store.sql.transactions import begin_writing, reading
@@ -60,6 +63,11 @@ class RucioTransaction(Transaction):
         """Whether Rucio's rows stay as they were when the transaction began."""
         self.merging: Optional[Merging] = None
 
+    @cached_property
+    def backlog(self) -> Backlog:
+        """Returns what the node has still to apply. While it applies, it sets this itself."""
+        return load_backlog(self.connection)
+
     @property
     def inheritance(self) -> Inheritance:
         """Returns what decides which links pass an open-data state on."""
@@ -67,7 +75,17 @@ class RucioTransaction(Transaction):
 
     def visibility(self, audience: Audience) -> Visibility:
         """Returns what decides which DIDs an audience sees."""
-        return Visibility(self.session, audience, self.inheritance)
+        return Visibility(
+            self.session,
+            audience,
+            self.passing_for_readers if audience is Audience.READER else self.inheritance.passing,
+        )
+
+    def passing_for_readers(self, links: Collection[AnyLink]) -> set[AnyLink]:
+        """Returns the links that pass a state on (R5.9), without those that the rest of a lagging
+        log may take back (R7.21)."""
+        passing = self.inheritance.passing(links)
+        return passing - self.backlog.new_links(self.catalogue, passing) if passing else passing
 
     def may_write_in(self, scope: Optional[str]) -> bool:
         """Tells whether this instance may state more than its replicas in a scope."""

@@ -70,3 +70,13 @@ class RowWriter:
         polling.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
         self._clashed.discard(batch)
         return is_whole
+
+    def write_net(self, tx: RucioTransaction, last_changeset: str, now_ms: int) -> None:
+        """Writes the net result of several changesets. If any row does not fit or must stay, it
+        raises, and the caller must undo all."""
+        rows_release.note_writing(tx.connection)
+        materialise = Materialise(tx, self._is_new, is_net=True)
+        with triggers.not_captured(tx.connection):
+            materialise.run(last_changeset, now_ms)
+            own_withdrawals.follow_logs(tx)
+        polling.capture_again(tx.connection, materialise.to_read_again, tx.me.name)

@@ -28,6 +28,7 @@ from nsync.failpoints import failpoint
 from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.catching_up import CatchingUp
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.publisher import Publisher
@@ -89,8 +90,8 @@ class WorkReport(NamedTuple):
     released: int = 0
     """How many batches are not parked any more."""
     audited: bool = False
-    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes
-    on."""
+    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes on, or
+    whether states were written that had waited."""
     found_captured: bool = False
     """Whether the step began with rows in the outbox."""
     left_captured: bool = False
@@ -138,6 +139,7 @@ class Worker:
         self.database, self.peer_log, self.publisher = database, peer_log, publisher
         self._applier, self._writer = applier, writer
         self._upgrader = Upgrader(writer)
+        self.catching_up = CatchingUp(writer)
         self._may_owe = True
         """Whether statements of grantees may be applied and not acknowledged."""
         self._stuck = _Stuck(0, 0)
@@ -193,8 +195,9 @@ class Worker:
                 publishes = self._is_audit_due(tx, now_ms)
 
             acknowledges = self._is_acknowledgement_due(tx)
-        applies = self._has_segments_to_try(newest, now_ms) or acknowledges
-        can_rest = not (newest or has_newer_documents or audits_soon)
+            backlog_due_ms = self.catching_up.due_ms(tx)
+        applies = self._has_segments_to_try(newest, now_ms) or acknowledges or now_ms >= backlog_due_ms
+        can_rest = not (newest or has_newer_documents or audits_soon or soon_ms >= backlog_due_ms)
         return _Due(newest, has_captured, has_newer_documents, publishes, applies, can_rest)
 
     def _has_segments_to_try(self, newest: int, now_ms: int) -> bool:
@@ -256,13 +259,18 @@ class Worker:
         finally:
             self._report_failures()
         failpoint("work-after-commit")
+        self.catching_up.committed()
+        if self.catching_up.can_release and self.database.unknown_schema is None:
+            release = partial(self.catching_up.release, now_ms=now_ms)
+            retry_conflicts(lambda: self.publisher.merge(release, now_ms, mine))
+            done = done._replace(held_ms=_ms_since(began), audited=True, is_behind=turn is not Turn.SHORT)
         if not done.applied and self.database.unknown_schema is None:
             self._stuck = _Stuck(newest, now_ms + STUCK_MS)
         return done._replace(
             published=count_ops(mine) + done.published,
             applied=(*mine, *done.applied),
             held_ms=publishing.held_ms + done.held_ms,
-            audited=publishing.audited,
+            audited=publishing.audited or done.audited,
         )
 
     def _report_failures(self) -> None:
@@ -278,9 +286,11 @@ class Worker:
             return IDLE
         began = time.monotonic()
         failpoint("work-locked")
+        self.catching_up.begin(tx, now_ms)
         theirs, is_behind = self._apply_changesets(tx, now_ms, turn, began)
         # After them, so that one acknowledgement has them all in its past.
         mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
+        self.catching_up.end(tx, now_ms, is_behind)
         failpoint("work-before-commit")
         is_behind = is_behind and turn is not Turn.SHORT
         return WorkReport(count_ops(mine), (*mine, *theirs), _ms_since(began), is_behind=is_behind)
@@ -290,16 +300,20 @@ class Worker:
     ) -> tuple[list[Applied], bool]:
         """Applies changesets until there are no more, or the turn is over, but at least one if
         there is one. Returns them, and whether the turn was over first."""
+        hold_ms_max = _hold_ms_max(tx, turn)
         theirs: list[Applied] = []
-        # If the rows of the first one are in use, the whole transaction is repeated.
-        applied = self._applier.apply_one(tx, now_ms)
-        while applied is not None:
-            theirs.append(applied)
-            if not _has_unapplied(tx):
-                break
-            if _ms_since(began) >= _hold_ms_max(tx, turn):
+        while not theirs or _has_unapplied(tx):
+            if theirs and _ms_since(began) >= hold_ms_max:
                 return theirs, True
-            applied = _unless_in_use(tx, lambda: self._applier.apply_one(tx, now_ms))
+            if together := self._applier.apply_together(tx, now_ms, lambda: _ms_since(began) < hold_ms_max):
+                theirs += together
+                continue
+            apply_one = partial(self._applier.apply_one, tx, now_ms)
+            # If the rows of the first one are in use, the whole transaction is repeated.
+            applied = _unless_in_use(tx, apply_one) if theirs else apply_one()
+            if applied is None:
+                break
+            theirs.append(applied)
         return theirs, False
 
     def _acknowledge(self, tx: RucioTransaction, now_ms: int, has_applied: bool) -> list[Applied]:

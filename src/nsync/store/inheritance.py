@@ -13,7 +13,7 @@ Sharing, readers, search, counts and mirrors all ask here. The catalogue shows t
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Optional, TypeVar, Union
+from typing import Optional, Protocol, TypeVar, Union
 
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.charter import Charter, Instance
@@ -24,6 +24,12 @@ PUBLISH = "publish"
 
 ContentLink = Union[Attachment, Constituent]
 AnyLink = TypeVar("AnyLink", bound=ContentLink)
+
+
+class LinkJudge(Protocol):
+    """Returns the links that pass a state on."""
+
+    def __call__(self, links: Collection[AnyLink], /) -> set[AnyLink]: ...
 
 
 class Inheritance:

@@ -10,7 +10,7 @@ transaction writes Rucio's rows. An own changeset takes the same way, in one tra
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple, Optional
 
@@ -59,6 +59,10 @@ class Applied(NamedTuple):
     last: int
     changed: int
     void: int
+
+
+ChangesetTest = Callable[[bytes, int], bool]
+"""Takes the author of a changeset, and the number of its ops."""
 
 
 class Transaction:
@@ -134,17 +138,29 @@ class Transaction:
         continued = {(branch.parent, branch.first - 1) for branch in applied.values()}
         return {id: branch for id, branch in applied.items() if (id, branch.applied) not in continued}
 
-    def apply_next(self, now_ms: int, skipped_authors: Collection[bytes] = ()) -> Optional[Applied]:
+    def has_several_waiting(self) -> bool:
+        """Tells whether anything is stored besides one changeset that is not applied yet."""
+        behind = [branch for branch in self.branches.by_id.values() if branch.applied < branch.last]
+        if len(behind) != 1:
+            return bool(behind)
+        return any(_span(changeset)[1] < behind[0].last for changeset in self._waiting.complete())
+
+    def apply_next(
+        self, now_ms: int, skipped_authors: Collection[bytes] = (), only_if: Optional[ChangesetTest] = None
+    ) -> Optional[Applied]:
         """Applies one changeset whose deps are applied, and returns what it changed; None if there
         is none.
 
-        Changesets of `skipped_authors` are left for later. If this fails, `applying` names the
-        author.
+        Changesets of `skipped_authors` are left for later. If the next one does not meet
+        `only_if`, none is applied. If this fails, `applying` names the author.
         """
         for changeset in self._waiting.complete():
             author = changeset.branch.author
             if author in skipped_authors or self._waiting.waits_for(changeset, now_ms) is not None:
                 continue
+            first, last = _span(changeset)
+            if only_if is not None and not only_if(author, last - first + 1):
+                return None
             try:
                 deps = self._waiting.check(changeset)
             except RejectedSegment as error:

@@ -150,7 +150,8 @@ class Mirroring:
 
     def _wanted(self, mirror: Mirror, is_retry: bool) -> list[Did]:
         with self._database.quick_read() as tx:
-            return rules.wanted(tx.connection, mirror, random.Random() if is_retry else None)  # noqa: S311 - a sample
+            dids = rules.wanted(tx.connection, mirror, random.Random() if is_retry else None)  # noqa: S311 - a sample
+            return rules.settled(tx, dids)
 
     async def _read(self, call: Callable[..., T], *arguments: Any) -> T:
         began = time.monotonic()

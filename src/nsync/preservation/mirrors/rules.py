@@ -21,7 +21,8 @@ from nsync.failpoints import failpoint
 from nsync.preservation.mirrors import refusals, tables, targets
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_bridge.tables.scope_names import in_effect, swapped
+from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.rucio_bridge.worker import HOLD_MS_MAX
 from nsync.store import schema
 from nsync.store.sql.transactions import retried
@@ -71,6 +72,17 @@ def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random
         refused = [Did(scope, name) for scope, name, is_refused in rows if is_refused]
         dids.extend(retry.sample(refused, min(len(refused), RETRIED_MAX)))
     return dids
+
+
+def settled(tx: RucioTransaction, dids: list[Did]) -> list[Did]:
+    """Leaves out the datasets that a lagging log has filled or made public, since its rest may take
+    that back (R7.21)."""
+    if not dids or not tx.backlog.lags:
+        return dids
+    with in_effect(tx.connection):
+        public = tx.visibility(Audience.READER).public_among(dids)
+    public -= tx.backlog.grown(tx.catalogue, public)
+    return [did for did in dids if did in public]
 
 
 def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> deque[PendingRule]:

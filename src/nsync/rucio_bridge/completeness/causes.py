@@ -168,6 +168,9 @@ class Troubles:
         if reason := self._unwritten.get(did, {}).get(fields.RECORD):
             causes.add(codes.TAKEN, reason)
             wrong = [field for field in wrong if field != fields.RECORD]
+        if self._unwritten.get(did, {}).get(fields.OPENDATA):
+            causes.add(codes.PARKED, f"{did} waits: {self._unwritten[did][fields.OPENDATA]}")
+            wrong = [field for field in wrong if field not in self._unwritten[did]]
         if lacks_json and any(map(is_json, wrong)):
             causes.add(codes.NO_JSON, f"this Rucio cannot store the JSON of {did}")
             wrong = [field for field in wrong if not is_json(field)]

@@ -16,7 +16,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Inventory
 from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.records.file_lists import shortfall
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable
 from nsync.rucio_bridge.completeness.digests import AS_KEEPER, AS_PEER, THOROUGH, Member, RowDigester
@@ -72,6 +72,8 @@ class Inspector:
             if any(row.code == withheld.TOO_MANY for row in withheld.of(tx.connection, [root])):
                 return Inspected(None)  # peers are told the names of incomplete collections
             return Inspected(self._only_here(root).verdict(root, home, 0))
+        if waiting_states.among(tx.connection, [root]):
+            return Inspected(Verdict(NOT_COMPARED, "", waiting_states.REASON))
         waits = parked.coded_reasons(tx.connection, [root]).get(root)
         if row is None or (waits is not None and not parked.among(tx.session, [root], had_row=(True,))):
             causes.add(*_absent(root, waits))

@@ -20,7 +20,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.crdt import Slot
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.capture.outbox_facts import can_leave
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import granted_removals, withholding
@@ -54,6 +54,7 @@ class StatementMaker:
         """Returns what must be stated about `facts`, and what of them is withheld. A DID must be
         among them together with its links. `late`: see `Sharing.late`. The links in `hidden` are
         retracted although the catalogue does not show them."""
+        rows = {**rows, **waiting_states.as_if_written(self.tx.connection, rows, shown)}
         rows = {**rows, **self.without_private(rows, shown)}
         found = [s for fact in facts for s in differences(fact, rows.get(fact), shown.get(fact), self.me.name)]
         found = [*self._taken_back(facts, rows, shown), *self._closed_again(rows), *self._set_back(rows, shown), *found]

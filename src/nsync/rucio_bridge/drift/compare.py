@@ -38,7 +38,7 @@ from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, ends_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
-from nsync.rucio_bridge import changed_fields, parked
+from nsync.rucio_bridge import changed_fields, parked, waiting_states
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.differences import statement_about
@@ -229,6 +229,7 @@ class Comparison:
             return
         private = EntryChecks(self.tx).in_private_scopes(pairs)
         waiting = parked.among(self.session, pairs) | {fact for fact in private if pairs[fact][0] is not None}
+        waiting.update(waiting_states.among(self.tx.connection, pairs))
         self.counts[PARKED] += len(waiting) if shared is None else 0
         reported = {fact: pair for fact, pair in pairs.items() if fact not in waiting and fact not in private}
         reported.update(self._without_private(reported))

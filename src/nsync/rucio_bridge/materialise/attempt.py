@@ -10,7 +10,6 @@ Attachments that left the namespace are detached. `removals` decides what else g
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 from functools import partial
@@ -24,7 +23,7 @@ from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import failures
+from nsync.rucio_bridge import failures, waiting_states
 from nsync.rucio_bridge.changed_fields import RowTargets
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.keeper import Keeper
@@ -46,8 +45,6 @@ from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
-
-LOG = logging.getLogger(__name__)
 
 T = TypeVar("T", bound=Fact)
 
@@ -114,8 +111,6 @@ class Attempt:
                 raise DoesNotFit
             with using_indexes(self.session.connection()):  # Rucio reads one option by its key
                 self._announce()
-        for text in self.keeper.told:
-            LOG.warning("%s", text)
 
     @property
     def has_changed_rows(self) -> bool:
@@ -361,6 +356,7 @@ class Attempt:
             rows = self._rows_of(part)
             shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
             self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
+            waiting_states.hold_back(self.tx, shown, rows)
             for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
                 self.changed.note(did, {fields.RECORD: reason.text})  # it costs the number, not the DID
                 shown[did] = shown[did]._replace(record=None)

@@ -13,6 +13,7 @@ A second run writes nothing, so whatever waits can simply be tried again.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection
 from typing import Optional
 
@@ -36,6 +37,8 @@ from nsync.store.due import recount_all
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
 
+LOG = logging.getLogger(__name__)
+
 IN_USE = Reason(ReasonCode.LOCAL, "Rucio was using the rows; the node writes them within a minute")
 
 
@@ -50,6 +53,7 @@ class Materialise:
         is_captured: bool = False,
         repairs: Optional[RowTarget] = None,
         kind: BatchKind = BatchKind.WHOLE,
+        is_net: bool = False,
     ) -> None:
         """Prepares to write within `tx`.
 
@@ -60,9 +64,12 @@ class Materialise:
         - `is_captured`: the changes were just read from the rows here, so no row comes back or goes
         - `repairs`: what each row is to be. Without it, only the fields that changed are written.
         - `kind`: that of the parked batch which is tried again
+        - `is_net`: the changes are those of several changesets. Nothing is parked or kept then,
+          since that must name its own changeset: `run` raises, and the caller undoes it.
         """
         self.tx, self.catalogue = tx, tx.catalogue
         self.kind = kind
+        self.is_net = is_net
         self.is_new = is_new
         self.sees_all = sees_all
         self.is_captured = is_captured
@@ -130,8 +137,15 @@ class Materialise:
     def _try(self, attempt: Attempt) -> bool:
         """Writes or parks everything except what waits alone. Returns False if another attempt must
         follow."""
+        if self.is_net:
+            attempt.run()
+            if attempt.keeper.told or not self.parking.is_whole:
+                raise DoesNotFit
+            return True
         try:
             attempt.run()
+            for text in attempt.keeper.told:
+                LOG.warning("%s", text)
         except DoesNotFit:
             if self._take_sheets_apart() or self.parking.leave_out():
                 return False

@@ -33,7 +33,7 @@ from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_
 from nsync.rucio_bridge.tables.scope_names import swapped_sql
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.inheritance import AnyLink, ContentLink, Inheritance, children_by_parent, reached_from
+from nsync.store.inheritance import AnyLink, ContentLink, LinkJudge, children_by_parent, reached_from
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.bound_rows import KeyedSql, has_row, same
 from nsync.store.sql.queries import chunks, using_indexes
@@ -125,9 +125,9 @@ class Visibility:
     The methods that return SQL take `scope` and `name` as columns of Rucio.
     """
 
-    def __init__(self, session: Session, audience: Audience, inheritance: Inheritance) -> None:
+    def __init__(self, session: Session, audience: Audience, passing: LinkJudge) -> None:
         self._session = session
-        self._inheritance = inheritance
+        self._passing = passing
         self._sql = KeyedSql.of(session.connection())
         self.policy = POLICIES[audience]
 
@@ -223,7 +223,7 @@ class Visibility:
         self, types: Mapping[Did, str], records: Mapping[Did, str], links: Iterable[ContentLink]
     ) -> dict[Did, Located]:
         """Gives each DID in `types` the state of its nearest records."""
-        held = children_by_parent(self._inheritance.passing(link for link in links if link.child not in records))
+        held = children_by_parent(self._passing([link for link in links if link.child not in records]))
         nearest: dict[Did, dict[Did, str]] = defaultdict(dict)
         for record, state in records.items():
             for did in reached_from([record], held):
@@ -270,14 +270,14 @@ class Visibility:
         query = f"{self._walk_down_sql(roots_sql, has_many_roots=True)} SELECT * FROM below"
         with using_indexes(self._session.connection()):
             roots, types, links = _read_walk(self._session.execute(text(query)))
-        held = children_by_parent(self._inheritance.passing(links))
+        held = children_by_parent(self._passing(links))
         return {found: types[found] for found in reached_from(roots, held)}
 
     def shown_links(self, links: Collection[AnyLink]) -> set[AnyLink]:
         """Returns the links whose children are shown, if `shows_sql` holds for them."""
         if not self.policy.hides_suspended:
             return set(links)
-        passing = self._inheritance.passing(links)
+        passing = self._passing(links)
         public = self.public_among(link.child for link in links if link not in passing)
         return {link for link in links if link in passing or link.child in public}
 

@@ -141,6 +141,13 @@ class Changes:
         for part in chain(full, [last] if last else []):
             yield sorted(whole or key for key, whole, _ in part)
 
+    def as_stored(self) -> Iterator[ChangedFact]:
+        """Yields the facts of all lists in the form that `put` takes."""
+        for list_ in self._counts:
+            full = (self._load(*place) for place in self._full.get(list_, ()))
+            for part in chain(full, [self._last.get(list_, [])]):
+                yield from ((list_, *listed) for listed in part)
+
     def parts(self, list_: int) -> Iterator[ChangedEntries]:
         """Reads a list in parts, each fact with its entry or None. Facts that are added meanwhile
         are read too."""

@@ -150,7 +150,8 @@ unwritten = Table(
     Index("nsync_unwritten_key", "key"),
 )
 """The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
-`reason`, the field waits because its DID is parked (rucio_bridge.changed_fields)."""
+`reason`, the field waits because its DID is parked (rucio_bridge.changed_fields), or with its
+PUBLIC state (rucio_bridge.waiting_states)."""
 
 withheld = Table(
     "nsync_withheld",

@@ -127,6 +127,13 @@ def _incomplete(view: PublicView, found: Located, hidden_files: int) -> Optional
     reasons = []
     if hidden := hidden_files + collections:
         reasons.append(not_public(hidden))
+    tx = view.sums.tx
+    if (
+        view.audience is Audience.READER
+        and tx.backlog.lags
+        and tx.backlog.grown(tx.catalogue, view.collections_in(found.did))
+    ):
+        reasons.append(f"{view.me} is catching up with the other members, and does not list its newest content yet")
     # The files of a hidden dataset would count as missing too.
     if not collections and (missing := _missing(view, found)):
         reasons.append(missing)

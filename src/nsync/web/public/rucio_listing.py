@@ -71,7 +71,7 @@ def _shown_files(session: Session, answer: dict[str, Any]) -> list[dict[str, Any
         if not tx.visibility(Audience.GUEST).above(root.scope, [root.name]):
             return files
         dids = list(map(_did, files))
-        passing = tx.inheritance.passing(tx.rows.links_above(dids))
+        passing = tx.passing_for_readers(tx.rows.links_above(dids))
         readers = tx.visibility(Audience.READER)
         # A local user may have set the state of a foreign DID.
         roots = readers.public_among([root]) if tx.inheritance.is_foreign(root.scope) else {root}

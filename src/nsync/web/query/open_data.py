@@ -107,7 +107,7 @@ class OpenData:
         """Returns those of some DIDs that are SUSPENDED, or whose nearest records all are."""
         inheritance = Inheritance(Transaction(self._session.connection(), self._charter), me=None)
         with scope_names.in_effect(self._session.connection()):
-            found = Visibility(self._session, Audience.QUERY_MARKS, inheritance).above(scope, names)
+            found = Visibility(self._session, Audience.QUERY_MARKS, inheritance.passing).above(scope, names)
         return [DidName(scope, did.name) for did, located in found.items() if located.state == fields.SUSPENDED]
 
     def _withdrawn(self, scope: str, names: list[str]) -> Iterable[str]:

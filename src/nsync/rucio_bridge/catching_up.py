@@ -1,0 +1,168 @@
+"""Decides which logs lag, and writes the PUBLIC states that have waited for them (R7.21).
+
+    known ops ──noticed──► a lag with a fixed target ──applied, or out of patience──► states written
+
+A target does not move, so a steady writer does not prolong the wait.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple, Optional
+
+from nsync.core.log.heads import Head
+from nsync.rucio_bridge import waiting_states
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.store import backlog
+from nsync.store.backlog import Lag, applied_seqs
+from nsync.store.logs.branches import Branches
+
+LOG = logging.getLogger(__name__)
+
+STALLED_MS_MAX = 60_000
+"""How long an idle node waits for a log of which nothing more arrives or can be applied."""
+WAITED_MS_MAX = 600_000
+"""How long it waits in all for one target, if the log arrives more slowly than it is applied."""
+RELEASED_MAX = 500
+"""How many states one transaction writes, so that no suspension waits long behind them."""
+BATCH = "states that have waited"
+
+
+class _Position(NamedTuple):
+    """How far a log is here."""
+
+    applied: int = 0
+    stored: int = 0
+
+
+class _Patience(NamedTuple):
+    """How long the node has had nothing to do while one log lagged."""
+
+    position: _Position
+    stalled_ms: int = 0
+    """Since the log has been at that position."""
+    waited_ms: int = 0
+
+    @property
+    def left_ms(self) -> int:
+        return min(STALLED_MS_MAX - self.stalled_ms, WAITED_MS_MAX - self.waited_ms)
+
+
+class CatchingUp:
+    """Keeps the backlog for one node. `begin` and `end` enclose the changesets of a transaction."""
+
+    def __init__(self, writer: RowWriter) -> None:
+        self._writer = writer
+        self.announced: Sequence[Head] = ()
+        """The heads that peers have reported. The node sets them before each step."""
+        self.can_release = False
+        """Whether the last transaction has left states that need not wait any more."""
+        self._is_starting = True
+        self._patience: dict[bytes, _Patience] = {}
+        self._given_up: dict[bytes, _Position] = {}
+        """The logs for which nothing waits until they move again."""
+        self._idle_since_ms: Optional[int] = None
+        self._due_ms = math.inf
+        self._is_known = False
+        """Whether `_due_ms` is that of the stored backlog."""
+
+    def due_ms(self, tx: RucioTransaction) -> float:
+        """Returns when a transaction is needed even if no segment arrives."""
+        if not self._is_known:
+            self._due_ms = math.inf if tx.backlog.is_empty else 0
+            self._is_known = True
+        return self._due_ms
+
+    def begin(self, tx: RucioTransaction, now_ms: int) -> None:
+        """Notes the logs that lag now. That is stored only if they still do at the end."""
+        self._is_known = False  # until `committed`
+        stored, positions = tx.backlog, _positions(tx.branches)
+        lags = stored.lagging(tx.branches)
+        self._count_idle_time(tx, positions, now_ms)
+        for author, target in _known_seqs(positions, self.announced).items():
+            position = positions.get(author, _Position())
+            if position.applied >= target or self._given_up.get(author) == position:
+                continue
+            if author not in lags:
+                lags[author] = Lag(position.applied, target)
+            elif self._is_starting:  # the peers have gone on while this node was off
+                lags[author] = lags[author]._replace(target=max(target, lags[author].target))
+        for author in [author for author in lags if self._given_up.get(author) == positions.get(author, _Position())]:
+            del lags[author]
+        tx.backlog = stored._replace(lags=lags)
+        if self._is_starting or not stored.lags:
+            tx.backlog = tx.backlog._replace(began_ms=now_ms, began_ops=sum(applied_seqs(tx.branches).values()))
+
+    def end(self, tx: RucioTransaction, now_ms: int, is_busy: bool) -> None:
+        """Stores the logs that still lag. `is_busy`: more can be applied at once."""
+        lags, positions = tx.backlog.lagging(tx.branches), _positions(tx.branches)
+        tx.backlog = tx.backlog._replace(lags=lags)
+        backlog.save(tx.connection, tx.backlog)
+        self._patience = {author: self._patience_at(author, positions) for author in lags}
+        self._idle_since_ms = None if is_busy else now_ms
+        self._due_ms = now_ms + min((patience.left_ms for patience in self._patience.values()), default=math.inf)
+        self.can_release = bool(_free_scopes(tx))
+
+    def release(self, tx: RucioTransaction, now_ms: int) -> None:
+        """Writes some of the states that need not wait any more, in a transaction of its own."""
+        self._is_known = False  # so that the next step looks whether more are left
+        changes, finished = tx.catalogue.changes, set()
+        for scope in sorted(_free_scopes(tx)):
+            changes.add(waiting_states.release(tx.connection, scope, RELEASED_MAX - len(changes)))
+            if len(changes) == RELEASED_MAX:
+                break
+            finished.add(scope)
+        tx.backlog = tx.backlog._replace(waiting_scopes=tx.backlog.waiting_scopes - finished)
+        backlog.save(tx.connection, tx.backlog)
+        self._writer.write(tx, BATCH, now_ms)
+
+    def committed(self) -> None:
+        """Notes that the transaction has been committed."""
+        self._is_starting, self._is_known = False, True
+
+    def _count_idle_time(self, tx: RucioTransaction, positions: Mapping[bytes, _Position], now_ms: int) -> None:
+        """Gives up on the logs for which the node has waited too long. The time in which it applies
+        other logs does not count."""
+        idle_ms = 0 if self._idle_since_ms is None else max(0, now_ms - self._idle_since_ms)
+        self._idle_since_ms = None
+        for author, before in self._patience.items():
+            waited = before._replace(stalled_ms=before.stalled_ms + idle_ms, waited_ms=before.waited_ms + idle_ms)
+            self._patience[author] = waited
+            patience = self._patience[author] = self._patience_at(author, positions)
+            if patience.left_ms <= 0:
+                self._given_up[author] = patience.position
+                LOG.warning(
+                    "the log of %s is incomplete here, and the rest does not arrive or cannot be applied; what it has"
+                    " made PUBLIC so far is shown now",
+                    tx.charter.name_of(author),
+                )
+
+    def _patience_at(self, author: bytes, positions: Mapping[bytes, _Position]) -> _Patience:
+        position = positions.get(author, _Position())
+        patience = self._patience.get(author, _Patience(position))
+        return patience if patience.position == position else patience._replace(position=position, stalled_ms=0)
+
+
+def _free_scopes(tx: RucioTransaction) -> frozenset[str]:
+    scopes = tx.backlog.waiting_scopes
+    return scopes - tx.backlog.held_up(tx.catalogue, scopes) if scopes else scopes
+
+
+def _positions(branches: Branches) -> dict[bytes, _Position]:
+    """A refused branch counts as far as it is applied."""
+    found: dict[bytes, _Position] = {}
+    for branch in branches.by_id.values():
+        before = found.get(branch.author, _Position())
+        stored = branch.applied if branch.refused else branch.last
+        found[branch.author] = _Position(max(before.applied, branch.applied), max(before.stored, stored))
+    return found
+
+
+def _known_seqs(positions: Mapping[bytes, _Position], announced: Iterable[Head]) -> dict[bytes, int]:
+    known = {author: position.stored for author, position in positions.items()}
+    for head in announced:
+        known[head.author] = max(known.get(head.author, 0), head.seq)
+    return known

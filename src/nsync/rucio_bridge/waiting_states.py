@@ -1,0 +1,92 @@
+"""Holds back new PUBLIC states while the node is behind (R7.21).
+
+Such a state is not written into Rucio. It is noted in `nsync_unwritten`, like the fields of a
+parked DID. A DID that is no open data here yet also waits with its document, DOI and record id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from sqlalchemy import Connection, func, select, update
+
+from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.keys import Did, Fact
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.store import backlog, schema
+from nsync.store.sql import query_cache
+from nsync.store.sql.bound_rows import is_among
+from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.sql.long_keys import key_column, key_columns, key_in
+from nsync.store.sql.queries import chunks
+
+REASON = "it becomes PUBLIC when this node has caught up with its peers"
+
+_OF_OPEN_DATA = (fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_META)
+_ROW = schema.unwritten.c
+_WAITS = (_ROW.field == fields.OPENDATA) & (_ROW.reason == REASON)
+
+
+def hold_back(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> None:
+    """Changes the `targets` that must not become PUBLIC yet, so that their state stays."""
+    new = {
+        did: row
+        for did, target in targets.items()
+        if isinstance(did, Did) and isinstance(row := rows.get(did), DidEntry)
+        if target.opendata == fields.PUBLIC != row.opendata
+    }
+    scopes = tx.backlog.held_up(tx.catalogue, (did.scope for did in new)) if new else set()
+    noted = []
+    for did, row in new.items():
+        if did.scope in scopes:
+            waiting = _OF_OPEN_DATA if row.opendata is None else (fields.OPENDATA,)
+            targets[did] = targets[did].with_values({field: getattr(row, field) for field in waiting})
+            noted += [(*key_columns(did), field, REASON if field == fields.OPENDATA else None) for field in waiting]
+    bulk_insert(tx.connection, schema.unwritten.name, ("key", "whole", "field", "reason"), noted)
+    if scopes:
+        tx.backlog = tx.backlog._replace(waiting_scopes=tx.backlog.waiting_scopes | scopes)
+        backlog.save(tx.connection, tx.backlog)
+
+
+def as_if_written(connection: Connection, rows: Mapping[Fact, Entry], shown: Mapping[Fact, Entry]) -> dict[Fact, Entry]:
+    """Returns the rows whose state waits, as they will be. Otherwise a drain would take the missing
+    values for changes of local users. A state that these have set in the meantime counts."""
+    found: dict[Fact, Entry] = {}
+    for did, waiting in among(connection, rows).items():
+        row, entry = rows[did], shown.get(did)
+        state_before = None if fields.DOI in waiting else fields.SUSPENDED
+        if isinstance(row, DidEntry) and isinstance(entry, DidEntry) and row.opendata == state_before:
+            found[did] = row.with_values({field: getattr(entry, field) for field in waiting})
+    return found
+
+
+def among(connection: Connection, facts: Collection[Fact]) -> dict[Fact, list[str]]:
+    """Returns those of `facts` whose state waits, each with all fields that wait."""
+    if not facts or query_cache.is_known_empty(connection, schema.unwritten):
+        return {}
+    named = {key_column(fact): fact for fact in facts if isinstance(fact, Did)}
+    noted: dict[Fact, list[str]] = {}
+    waiting = set()
+    for some in chunks(sorted(named)):
+        query = select(_ROW.key, _ROW.field, _ROW.reason).where(is_among(connection, _ROW.key, some))
+        for key, field, reason in connection.execute(query):
+            noted.setdefault(named[key], []).append(field)
+            if reason == REASON:
+                waiting.add(named[key])
+    return {did: noted[did] for did in waiting}
+
+
+def release(connection: Connection, scope: str, most: int) -> list[Did]:
+    """Ends the wait of some DIDs of a scope, and returns them. Their fields stay noted until the
+    caller has written or parked their rows."""
+    prefix = bytes([0x93, fields.DID]) + codec.pack(scope)
+    query = select(_ROW.id, _ROW.key, _ROW.whole).where(_WAITS, _ROW.key > prefix, _ROW.key < prefix + b"\xff")
+    rows = connection.execute(query.limit(most)).all()
+    connection.execute(update(schema.unwritten).where(_ROW.id.in_([row.id for row in rows])).values(reason=None))
+    return [Did(*key_in(row)[1:]) for row in rows]
+
+
+def count(connection: Connection) -> int:
+    """Returns how many states wait."""
+    return connection.execute(select(func.count()).select_from(schema.unwritten).where(_WAITS)).scalar_one()

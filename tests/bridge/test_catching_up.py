@@ -1,0 +1,237 @@
+"""Tests that a node which is behind shows the present, and writes its rows once (R7.3, R7.21)."""
+
+import json
+
+import pytest
+
+from nsync.core.log.heads import Head
+from nsync.core.namespace.keys import Did
+from nsync.preservation.mirrors import rules
+from nsync.rucio_bridge import catching_up, waiting_states
+from nsync.store import backlog, feed
+from tests.support.bridge.backlogs import announce, lacking_frames, receive, states
+from tests.support.bridge.curating import columns_of, set_meta, settle_and_compare, signed
+from tests.support.bridge.foreign_links import (
+    WRITE,
+    audit,
+    collection,
+    container,
+    dids_in,
+    files,
+    grant,
+    make_public,
+    read,
+    suspend,
+)
+from tests.support.bridge.taking_back import change, withdraw
+from tests.support.databases.instances import common_rows, settle
+from tests.support.fixed_keys import AUTHOR
+
+pytestmark = pytest.mark.usefixtures("untimed_turns")
+
+SCOPE = "atlas.private"
+MISTAKE, GOOD, TOP = Did(SCOPE, "mistake"), Did(SCOPE, "good"), Did(SCOPE, "top")
+
+
+def publish(at, *dids):
+    """Publishes each dataset in a changeset of its own."""
+    for did in dids:
+        at.publish_dataset(*did.names, files=2)
+        at.work()
+
+
+def stored_backlog(at):
+    with at.engine.connect() as connection:
+        return backlog.load(connection)
+
+
+def messages(at):
+    rows = at.query("SELECT payload FROM messages WHERE event_type = 'NSYNC_CHANGESET' ORDER BY created_at")
+    return [json.loads(payload) for (payload,) in rows]
+
+
+def feed_names(at):
+    names, cursor = [], feed.FeedCursor()
+    with at.engine.connect() as connection:
+        while (found := feed.next_after(connection, cursor)) is not None:
+            cursor, record = found
+            names.append(record.name)
+    return names
+
+
+def test_a_withdrawn_record_is_never_public_while_its_log_arrives_in_pieces(either):
+    atlas, cms, _ = either
+    publish(atlas, MISTAKE, GOOD)
+    suspend(atlas, MISTAKE)
+    withdraw(atlas, MISTAKE)
+    announce(cms, atlas)
+    *pieces, last = lacking_frames(cms, atlas)
+    for frame in pieces:
+        receive(cms, [frame])
+        cms.work()
+        assert "P" not in states(cms).values() and read(cms, "records")["records"] == []
+    assert "good" in cms.names(SCOPE)
+    receive(cms, [last])
+    cms.work()
+    assert states(cms) == {"good": "P"} and common_rows(atlas, cms) and stored_backlog(cms).is_empty
+
+
+def test_the_rows_of_many_changesets_are_written_once(either):
+    atlas, cms, _ = either
+    publish(atlas, MISTAKE, GOOD)
+    for number in range(5):
+        set_meta(atlas, GOOD, {"run_number": number})
+        atlas.work()
+    withdraw(atlas, MISTAKE)
+    before = len(messages(cms))
+    cms.fetch(atlas)
+    assert cms.work() == 8
+    (message,) = messages(cms)[before:]
+    assert message["changeset"] == feed_names(cms)[-1] and message["removed"] == {}
+    assert (message["added"]["dids"], message["added"]["replicas"]) == (3, 2)
+    assert feed_names(cms)[-8:] == feed_names(atlas)[-8:] and columns_of(cms, GOOD)["run_number"] == 4
+
+
+def test_only_the_changeset_that_does_not_fit_is_parked(federation):
+    atlas, cms, _ = federation
+    cms.add_files("atlas", ["taken"], adler32="0000beef")
+    for name in ("before", "taken", "after"):
+        atlas.add_files("atlas", [name])
+        atlas.work()
+    cms.fetch(atlas)
+    cms.work()
+    assert cms.names("atlas") == {"before", "taken", "after"}
+    assert cms.query("SELECT DISTINCT batch FROM nsync_parked") == [(feed_names(atlas)[-2],)]
+
+
+def test_a_local_did_survives_a_shared_one_of_its_name_that_has_come_and_gone(federation):
+    atlas, cms, _ = federation
+    cms.add_files("atlas", ["taken"], adler32="0000beef")
+    atlas.add_files("atlas", ["taken"])
+    atlas.work()
+    atlas.delete_replicas("atlas", ["taken"])
+    atlas.work()
+    cms.fetch(atlas)
+    cms.work()
+    assert cms.names("atlas") == {"taken"} and cms.parked() == {}
+
+
+def test_a_value_that_was_changed_and_changed_back_replaces_a_local_one(federation):
+    atlas, cms, _ = federation
+    publish(atlas, GOOD)
+    set_meta(atlas, GOOD, {"run_number": 1, "project": "shared"})
+    settle(federation)
+    set_meta(cms, GOOD, {"run_number": 99, "project": "local"})
+    for number in (2, 1):
+        set_meta(atlas, GOOD, {"run_number": number})
+        atlas.work()
+    settle(federation)
+    assert (columns_of(cms, GOOD)["run_number"], columns_of(cms, GOOD)["project"]) == (1, "local")
+
+
+def test_neither_a_suspension_nor_another_home_waits_for_a_lagging_log(federation):
+    atlas, cms, belle2 = federation
+    publish(atlas, MISTAKE)
+    settle(federation)
+    suspend(atlas, MISTAKE)
+    publish(atlas, GOOD, Did(SCOPE, "later"))
+    publish(belle2, Did("belle2", "theirs"))
+    announce(cms, atlas)
+    receive(cms, lacking_frames(cms, atlas)[:-1])
+    cms.fetch(belle2)
+    cms.work()
+    assert states(cms) == {"mistake": "S", "theirs": "P"}
+
+
+def test_a_steady_writer_does_not_prolong_the_wait(federation):
+    atlas, cms, _ = federation
+    publish(atlas, GOOD, Did(SCOPE, "second"))
+    announce(cms, atlas)
+    first, second = lacking_frames(cms, atlas)
+    receive(cms, [first])
+    cms.work()
+    publish(atlas, Did(SCOPE, "third"))
+    announce(cms, atlas)
+    receive(cms, [second])
+    cms.work()
+    assert states(cms) == {"good": "P", "second": "P"}
+
+
+@pytest.mark.parametrize("trickles", [False, True])
+def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_time(federation, trickles):
+    atlas, cms, _ = federation
+    publish(atlas, GOOD)
+    cms.bridge.note_announced([Head(AUTHOR["atlas"], 1 << 40, bytes(32))])
+    cms.fetch(atlas)
+    cms.work()
+    began_ms = cms.now_ms
+    while not states(cms):
+        assert not cms.bridge.can_rest(cms.now_ms + catching_up.STALLED_MS_MAX)
+        cms.now_ms += 50_000 if trickles else 5000
+        if trickles:
+            atlas.add_files("atlas", [f"f{cms.now_ms}"])
+            atlas.work()
+            cms.fetch(atlas)
+        cms.work()
+    stated_ms = catching_up.WAITED_MS_MAX if trickles else catching_up.STALLED_MS_MAX
+    assert stated_ms - 5000 <= cms.now_ms - began_ms <= stated_ms * 1.2 and states(cms) == {"good": "P"}
+
+
+def test_states_wait_across_a_restart_and_are_written_in_parts(federation, monkeypatch):
+    atlas, cms, _ = federation
+    monkeypatch.setattr(catching_up, "RELEASED_MAX", 2)
+    publish(atlas, *(Did(SCOPE, f"d{number}") for number in range(6)))
+    announce(cms, atlas)
+    *pieces, last = lacking_frames(cms, atlas)
+    receive(cms, pieces[:3])
+    cms.work()
+    cms.bridge._worker.catching_up = catching_up.CatchingUp(cms.bridge._writer)  # it has met no peer yet
+    receive(cms, pieces[3:])
+    cms.work()
+    with cms.engine.connect() as connection:
+        assert states(cms) == {} and waiting_states.count(connection) == 5
+    receive(cms, [last])
+    cms.work()
+    assert list(states(cms).values()) == ["P"] * 6 and stored_backlog(cms).is_empty
+
+
+def test_a_grantee_does_not_take_a_waiting_state_for_a_change_of_its_users(either):
+    atlas, cms, _ = either
+    again, new = Did("atlas.shared", "again"), Did("atlas.shared", "new")
+    grant(atlas, "cms", "atlas.shared", [*WRITE, "publish", "suspend", "remove"])
+    publish(atlas, again)
+    suspend(atlas, again)
+    settle(either)
+    make_public(atlas, again)
+    atlas.publish_dataset(*new.names, doi="10.5072/ATLAS.NEW")
+    atlas.work()
+    publish(atlas, GOOD)
+    announce(cms, atlas)
+    receive(cms, lacking_frames(cms, atlas)[:-1])
+    cms.work()
+    for did in (again, new):
+        set_meta(cms, did, {"project": "edited"})
+    audit(cms)
+    assert states(cms) == {"again": "S"}
+    settle_and_compare(either)
+    assert states(atlas) == states(cms) == {"again": "P", "new": "P", "good": "P"} and common_rows(atlas, cms)
+    assert columns_of(atlas, new)["project"] == "edited" and "Retract(key=Attribute" not in signed(cms)
+
+
+def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a_lagging_log(either):
+    atlas, cms, _ = either
+    make_public(atlas, container(atlas, TOP, [collection(atlas, GOOD, files(atlas, SCOPE, "good.f"))]))
+    settle(either)
+    change(atlas, TOP, attach=[collection(atlas, MISTAKE, files(atlas, SCOPE, "mistake.f"))])
+    atlas.work()
+    change(atlas, TOP, detach=[MISTAKE])
+    atlas.work()
+    announce(cms, atlas)
+    receive(cms, lacking_frames(cms, atlas)[:-1])
+    cms.work()
+    assert cms.children(*TOP.names) == {"good", "mistake"} and read(cms, "record", MISTAKE) is None
+    for path in ("files", "rucio"):
+        assert dids_in(read(cms, path, TOP)["files"]) == {Did(SCOPE, "good.f")}
+    assert "cms is catching up" in read(cms, "record", TOP)["incomplete"]
+    with cms.bridge.database.quick_read() as tx:
+        assert rules.settled(tx, [GOOD, MISTAKE]) == [GOOD]

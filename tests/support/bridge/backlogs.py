@@ -1,0 +1,31 @@
+"""Lets an instance catch up with a log that arrives in pieces."""
+
+from __future__ import annotations
+
+from nsync.rucio_bridge.applier import Applier
+
+
+def lacking_frames(at, other):
+    """Returns the segments that `other` has and `at` lacks, in their order."""
+    known = set(at.frames())
+    return [frame for frame in other.frames() if frame not in known]
+
+
+def announce(at, *peers):
+    at.bridge.note_announced([head for peer in peers for head in peer.bridge.peer_log.heads()])
+
+
+def receive(at, frames):
+    receipt = at.bridge.peer_log.receive(frames, "atlas")
+    assert receipt.stored == len(frames) and not receipt.refusals
+
+
+def apply_singly(at):
+    """Lets this instance never write the net result of several changesets."""
+    assert isinstance(at.bridge._applier, Applier)
+    at.bridge._applier.apply_together = lambda *_: []
+
+
+def states(at):
+    """Returns the letter of each open-data row by its name."""
+    return dict(at.query("SELECT name, state FROM dids_opendata"))
