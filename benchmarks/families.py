@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from benchmarks import copies, crdt, diff, importing, library, live, verify
+from benchmarks import age, copies, crdt, diff, importing, library, live, verify
 from benchmarks.life import family as life
 from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
@@ -35,6 +35,7 @@ FAMILIES: Mapping[str, Family] = {
     "life": Family(life.NAMES, life.measure, life.GOALS),
     "real_size": Family(real_size.NAMES, real_size.measure, real_size.GOALS),
     "live": Family(live.NAMES, live.measure, live.GOALS),
+    "age": Family(age.NAMES, age.measure, age.GOALS),
     "first_share": Family(first_share.NAMES, first_share.measure, first_share.GOALS),
     "stock_client": Family(stock_client.NAMES, stock_client.measure, stock_client.GOALS),
     "triggers": Family(triggers.NAMES, triggers.measure, triggers.GOALS),

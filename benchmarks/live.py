@@ -69,7 +69,7 @@ class Member(NamedTuple):
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     """Measures the same for any number of `entries`. If there are few, it takes less time."""
     size = FULL if entries > 100_000 else QUICK
-    with _server() as (server, template):
+    with server_with_rucio() as (server, template):
         yield from _latency(server, template, directory, size)
         with _federation(server, template, directory / "eight", EIGHT, FILES + CHANGES_PER_S * size.writing_s) as eight:
             yield _idle(server, eight, size.idle_s)
@@ -80,7 +80,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
 
 
 @contextmanager
-def _server() -> Iterator[tuple[Any, str]]:
+def server_with_rucio() -> Iterator[tuple[Any, str]]:
     """Yields a server with room for eight nodes, and the name of a Rucio database to copy."""
     instances.home()
     from tests.support.databases.rucio_postgres import build

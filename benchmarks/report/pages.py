@@ -126,6 +126,7 @@ _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "disk": headlines.disk,
     "memory": headlines.memory,
     "time": headlines.time,
+    "joining": headlines.joining,
     "network": headlines.network,
 }
 """Gives for the name of each mark the lines that follow it."""

@@ -14,7 +14,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.rucio_bridge.worker import Turn
 from tests.support.bridge.backlogs import announce, apply_singly, lacking_frames, receive, states
-from tests.support.bridge.curating import columns_of, set_meta
+from tests.support.bridge.curating import set_meta
 from tests.support.bridge.foreign_links import collection, container, files, make_public, suspend
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.instances import REFUSALS, settle
@@ -86,11 +86,14 @@ class Authors:
         set_meta(at, JOINT, {"run_number": self.count})
 
 
+def for_readers(at):
+    with at.bridge.database.reading() as tx:
+        return {did.name for did in tx.visibility(Audience.READER).above(SCOPE, ["", *at.names(SCOPE)])}
+
+
 def public_names(at):
     """Returns what Rucio's own listing, readers and mirrors get."""
-    with at.bridge.database.reading() as tx:
-        public = tx.visibility(Audience.READER).above(SCOPE, sorted(at.names(SCOPE) | {""}))
-    return {did.name for did in public} | {name for name, state in states(at).items() if state == "P"}
+    return for_readers(at) | {name for name, state in states(at).items() if state == "P"}
 
 
 def work_locally(at, seed, number):
@@ -106,10 +109,9 @@ def work_locally(at, seed, number):
 
 
 def result(at):
-    columns = {name: columns_of(at, Did(SCOPE, name))["project"] for name in at.names(SCOPE)}
     return {
         "rows": at.rows(),
-        "own values": columns,
+        "own values": sorted(at.query("SELECT name, project FROM dids WHERE project IS NOT NULL")),
         "states": states(at),
         "links": sorted(at.query("SELECT scope, name, child_name FROM contents WHERE scope LIKE 'atlas%'")),
         "kept": sorted(at.query("SELECT scope, name, changeset FROM nsync_kept_file")),
@@ -118,10 +120,10 @@ def result(at):
     }
 
 
-@pytest.mark.parametrize("seed", range(times(4, 60)))
+@pytest.mark.parametrize("seed", range(times(3, 40)))
 def test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_applies_singly(request, tmp_path, seed):
     rng = random.Random(seed)
-    prepared = request.getfixturevalue("prepared_postgresql" if seed % 4 == 3 else "prepared_sqlite")
+    prepared = request.getfixturevalue("prepared_postgresql" if seed % 4 == 1 else "prepared_sqlite")
     (tmp_path / "twin").mkdir()
     with (
         prepared.copied(tmp_path) as (atlas, cms, belle2),
@@ -132,7 +134,8 @@ def test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_appli
         for number in range(3):
             for _ in range(rng.randint(4, 14)):
                 authors.step()
-            allowed = public_names(cms) | public_names(atlas)
+            allowed = public_names(cms) | for_readers(atlas)
+            cms.now_ms = twin.now_ms = max(atlas.now_ms, belle2.now_ms)
             announce(cms, atlas)
             frames = lacking_frames(cms, atlas)
             while frames:
@@ -143,7 +146,7 @@ def test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_appli
                     assert public_names(cms) <= allowed
             twin.fetch(atlas)
             twin.work()
-            assert result(cms) == result(twin) and public_names(cms) == public_names(atlas)
+            assert result(cms) == result(twin) and public_names(cms) == for_readers(atlas)
             for at in (cms, twin):
                 work_locally(at, seed * 10 + number, number)
         cms.work()

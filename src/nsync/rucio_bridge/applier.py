@@ -14,6 +14,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.catalogue.net_changes import NetChanges, NoNetResult
 from nsync.store.logs import retries
+from nsync.store.sql.queries import using_indexes
 from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
@@ -80,11 +81,12 @@ class Applier:
             return ops <= SMALL_OPS_MAX and tx.charter.name_of(author) != tx.me.name
 
         net = NetChanges(tx.catalogue)
-        while (applied := tx.apply_next(now_ms, self._skipped(now_ms), is_small_and_foreign)) is not None:
-            merged.append(applied)
-            net.take()
-            if len(net) >= NET_FACTS_MAX or not has_time():
-                break
+        with using_indexes(tx.connection):  # once for all, which saves three statements for each
+            while (applied := tx.apply_next(now_ms, self._skipped(now_ms), is_small_and_foreign)) is not None:
+                merged.append(applied)
+                net.take()
+                if len(net) >= NET_FACTS_MAX or not has_time():
+                    break
         if not merged:
             return
         failpoint("apply-state-moved")

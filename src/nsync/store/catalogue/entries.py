@@ -170,7 +170,8 @@ class CatalogueTables:
         named: set[Any] = set()
         for fact, entry in derived.entries.items():
             if isinstance(fact, Did) and entry != before.get(fact):
-                types[fact] = entry.identity.type if isinstance(entry, DidEntry) else None
+                if _type_of(entry) != _type_of(before.get(fact)):
+                    types[fact] = _type_of(entry)
             elif entry is None:  # the ends of a shown link are shown, and so have their rows
                 named.update((fact, *ends_of(fact)))
         self.names.put(types, [fact for fact in named if isinstance(fact, Did) and fact not in before])
@@ -190,6 +191,10 @@ class CatalogueTables:
             for found in derived.conflicts[fact]
         ]
         bulk_insert(self.connection, schema.conflict.name, ("key", "whole", *Conflict._fields), rows)
+
+
+def _type_of(entry: Optional[Entry]) -> Optional[str]:
+    return entry.identity.type if isinstance(entry, DidEntry) else None
 
 
 def _stored(connection: Connection, keys: Collection[bytes]) -> Iterator[tuple[bytes, bytes]]:

@@ -25,6 +25,9 @@ from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.watch import BY_KEY
 
+PAGE_SEGMENTS = 32
+"""How many headers are read ahead."""
+
 _SEGMENT = schema.segment.c
 _SEGMENTS = frozenset({schema.segment.name})
 _NEXT = (
@@ -50,6 +53,8 @@ class WaitingChangesets:
 
     def __init__(self, connection: Connection, branches: Branches) -> None:
         self.connection, self.branches = connection, branches
+        self._pages: dict[int, tuple[int, int]] = {}
+        """For each branch, after which seq its rows were read last, and how many at most."""
 
     def complete(self) -> list[StoredChangeset]:
         """Returns the next changeset of each branch, if all its segments are here and none is
@@ -91,12 +96,19 @@ class WaitingChangesets:
 
     def _rows(self, branch: BranchRow) -> Iterator[Row[Any]]:
         """Reads the rows after what is applied. Many may wait, and most changesets have one
-        segment. So the first is read alone, and only once while other branches are applied."""
-        first = partial(self._next, branch.id, branch.applied, 1)
-        rows = query_cache.once(self.connection, _SEGMENTS, (_NEXT, branch.id, branch.applied), first)
+        segment. So the first is read alone, and a transaction that applies it reads ahead."""
+        page = self._pages.setdefault(branch.id, (branch.applied, 1))
+        rows: Sequence[Row[Any]] = [row for row in self._page(branch.id, *page) if row.first > branch.applied]
+        if page[0] != branch.applied and not (rows and rows[0].first == branch.applied + 1):
+            page = self._pages[branch.id] = (branch.applied, PAGE_SEGMENTS)
+            rows = self._page(branch.id, *page)
         while rows:
             yield from rows
             rows = self._next(branch.id, rows[-1].first, CHANGESET_SEGMENTS_MAX)
+
+    def _page(self, branch: int, after: int, most: int) -> Sequence[Row[Any]]:
+        read = partial(self._next, branch, after, most)
+        return query_cache.once(self.connection, _SEGMENTS, (_NEXT, branch, after, most), read)
 
     def _next(self, branch: int, after: int, most: int) -> Sequence[Row[Any]]:
         return direct.rows(self.connection, _NEXT, {"branch": branch, "after": after, "most": most})
@@ -114,6 +126,8 @@ class WaitingChangesets:
     def check(self, changeset: StoredChangeset) -> list[list[LogPosition]]:
         """Returns the positions that each segment names as its deps. All of them are applied.
         Raises RejectedSegment for deps that no honest author names."""
+        if not any(header.deps for _, header in changeset.segments):
+            return [[] for _ in changeset.segments]
         branch, header = changeset.segments[0]
         seen = self.branches.closure([LogPosition(branch.id, header.first - 1)])
         found = []

@@ -8,11 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from nsync.core.charter.charter import Place
 from nsync.core.log.branches import LogPosition
-from nsync.core.log.segment import (
-    Header,
-)
+from nsync.core.log.segment import Header, encode_header, header_hash
 from nsync.failpoints import failpoint
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
@@ -75,12 +72,5 @@ class Updater:
         self.deriver.run()
 
     def _advance(self, branch: BranchRow, header: Header) -> None:
-        is_last = header.last == branch.last
-        end = (
-            Place(branch.last, branch.hash)
-            if is_last
-            else read.segment_before(self.connection, branch.id, header.first)
-        )
-        assert end is not None, "the segment was just read"
         stamp = {"applied_stamp_ms": header.stamp.ms, "applied_stamp_logical": header.stamp.logical}
-        self.branches.change(branch.id, applied=header.last, applied_hash=end.hash, **stamp)
+        self.branches.change(branch.id, applied=header.last, applied_hash=header_hash(encode_header(header)), **stamp)
