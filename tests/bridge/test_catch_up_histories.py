@@ -26,6 +26,8 @@ pytestmark = pytest.mark.usefixtures("untimed_turns")
 SCOPE = "atlas.private"
 TOP = Did(SCOPE, "top")
 JOINT = Did("atlas.shared", "joint")
+ALONE = {"0": [0]}
+"""The arguments of the cases that mutation tests run."""
 
 
 class Authors:
@@ -121,13 +123,14 @@ def result(at):
 
 
 @pytest.mark.parametrize("seed", range(times(3, 40)))
-def test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_applies_singly(request, tmp_path, seed):
+def test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_applies_singly(
+    seed, request, tmp_path_factory
+):
     rng = random.Random(seed)
     prepared = request.getfixturevalue("prepared_postgresql" if seed % 4 == 1 else "prepared_sqlite")
-    (tmp_path / "twin").mkdir()
     with (
-        prepared.copied(tmp_path) as (atlas, cms, belle2),
-        copied(prepared.server, prepared.places["cms"], tmp_path / "twin", "cms", SHARED["cms"]) as twin,
+        prepared.copied(tmp_path_factory.mktemp("members")) as (atlas, cms, belle2),
+        copied(prepared.server, prepared.places["cms"], tmp_path_factory.mktemp("twin"), "cms", SHARED["cms"]) as twin,
     ):
         apply_singly(twin)
         authors = Authors(rng, atlas, belle2)

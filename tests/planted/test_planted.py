@@ -19,12 +19,22 @@ from tests.planted.faults import FAULTS, Fault
 from tests.planted.guest_faults import GUEST_FAULTS
 from tests.planted.keeping_faults import KEEPING_FAULTS
 from tests.planted.log_faults import LOG_FAULTS
+from tests.planted.public_faults import PUBLIC_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.verify_faults import VERIFY_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
 from tests.support.waiting import TimedOut, wait_until
 
-ALL = [*FAULTS, *LOG_FAULTS, *GUEST_FAULTS, *WHOLE_FAULTS, *STORAGE_FAULTS, *KEEPING_FAULTS, *VERIFY_FAULTS]
+ALL = [
+    *FAULTS,
+    *LOG_FAULTS,
+    *GUEST_FAULTS,
+    *WHOLE_FAULTS,
+    *STORAGE_FAULTS,
+    *KEEPING_FAULTS,
+    *VERIFY_FAULTS,
+    *PUBLIC_FAULTS,
+]
 FAULT_BY_TEST = {fault.caught_by: fault for fault in ALL}
 TIME_OUTS = (TimedOut, TimeoutError, asyncio.TimeoutError, subprocess.TimeoutExpired)
 

@@ -23,6 +23,8 @@ SCOPES = {"atlas": ["atlas", "atlas.private"], "cms": ["cms", "cms.private"], "b
 """The first scope of each member is shared."""
 KINDS = (("top", 1), ("box", 1), ("set", 3), ("file", 4))
 ROUNDS = 4
+ALONE = {"0": [0]}
+"""The arguments of the cases that mutation tests run."""
 NAME_OF_ATLAS = re.compile(r"x(?:atlas|atlasprivate)(?:top|box|set|file)\dx")
 
 
@@ -143,7 +145,7 @@ def names_for_readers(at):
 
 
 @pytest.mark.parametrize("seed", range(times(2, 24)))
-def test_a_member_without_a_grant_makes_nothing_of_the_home_shared_or_public(request, tmp_path_factory, seed):
+def test_a_member_without_a_grant_makes_nothing_of_the_home_shared_or_public(seed, request, tmp_path_factory):
     prepared = request.getfixturevalue("prepared_postgresql" if seed % 2 else "prepared_sqlite")
     history = History(seed)
     with prepared.copied(tmp_path_factory.mktemp("with")) as instances:

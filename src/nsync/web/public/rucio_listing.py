@@ -34,7 +34,7 @@ LOG = logging.getLogger(__name__)
 def leave_out_hidden_files(response: flask.Response) -> flask.Response:
     """Runs after each request. If it cannot tell which files are public, the answer is 503."""
     request = flask.request
-    if request.blueprint != "opendata_public" or request.args.get("files") != "1" or response.status_code != 200:
+    if request.blueprint != "opendata_public" or "name" not in (request.view_args or {}) or response.status_code != 200:
         return response
     answer = json.loads(response.get_data())
     if not answer.get("files"):
