@@ -106,8 +106,8 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
     written when its cause is gone. The node writes the others in one transaction, within 30 s.
 
     To show beforehand what would be written, the command does it and rolls it back. This takes
-    about 1 s for each 10000 files, and the node waits meanwhile. Rucio's writers wait only for the
-    same rows on PostgreSQL, and for all of it on SQLite.
+    about 1 s for each 10000 files. On PostgreSQL the node and Rucio's writers wait only for the
+    same rows. On SQLite they wait for all of it.
 
     Exit codes: 0 done, 1 failed.
     """

@@ -89,8 +89,8 @@ def _print_dry_run(settings: Settings, json_: bool) -> None:
         click.echo(f"would park {fact}: {reason}")
     if not found.is_all:
         click.echo(
-            "and perhaps more: the time was too short for everything, or transactions of Rucio were still running; try"
-            " again"
+            "and perhaps more: the time was too short for everything, a node was at work, or transactions of Rucio"
+            " were still running; try again"
         )
 
 

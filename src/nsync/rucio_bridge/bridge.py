@@ -345,10 +345,8 @@ class Bridge:
     def preview_accept(self, batch: str, now_ms: int) -> Accepted:
         """Tells what accepting `batch` would do: it accepts it, and undoes that. Raises
         ConfigError."""
-        with self.database.writing_known_rucio("nothing can be written", snapshot=False) as tx:
-            accepted = self._commands.accept(tx, batch, now_ms)
-            tx.session.rollback()
-        return accepted
+        with self.database.previewing("nothing can be written") as tx:
+            return self._commands.accept(tx, batch, now_ms)
 
 
 def _myself(charter: Charter, me: Instance) -> Instance:

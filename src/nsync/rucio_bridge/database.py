@@ -30,10 +30,19 @@ from nsync.store.transaction import Transaction
 
 LOG = logging.getLogger(__name__)
 
-_WAIT_FOR_IMPORTS = (
+_BEGIN_UNLOCKED = (
     "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB';"
-    " LOCK TABLE nsync_imported IN SHARE ROW EXCLUSIVE MODE"
+    " LOCK TABLE nsync_imported IN {mode} MODE"
 )
+"""Begins a transaction that writes Rucio's rows without the write lock. Its lock on the table shows
+it to writers. Imports wait for each other by it, and a preview waits for nobody."""
+_IMPORT, _PREVIEW = "SHARE ROW EXCLUSIVE", "ROW SHARE"
+_IS_BESIDE_IMPORT = """
+    SELECT EXISTS (
+        SELECT FROM pg_locks WHERE relation = 'nsync_imported'::regclass AND pid <> pg_backend_pid()
+        AND granted AND mode IN ('ShareRowExclusiveLock', 'RowShareLock')
+        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    )"""
 
 
 class Merging(NamedTuple):
@@ -79,6 +88,11 @@ class RucioTransaction(Transaction):
         if self._private is None:
             self._private = private_values.stored(self.connection)
         return self._private
+
+    def is_beside_import(self) -> bool:
+        """Tells whether an import or a preview has a transaction open on PostgreSQL. Unlike those
+        of Rucio, it can hold rows for minutes."""
+        return bool(self.connection.exec_driver_sql(_IS_BESIDE_IMPORT).scalar_one())
 
     def forget(self) -> None:
         super().forget()
@@ -142,19 +156,32 @@ class RucioDatabase:
             yield tx
 
     @contextmanager
-    def importing(self, stops_the_node: bool = False) -> Iterator[RucioTransaction]:
-        """Begins a transaction on PostgreSQL that writes Rucio's rows as its users do. It waits for
-        other imports, and then sees one snapshot. An error rolls it back.
-
-        `stops_the_node`: it takes nsync's write lock too, so nothing is published meanwhile.
+    def importing(self) -> Iterator[RucioTransaction]:
+        """Begins a transaction on PostgreSQL that writes Rucio's rows as its users do, without the
+        write lock. It waits for other imports, and then sees one snapshot. An error rolls it back.
         """
         with self._in_one_moment() as session:
-            session.connection().exec_driver_sql(_WAIT_FOR_IMPORTS)
-            if stops_the_node:
-                begin_writing(session.connection())
+            session.connection().exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_IMPORT))
             tx = self._transaction(session)
             self.require_known(tx, "nothing was imported")
             yield tx
+
+    @contextmanager
+    def previewing(self, otherwise: str) -> Iterator[RucioTransaction]:
+        """Begins a transaction that may write rows but no log, and is always rolled back. Only on
+        SQLite does it take the write lock. Raises ConfigError as `writing_known_rucio` does."""
+        with self._in_one_moment() as session:
+            connection = session.connection()
+            if connection.dialect.name == "postgresql":
+                connection.exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_PREVIEW))
+            else:
+                begin_writing(connection)
+            require_charter(connection, self.charter)
+            with scope_names.in_effect(connection):
+                tx = self._transaction(session)
+                self.require_known(tx, otherwise)
+                yield tx
+            session.rollback()
 
     @contextmanager
     def reading(self) -> Iterator[RucioTransaction]:

@@ -1,8 +1,8 @@
 """Tells what a node would do now: it does it in a transaction, and rolls that back (`nsync serve
 --dry-run`).
 
-Nobody sees what is signed in it. It takes its turn to write as a node does, and other writers wait
-for it.
+Nobody sees what is signed in it. It writes the logs, so it takes the write lock as a node does. On
+PostgreSQL it ends early when another writer waits (`store.sql.giving_way`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from nsync.store import schema
 from nsync.store.transaction import Applied
 
 MS_MAX = 20_000
-"""How long a dry run may take. Other writers wait for their turn for 30 s."""
+"""How long a dry run may take. On SQLite other writers wait for it, and give up after 30 s."""
 
 Counts = dict[str, int]
 """How many statements there are, by what they are about."""
@@ -39,8 +39,8 @@ class DryRun(NamedTuple):
     parked: list[tuple[str, str]]
     """What it would park anew, with the reasons."""
     is_all: bool
-    """Tells whether this is all that there is to do. Otherwise there was no time for more, or an
-    audit waits for running transactions of Rucio."""
+    """Tells whether this is all that there is to do. Otherwise there was no time for more, another
+    writer needed the lock, or an audit waits for running transactions of Rucio."""
 
 
 def dry_run(bridge: Bridge, shared_scopes: Sequence[str], scope_map: Mapping[str, str], now_ms: int) -> DryRun:

@@ -8,6 +8,8 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -15,9 +17,11 @@ from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.exc import OperationalError
 
 from nsync.errors import ConfigError
-from nsync.store.sql import stand_alone, transactions
+from nsync.store.sql import named_values, stand_alone, transactions
 from nsync.store.sql.stand_alone import create_tables, open_store
 from nsync.store.sql.transactions import begin_writing, repeatable_read, writing
+from tests.support import released
+from tests.support.waiting import wait_until
 
 OPEN = (
     "import sys; from nsync.store.sql.stand_alone import open_store; open_store(sys.argv[1], only_writer=True);"
@@ -138,7 +142,7 @@ def test_what_sees_one_moment_sees_the_one_when_its_turn_came(postgres_url, monk
         assert connection.execute(text("SHOW transaction_isolation")).scalar() == "read committed", (
             "the connection is back in the pool with its usual isolation level"
         )
-        held = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' OR mode = 'ShareRowExclusiveLock'"
+        held = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' OR relation = 'nsync_kept'::regclass"
         assert connection.execute(text(held)).scalar() == 0, "no lock is left after its transaction"
     for engine in engines:
         engine.dispose()
@@ -150,6 +154,65 @@ def test_waiting_for_the_turn_has_an_end(postgres_url: str, monkeypatch: pytest.
     engine = open_store(postgres_url)
     with writing(engine), pytest.raises(OperationalError, match="lock timeout"), writing(engine):
         pass
+    engine.dispose()
+
+
+@pytest.mark.postgres
+def test_a_transaction_that_stores_a_value_does_not_hold_the_write_lock(postgres_url: str, monkeypatch) -> None:
+    monkeypatch.setattr(transactions, "WRITE_LOCK_WAIT_S_MAX", 1)
+    engine = open_store(postgres_url)
+    create_tables(engine)
+    with engine.begin() as other:
+        named_values.write(other, "of another", b"")
+        with writing(engine) as connection:
+            named_values.write(connection, "of a writer", b"")
+    engine.dispose()
+
+
+COUNT_UP = """
+import sys, time
+from sqlalchemy import text
+from nsync.store.sql.stand_alone import open_store
+from nsync.store.sql.transactions import begin_writing, repeatable_read
+with open_store(sys.argv[1]).connect() as connection, repeatable_read(connection), connection.begin():
+    begin_writing(connection)
+    n = connection.execute(text("SELECT n FROM counter")).scalar_one()
+    while not connection.execute(text("SELECT 1 FROM pg_locks WHERE NOT granted")).all():
+        time.sleep(0.01)
+    connection.execute(text("UPDATE counter SET n = :n"), {"n": n + 1})
+"""
+"""Counts in a snapshot, as soon as another writer waits."""
+
+
+@pytest.mark.system
+@pytest.mark.postgres
+def test_a_writer_of_the_last_release_waits_and_is_waited_for(postgres_url: str) -> None:
+    """Each takes its snapshot only when the other has committed."""
+    engine = open_store(postgres_url)
+    create_tables(engine)
+    with writing(engine) as connection:
+        connection.execute(text("CREATE TABLE counter (n BIGINT)"))
+        connection.execute(text("INSERT INTO counter VALUES (0)"))
+
+    def wait_for_lock(where: str) -> None:
+        with engine.connect() as connection:
+            query = text(f"SELECT 1 FROM pg_locks WHERE {where}")
+            wait_until(lambda: connection.execute(query).all(), lambda: f"a lock with {where}")
+
+    @contextmanager
+    def counting() -> Iterator[None]:
+        with engine.connect() as connection, repeatable_read(connection), connection.begin():
+            begin_writing(connection)
+            connection.execute(text("UPDATE counter SET n = n + 1"))
+            yield
+
+    with ThreadPoolExecutor(1) as pool:
+        with counting():
+            older = pool.submit(released.python, list(released.RELEASES)[-1], COUNT_UP, postgres_url)
+            wait_for_lock("NOT granted")
+        with counting():
+            older.result()
+    assert value(engine) == 3
     engine.dispose()
 
 

@@ -1,7 +1,8 @@
 """Writes the items of one source into this Rucio, and removes them again.
 
 Each call is one transaction, so a process may end at any moment. Imports wait for each other. They
-do not wait for the node, which publishes each transaction whole (R7.1).
+do not wait for the node, which publishes each transaction whole (R7.1), and the node does not wait
+for them. Only the commit of a corrected file takes the write lock (R7.3).
 """
 
 from __future__ import annotations
@@ -37,9 +38,9 @@ from nsync.importing.writer.items import (
     ImportOutcome,
 )
 from nsync.importing.writer.parts import AT_ROW
-from nsync.importing.writer.refusals import Refusals
+from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
-from nsync.importing.writer.rses import write_rses
+from nsync.importing.writer.rses import RseWriter
 from nsync.importing.writer.writing import ImportWriter
 from nsync.instance import config
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
@@ -48,7 +49,7 @@ from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.transactions import StaleSnapshot, is_key_violation, retry_conflicts
+from nsync.store.sql.transactions import StaleSnapshot, begin_writing, is_key_violation, retry_conflicts
 
 ITEMS, PARTS = schema.imported, schema.imported_part
 
@@ -117,34 +118,39 @@ class Importer:
             return {Did(external(scope), name): kind for scope, name, kind in rows}
 
     def _run(self, step: _Step) -> list[ImportOutcome]:
-        try:
-            return retry_conflicts(lambda: self._try(step, stops_the_node=False))
-        except _NodeMustWait:
-            return retry_conflicts(lambda: self._try(step, stops_the_node=True))
+        return retry_conflicts(lambda: self._try(step))
 
-    def _try(self, step: _Step, stops_the_node: bool) -> list[ImportOutcome]:
+    def _try(self, step: _Step) -> list[ImportOutcome]:
         found: list[ImportOutcome] = []
         try:
-            with suppress(_DryRunEnded), self.database.importing(stops_the_node) as tx:
-                steps = _Import(tx, self.source, _account(tx, self.account), stops_the_node or self.dry_run)
+            with suppress(_DryRunEnded), self.database.importing() as tx:
+                steps = _Import(tx, self.source, _account(tx, self.account))
                 steps.storage(list(self._tried.rses.values()) if self._tried else [])
                 found = step(steps)
                 failpoint("import-written")
                 if self.dry_run:
                     raise _DryRunEnded
+                self._require_unshared(tx, steps.corrected)
+                steps.rses.store_stated()
         except IntegrityError as error:
             if is_key_violation(error):
                 raise StaleSnapshot(f"others changed the same rows during the import: {error.orig}") from error
             raise
         return found
 
+    def _require_unshared(self, tx: RucioTransaction, corrected: Sequence[Did]) -> None:
+        """Raises StaleSnapshot if the old content of a corrected file was shared during the import.
+        Otherwise the write lock keeps it unshared until the commit (R3.6)."""
+        if not corrected:
+            return
+        begin_writing(tx.connection)
+        with self.database.reading() as now:  # the snapshot of `tx` is older than the lock
+            if shared := shared_identities(now, corrected):
+                raise StaleSnapshot(f"{min(shared)} was shared during the import, before it was corrected")
+
 
 class _DryRunEnded(Exception):
     """Rolls the transaction back."""
-
-
-class _NodeMustWait(Exception):
-    """Says that a file is corrected, so the node must not publish its old content meanwhile."""
 
 
 class _StorageUnused(Exception):
@@ -180,13 +186,16 @@ def _account(tx: RucioTransaction, name: str) -> InternalAccount:
 class _Import:
     """Takes the steps of an import within one transaction."""
 
-    def __init__(self, tx: RucioTransaction, source: str, account: InternalAccount, may_correct: bool) -> None:
-        self._tx, self._source, self._account, self._may_correct = tx, source, account, may_correct
+    def __init__(self, tx: RucioTransaction, source: str, account: InternalAccount) -> None:
+        self._tx, self._source, self._account = tx, source, account
+        self.rses = RseWriter(tx, source)
+        self.corrected: list[Did] = []
+        """The files that have got another size or checksum."""
         self._types: dict[int, Optional[str]] = {}
         """The types of the known items, by their ids."""
 
     def storage(self, rses: Sequence[ImportedRse]) -> list[ImportOutcome]:
-        write_rses(self._tx, self._source, rses)
+        self.rses.write(rses)
         return []
 
     def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
@@ -213,6 +222,7 @@ class _Import:
         for cases in writer.parts.cases(without=_refused(reports)):
             corrected = {case.did: refusals.corrected[case.did] for case in cases if case.did in refusals.corrected}
             writer.correct(corrected)
+            self.corrected += corrected
             for place in (place for case in cases if case.did in corrected for place in dict(case.wishes)):
                 reports[place].count("file", "corrected")
             writer.write(cases, reports)
@@ -257,10 +267,7 @@ class _Import:
             for cases in writer.parts.cases(without=before):
                 refusals.check(cases)
             if not refusals.corrected or before == _refused(reports):
-                break
-        if refusals.corrected and not self._may_correct:
-            raise _NodeMustWait
-        return refusals
+                return refusals
 
     def suspend(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         reports = self._reports(dids)

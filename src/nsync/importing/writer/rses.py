@@ -30,31 +30,37 @@ SOURCE = "nsync_source"
 _STATED = "attributes of imported RSEs"
 
 
-def write_rses(tx: RucioTransaction, source: str, rses: Sequence[ImportedRse]) -> None:
-    """Makes or changes `rses`. Raises ConfigError if one does not fit, or is somebody else's."""
-    for rse in rses:
-        stated = dict(rse_rows.shared_attributes({**dict(rse.attributes), "OpenData": "True"}))
-        protocols = storage.in_order(rse.protocols)
-        _check(rse.name, protocols)
-        local = _own(tx, source, rse.name)
-        now = rse_rows.foreign_entry(local, rse_rows.protocol_rows(tx.session, [local.id])[local.id])
-        stated_before = _exchange_stated(tx, local, stated)
-        attributes = rse_rows.shared_attributes({**stated, **_changed_by_hand(stated_before, dict(now.attributes))})
-        if now.attributes != attributes or not release.same_protocols(protocols, now.protocols):
-            foreign_rses.write(tx.session, local.fact, RseEntry(protocols, attributes), local)
-        tx.rows.forget_rses()
+class RseWriter:
+    """Writes the RSEs of one source within one transaction."""
 
+    def __init__(self, tx: RucioTransaction, source: str) -> None:
+        self._tx, self._source = tx, source
+        self._stored: dict[str, dict[str, str]] = json.loads(named_values.read(tx.connection, _STATED) or b"{}")
+        self._stated = dict(self._stored)
+        """The attributes that the sources stated last, by the id of the RSE. An older release has
+        stored none. Then each attribute that differs may have been set by hand."""
 
-def _exchange_stated(tx: RucioTransaction, rse: LocalRse, stated: dict[str, str]) -> dict[str, str]:
-    """Stores the attributes that the source states, and returns those that it stated last.
+    def write(self, rses: Sequence[ImportedRse]) -> None:
+        """Makes or changes `rses`. Raises ConfigError if one does not fit, or is another's."""
+        tx = self._tx
+        for rse in rses:
+            stated = dict(rse_rows.shared_attributes({**dict(rse.attributes), "OpenData": "True"}))
+            protocols = storage.in_order(rse.protocols)
+            _check(rse.name, protocols)
+            local = _own(tx, self._source, rse.name)
+            now = rse_rows.foreign_entry(local, rse_rows.protocol_rows(tx.session, [local.id])[local.id])
+            by_hand = _changed_by_hand(self._stated.get(local.id, {}), dict(now.attributes))
+            self._stated[local.id] = stated
+            attributes = rse_rows.shared_attributes({**stated, **by_hand})
+            if now.attributes != attributes or not release.same_protocols(protocols, now.protocols):
+                foreign_rses.write(tx.session, local.fact, RseEntry(protocols, attributes), local)
+            tx.rows.forget_rses()
 
-    An older release has stored none. Then each attribute that differs may have been set by hand.
-    """
-    by_rse: dict[str, dict[str, str]] = json.loads(named_values.read(tx.connection, _STATED) or b"{}")
-    before = by_rse.get(rse.id, {})
-    if stated != before:
-        named_values.write(tx.connection, _STATED, json.dumps({**by_rse, rse.id: stated}).encode())
-    return before
+    def store_stated(self) -> None:
+        """Stores what the source has stated. Call it just before the commit: from then on, a writer
+        of release 0.4.0 or older waits for this transaction."""
+        if self._stated != self._stored:
+            named_values.write(self._tx.connection, _STATED, json.dumps(self._stated).encode())
 
 
 def _changed_by_hand(stated: Mapping[str, str], found: Mapping[str, str]) -> dict[str, Optional[str]]:

@@ -8,6 +8,8 @@ within a savepoint. If it fails, the first of these steps that applies is taken:
     the misfits may wait alone         try again without them
     otherwise                          park all that differs (`parking`)
 
+Rows that an import holds are parked too, so that the rest of the log does not wait for its end.
+
 A second run writes nothing, so whatever waits can simply be tried again.
 """
 
@@ -37,6 +39,7 @@ from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
 
 IN_USE = Reason(ReasonCode.LOCAL, "Rucio was using the rows; the node writes them within a minute")
+IMPORTING = Reason(ReasonCode.LOCAL, "an import or a dry run was using the rows; the node writes them after its end")
 
 
 class Materialise:
@@ -83,10 +86,10 @@ class Materialise:
         while not is_settled:
             # Before each try, since one that fails may list more facts. The locks come first, so
             # that no user changes a row between the check and the write (ADR 34).
-            row_locks.lock_changed(self.tx)
+            is_locked = row_locks.lock_changed(self.tx)
             LocalChanges(self.tx).require_published()
             attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured, self.due.ranges)
-            is_settled = self._try(attempt)
+            is_settled = self._try(attempt) if is_locked else self._park_beside_import()
             outdated |= attempt.to_read_again
         self.parking.report()
         needs_follow_up = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
@@ -137,6 +140,8 @@ class Materialise:
                 return False
             self.parking.park_all()
         except Exception as error:
+            if failures.has_waited(error) and self.tx.is_beside_import():
+                return self._park_beside_import()
             # A snapshot may never get to write such rows. Parked ones are written without one.
             is_in_use = self.tx.has_snapshot and is_conflict(error)
             if failures.is_passing(error) and not is_in_use:
@@ -150,6 +155,13 @@ class Materialise:
                     f" meanwhile: {why.text}"
                 ) from error
             self.parking.park_failed(why)
+        return True
+
+    def _park_beside_import(self) -> bool:
+        """Parks all that differs. Returns False if another attempt must come first."""
+        if self._take_sheets_apart():
+            return False
+        self.parking.park_because(IMPORTING)
         return True
 
     def _take_sheets_apart(self) -> bool:

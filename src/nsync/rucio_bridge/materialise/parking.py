@@ -222,11 +222,15 @@ class Parking:
         if self._has_parked:
             parked.release(self.session, facts)
 
+    def park_because(self, why: Reason) -> None:
+        """Parks all that differs, for a reason that concerns no single fact."""
+        self.reasons = {self._first(): why}
+        self.park_all()
+
     def park_failed(self, why: Reason) -> None:
         """Parks all that differs, because of the error that is being handled. The log gets its
         traceback once."""
-        self.reasons = {self._first(): why}
-        self.park_all()
+        self.park_because(why)
         if self._new_count:
             LOG.exception("changeset %s cannot be written here", self.batch.name)
 

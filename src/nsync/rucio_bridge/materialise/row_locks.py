@@ -6,12 +6,14 @@ it was read until it is written, and nothing new can refer to a row that is abou
 Rucio's transactions lock several rows too, in any order. In a deadlock, PostgreSQL would end either
 theirs or the whole changeset. So all locks are taken in one step. If it has to wait, it releases
 them and begins again, which repeats no other work.
+
+An import keeps its rows for minutes, and for ever if it is stopped. Nothing waits for that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import accumulate, chain
 from typing import Optional
 
 from sqlalchemy.exc import OperationalError
@@ -31,21 +33,26 @@ from nsync.store.sql.transactions import is_lock_timeout, waiting_at_most
 WAITS_MS = (50,) * 20 + (200,) * 20 + (500,) * 20
 """How long each try waits for one row. All are below PostgreSQL's usual `deadlock_timeout` of 1 s.
 Together they are 15 s, half of the time that others wait for nsync's write lock."""
+BESIDE_IMPORT_MS_MAX = 1000
+"""How long the tries take together while an import is at work."""
 
 _Locks = tuple[BoundQuery, Sequence[Names]]
 
 
-def lock_changed(tx: RucioTransaction) -> None:
-    """Locks the rows of the catalogue's changes until the transaction ends. Raises RowsInUse."""
+def lock_changed(tx: RucioTransaction) -> bool:
+    """Locks the rows of the catalogue's changes until the transaction ends. Returns False, and
+    locks nothing, if an import may be holding them. Raises RowsInUse if others do."""
     if tx.has_snapshot:
-        return
-    for wait_ms in WAITS_MS:
+        return True
+    for wait_ms, waited_ms in zip(WAITS_MS, accumulate(WAITS_MS)):
         try:
             _try(tx, wait_ms)
-            return
+            return True
         except OperationalError as error:
             if not is_lock_timeout(error):
                 raise
+        if waited_ms >= BESIDE_IMPORT_MS_MAX and tx.is_beside_import():
+            return False
     raise RowsInUse(
         f"other transactions have locked the rows of a changeset for {sum(WAITS_MS) / 1000:g} s; pg_stat_activity"
         " shows them"
@@ -53,9 +60,11 @@ def lock_changed(tx: RucioTransaction) -> None:
 
 
 def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
-    """Does the same for an operator's command, which changes rows and not the catalogue."""
+    """Does the same for an operator's command, which changes rows and not the catalogue. Raises
+    RowsInUse."""
     tx.catalogue.changes.add(facts)
-    lock_changed(tx)
+    if not lock_changed(tx):
+        raise RowsInUse("an import is at work, and these rows are locked; run this again when it has ended")
     tx.catalogue.changes.clear()
 
 

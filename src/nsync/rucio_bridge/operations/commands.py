@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Callable, NamedTuple
 
 from sqlalchemy.orm import Session
@@ -27,6 +28,7 @@ from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.tables import scope_names
 from nsync.store.parked_codes import BatchKind, Reason
+from nsync.store.sql.giving_way import giving_way
 from nsync.store.transaction import Applied
 
 RECORD_IDS = "record ids"
@@ -71,7 +73,8 @@ class Commands:
         ms_max: float,
         inspect: InspectDryRun,
     ) -> None:
-        """Does what there is to do for about `ms_max`, and lets `inspect` read the result."""
+        """Does what there is to do for about `ms_max`, or until another writer waits. Then it lets
+        `inspect` read the result."""
         poll = self.publisher.poll
         triggers.share(tx.connection, publish_limit.passing_scopes(tx, shared_scopes, self.publisher.publish_max))
         shared_rses.request_renewal(tx.connection)
@@ -79,18 +82,26 @@ class Commands:
         done: list[Applied] = []
         began, is_all, sweeps = time.monotonic(), False, True
         with scope_names.in_effect(tx.connection):
-            while (time.monotonic() - began) * 1000 < ms_max:
-                before = len(done)
-                sweeps = sweeps and poll is not None and poll.sweep(tx, now_ms)
-                done += self.publisher.publish(tx, now_ms)
-                audited = self.publisher.audit(tx, now_ms, done)
-                done += self.publisher.acknowledge(tx, now_ms)
-                applied = self._applier.apply_one(tx, now_ms)
-                done += [applied] if applied is not None else []
-                if not sweeps and not audited and len(done) == before:
-                    is_all = audit.reason_to_run(tx.connection, now_ms) is None
-                    break
+            with suppress(InterruptedError), giving_way(tx.connection):
+                while (time.monotonic() - began) * 1000 < ms_max:
+                    with tx.session.begin_nested():  # an interrupted step leaves nothing
+                        tx.session.connection()  # only this sends the SAVEPOINT
+                        sweeps = sweeps and poll is not None and poll.sweep(tx, now_ms)
+                        changesets, audited = self._try_step(tx, now_ms)
+                    done += changesets
+                    if not sweeps and not audited and not changesets:
+                        is_all = audit.reason_to_run(tx.connection, now_ms) is None
+                        break
             inspect(tx.session, done, is_all)
+
+    def _try_step(self, tx: RucioTransaction, now_ms: int) -> tuple[list[Applied], bool]:
+        """Does one step of a node. Returns its changesets, and whether it has audited a part."""
+        changesets = self.publisher.publish(tx, now_ms)
+        audited = self.publisher.audit(tx, now_ms, changesets)
+        changesets += self.publisher.acknowledge(tx, now_ms)
+        if (applied := self._applier.apply_one(tx, now_ms)) is not None:
+            changesets.append(applied)
+        return changesets, audited
 
     def rebuild(self, tx: RucioTransaction, now_ms: int) -> int:
         """Derives the whole catalogue again, and writes the rows of all entries that changed.

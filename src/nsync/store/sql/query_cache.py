@@ -25,7 +25,8 @@ ANSWERS_MAX = 512
 gains nothing by them."""
 
 LOCKED = frozenset({schema.kept.name})
-"""Names the table that only the holder of the write lock can write."""
+"""Names the table of the write lock. Its holder reads no value there that others write without the
+lock."""
 
 _OFTEN_EMPTY = (
     *(schema.audit, schema.comparison, schema.conflict, schema.decider, schema.keeping, schema.parked),

@@ -6,9 +6,10 @@ depends on (R7.3).
 
 - SQLite: BEGIN IMMEDIATE. A transaction that begins with a read could not wait for another writer,
   whatever the time-out (docs/developer/adr/0003).
-- PostgreSQL: a transaction-level lock on the table `nsync_kept`. Before this table exists, an
-  advisory lock of the transaction, one for each schema. Session-level locks do not fit a connection
-  pooler, which gives the session to others after each transaction.
+- PostgreSQL: a transaction-level lock on the table `nsync_kept`, in a mode that no reading or
+  writing of rows takes. Before this table exists, an advisory lock of the
+  transaction, one for each schema. Session-level locks do not fit a connection pooler, which gives
+  the session to others after each transaction.
 
 On PostgreSQL the isolation level must be READ COMMITTED. This is enough, because writers run one
 after the other: each statement sees all that the previous writer committed, since PostgreSQL makes
@@ -53,9 +54,13 @@ This is shorter than the others wait for the lock. A node that computes for long
 """
 
 
-_LOCK = "LOCK TABLE {table} IN SHARE ROW EXCLUSIVE MODE"
-"""Lets readers continue, the triggers too. Only other transactions that take the write lock
-wait."""
+ROW_WAIT_S_MAX = 5.0
+"""How long the holder of the write lock waits for a row of Rucio. All other writers wait with it.
+This is longer than PostgreSQL takes to find a deadlock."""
+
+_LOCK = "LOCK TABLE {table} IN SHARE UPDATE EXCLUSIVE MODE"
+"""Conflicts with itself, and with the SHARE ROW EXCLUSIVE that releases up to 0.4.0 take. It does
+not conflict with a transaction that only reads or writes rows of the table."""
 _SETTINGS = (
     "SET LOCAL lock_timeout = {wait_ms}; SET LOCAL idle_in_transaction_session_timeout = '{idle_s}s'; "
     "SET LOCAL jit = off; SET LOCAL work_mem = '32MB'; {planner}"
@@ -74,7 +79,10 @@ _IF_THERE = "DO $$ BEGIN IF to_regclass('{table}') IS NOT NULL THEN {lock}; END 
 LOCK_KEY = "hashtextextended('nsync writes in ' || current_schema(), 0)"
 """The key of the advisory lock, one for each schema. PostgreSQL keeps the locks of different
 databases apart."""
-_TAKE = "SHOW transaction_isolation; SHOW synchronous_commit; {settings}; {lock}; SELECT pg_advisory_xact_lock({key})"
+_TAKE = (
+    "SHOW transaction_isolation; SHOW synchronous_commit; {settings}; {lock}; SELECT pg_advisory_xact_lock({key});"
+    " SET LOCAL lock_timeout = {row_wait_ms:.0f}"
+)
 """Begins a writing transaction in one round trip."""
 _REPEATABLE_READ = "nsync repeatable read"
 """Marks a connection whose transactions run as REPEATABLE READ."""
@@ -93,31 +101,32 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 
 @contextmanager
 def writing(engine: Engine) -> Iterator[Connection]:
-    """Opens a connection with a transaction that may write."""
+    """Opens a connection with a transaction that may write or alter nsync's own tables."""
     with engine.connect() as connection, thread_lock(connection), connection.begin():
-        begin_writing(connection)
+        begin_writing(connection, row_wait_s=WRITE_LOCK_WAIT_S_MAX)
         yield connection
 
 
-def begin_writing(connection: Connection, snapshot: bool = True) -> None:
+def begin_writing(connection: Connection, snapshot: bool = True, row_wait_s: Optional[float] = None) -> None:
     """Waits for the write lock. Raises OperationalError after the time-out, and ConfigError if
     writes would not be safe.
 
     Without `snapshot`, this transaction of a `repeatable_read` connection runs as READ COMMITTED.
     It still remembers answers (`query_cache`), so it must lock the rows that it relies on.
+    `row_wait_s` replaces ROW_WAIT_S_MAX.
     """
     if connection.dialect.name == "sqlite":
         connection.exec_driver_sql("BEGIN IMMEDIATE")
         watch.begin(connection, sees_one_moment=True)
     elif connection.dialect.name == "postgresql":
-        _take_write_lock(connection, snapshot)
+        _take_write_lock(connection, snapshot, row_wait_s or ROW_WAIT_S_MAX)
         repeatable_read = connection.info.get(_REPEATABLE_READ, False)
         writer = watch.begin(connection, repeatable_read, BY_INDEX)
         writer.is_read_committed = not (repeatable_read and snapshot)
         begin_keep_alive(connection, writer, IDLE_TRANSACTION_S_MAX)
 
 
-def _take_write_lock(connection: Connection, snapshot: bool) -> None:
+def _take_write_lock(connection: Connection, snapshot: bool, row_wait_s: float) -> None:
     repeatable_read = connection.info.get(_REPEATABLE_READ, False)
     lock = _LOCK.format(table=_lock_table())
     if not repeatable_read:
@@ -127,7 +136,7 @@ def _take_write_lock(connection: Connection, snapshot: bool) -> None:
     )
     if not snapshot:
         settings += "; SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
-    statements = _TAKE.format(settings=settings, lock=lock, key=LOCK_KEY)
+    statements = _TAKE.format(settings=settings, lock=lock, key=LOCK_KEY, row_wait_ms=row_wait_s * 1000)
     if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLANS_KEPT_S_MAX:
         connection.info[_PLANNED_AT] = time.monotonic()
         statements += "; DISCARD PLANS"  # after the lock, since it takes the snapshot
@@ -159,9 +168,7 @@ def waiting_at_most(connection: Connection, wait_ms: int) -> Iterator[None]:
         if is_lock_timeout(error):
             connection.exec_driver_sql("ROLLBACK TO SAVEPOINT nsync_locks; RELEASE SAVEPOINT nsync_locks")
         raise
-    connection.exec_driver_sql(
-        f"RELEASE SAVEPOINT nsync_locks; SET LOCAL lock_timeout = {WRITE_LOCK_WAIT_S_MAX * 1000:.0f}"
-    )
+    connection.exec_driver_sql(f"RELEASE SAVEPOINT nsync_locks; SET LOCAL lock_timeout = {ROW_WAIT_S_MAX * 1000:.0f}")
 
 
 @contextmanager
@@ -287,7 +294,7 @@ COMPUTING_S_MAX = 600
 """For how many seconds of CPU time one silence is excused. More is taken for an endless
 loop."""
 
-_IN_TRANSACTION = 2
+IN_TRANSACTION = 2
 """Holds libpq's status of a session that is idle within a transaction."""
 
 
@@ -320,7 +327,7 @@ def _send(driver: Any, writer: WriterWatch) -> None:
     """Sends a comment, below psycopg, which would begin a transaction after this one. psycopg holds
     its lock during a statement, and the status is another during a COPY."""
     with driver.lock:
-        if writer.ended.is_set() or driver.pgconn.transaction_status != _IN_TRANSACTION:
+        if writer.ended.is_set() or driver.pgconn.transaction_status != IN_TRANSACTION:
             return
         unread = select.poll()
         unread.register(driver.pgconn.socket, select.POLLIN)
