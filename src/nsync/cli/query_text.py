@@ -25,6 +25,9 @@ from nsync.wording import size
 _Line = dict[str, Any]
 _Cells = tuple[str, ...]
 
+REPEATED_CHARS_MAX = 60
+"""How long a path may be that is repeated for each value below it. There can be 400 000."""
+
 _OF_KEYS = ("json_metadata", "metadata", "document")
 """Names the values whose keys are shown as those of the DID, as a filter takes them."""
 _IN_ORDER: dict[str, Callable[[Any], Any]] = {
@@ -129,8 +132,10 @@ def _facet_values(line: _Line) -> str:
 
 def _assignments(path: str, value: Any) -> Iterator[str]:
     """Yields `KEY = VALUE` for each value, with dots in the keys of inner ones. A list has a line
-    for each element."""
-    if isinstance(value, dict):
+    for each element. Below a long path, the values are one line of JSON."""
+    if isinstance(value, (dict, list)) and len(path) > REPEATED_CHARS_MAX:
+        yield f"{path} = {json.dumps(value, ensure_ascii=False)}"
+    elif isinstance(value, dict):
         for key, inner in value.items():
             yield from _assignments(f"{path}.{key}" if path else key, inner)
     elif isinstance(value, list):

@@ -11,7 +11,7 @@ from rucio.db.sqla.session import get_engine
 from rucio.web.rest.flaskapi.v1.common import response_headers
 
 from nsync.store.sql import pooler
-from nsync.web import did_paths, listing_cache
+from nsync.web import did_paths, listing_cache, malformed
 from nsync.web.guests import login, permission, request_filter
 from nsync.web.limits import turns
 from nsync.web.public import routes as public
@@ -45,6 +45,7 @@ def blueprint() -> Blueprint:
     pooler.allow_for(get_engine())
     permission.guard(DEFAULT_VO)
     did_paths.tell_rucio()
+    malformed.watch_databases()
     turns.shares()  # a wrong option is logged at the start
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
     made.before_app_request(request_filter.enter)

@@ -41,6 +41,7 @@ from tests.support.databases.instances import settle
 from tests.support.fixed_keys import NAMES
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.network.fake_peer import Behaviour, played
+from tests.support.network.postgres_nodes import places
 from tests.support.nodes import LOOPBACK, Federation, Process, Site, nsync
 from tests.support.plugins import left_out
 from tests.support.waiting import WAIT_S_MAX, wait_until
@@ -430,3 +431,20 @@ def test_the_sentence_is_true_whatever_happens(
         bed.processes[-1].stop()
         says(page, "the dashboard has stopped: start it with 'nsync dashboard'")
         expect(page.locator("#state")).to_have_class("old")
+
+
+def test_no_odd_value_is_a_failure_of_the_dashboard(template_database, postgres_server, rucio_on_postgres, tmp_path):
+    bed = Federation(template_database, tmp_path)
+    with postgres_server.database(template=rucio_on_postgres) as url:
+        (atlas,) = places(bed, url, "atlas", ["atlas"], 1)
+        with closing(atlas), closing(bed):
+            atlas.add_scope("atlas")
+            atlas.publish_dataset("atlas", "d")
+            atlas.work()
+            port = serve(atlas)
+            odd = ("", "%00", "%1B", "%ED%A0%80", "%FF", "%25", "%5C", "9" * 30, "9" * 5000, "%5B" * 2000)
+            asked = ("/dids?part=", "/dids?scope=", "/dids?scope=atlas&after=", "/dids?files=yes&part=d&after=")
+            asked += ("/dids?part=atlas:", "/dids?part=10.5072/", "/did?name=", "/did?name=atlas:")
+            asked += ("/did?name=10.5072/", "/")
+            paths = [start + value for start in asked for value in odd]
+            assert [path[:40] for path in paths if get(port, path)[0] == 500] == []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 from collections.abc import Iterator
+from contextlib import closing
 
 import psutil
 import pytest
@@ -78,6 +79,18 @@ def test_it_runs_while_another_holds_the_write_lock(sites: list[PostgresSite], c
         done = nsync(sites[0], *arguments(sites[0], command, 1))
     is_unhealthy = command in ("status", "doctor", "diff", "copies") and done.stdout  # no node runs
     assert (done.returncode == 0 or is_unhealthy) and "lock timeout" not in done.stdout + done.stderr, done
+
+
+def test_on_sqlite_the_reports_need_no_write_lock_either(template_database, tmp_path) -> None:
+    with closing(Federation(template_database, tmp_path)) as federation:
+        atlas = federation.site("atlas")
+        atlas.add_scope(SCOPE)
+        atlas.publish_dataset(SCOPE, "d")
+        atlas.work()
+        with writing(atlas.engine):
+            for command in (command for command in WITHOUT_THE_LOCK if IMPORT not in command):
+                done = nsync(atlas, *command.split())
+                assert "database is locked" not in done.stdout + done.stderr, command
 
 
 def test_a_node_starts_and_publishes_a_suspension_beside_a_stopped_dry_run(sites: list[PostgresSite]) -> None:

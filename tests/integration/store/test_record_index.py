@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import reduce
+
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -14,7 +16,7 @@ from nsync.core.namespace.keys import Did
 from nsync.records import search_text
 from nsync.store import schema
 from nsync.store.records import counts, index, ranking
-from nsync.store.records.rows import document_keys
+from nsync.store.records.rows import document_keys, index_key
 from nsync.store.sql.stand_alone import create_tables
 from tests.support.plugins.repetitions import times
 
@@ -145,6 +147,45 @@ def test_no_document_stops_a_log_and_no_text_a_search(connection, document, text
     assert counts.count(connection, select(schema.record), true(), 10)["hits"] == 1
     assert set(search(connection, text)) <= {DID.name}
     assert search(connection, "record") == [DID.name]
+
+
+SHAPES = {
+    "one long key": lambda keys: {"p" * 240: keys},
+    "a longer one": lambda keys: {"\U0001f600" * 20_000: keys},
+    "many levels": lambda keys: reduce(lambda inner, _: {"level": [inner]}, range(90), keys),
+}
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_the_shape_of_a_document_does_not_multiply_its_keys(shape):
+    keys = {f"{number:x}": number for number in range(5000)}
+    found = document_keys(SHAPES[shape](keys))
+    assert len(written(found).encode()) < 4 * len(written(keys))
+    assert len(found) == 2 * len(keys) and found["ff"] == [255]
+
+
+def at_paths(path, value):
+    """Yields each value with its whole path, in the obvious way."""
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield from at_paths((*path, key), inner)
+    elif isinstance(value, list):
+        for inner in value:
+            yield from at_paths(path, inner)
+    elif value is not None:
+        yield path, value
+
+
+@given(
+    document=st.dictionaries(st.sampled_from(KEYS), JSON, max_size=4),
+    above=st.lists(st.sampled_from(["", "a.b", "k" * 23, "é" * 24, "k" * 300]), max_size=3),
+)
+def test_no_value_is_left_out_however_long_its_path_is(document, above):
+    for key in above:
+        document = {key: document}
+    found = document_keys(document)
+    for path, value in at_paths((), document):
+        assert value in found[index_key(".".join(path))]
 
 
 def test_a_value_of_the_document_is_under_its_path_and_under_its_last_key():

@@ -54,3 +54,8 @@ def test_the_command_sorts_what_a_member_lists(members: MadeUpFederation) -> Non
 def test_values_of_another_form_stay_as_they_are(value: object) -> None:
     line = dict.fromkeys(("replicas", "pfns", "rses", "states"), value)
     assert with_sorted_replicas(line) == line
+
+
+def test_a_long_path_is_not_repeated_for_each_value(capsys: pytest.CaptureFixture[str]) -> None:
+    print_dids([{"scope": "s", "name": "d", "document": {"p" * 240: {"a": 1, "b": [2]}, "q": {"a": 1}}}], "metadata")
+    assert capsys.readouterr().out.splitlines() == [f's:d  {"p" * 240} = {{"a": 1, "b": [2]}}', "s:d  q.a = 1"]

@@ -21,6 +21,7 @@ from nsync.rucio_bridge.filters.parse import DATE_FORMS, Condition, Groups, pars
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, DIDS
 from nsync.rucio_bridge.tables.private_values import PRIVATE_COLUMNS, PrivateKeys
 from nsync.store import schema
+from nsync.store.records.rows import index_key
 from nsync.store.sql.name_patterns import matches
 
 __all__ = ["TYPES", "Groups", "parse", "parse_arguments", "refuse_private", "where", "where_record"]
@@ -93,7 +94,9 @@ def refuse_private(groups: Groups, private: PrivateKeys) -> None:
 
 
 def _in_record(key: str) -> ColumnElement[Any]:
-    return func.coalesce(values_of(_RECORD.metadata, key), values_of(_RECORD.document_keys, key))
+    # Rows that release 0.4.0 or an older one has indexed have a long path as it is.
+    in_document = (values_of(_RECORD.document_keys, name) for name in dict.fromkeys((index_key(key), key)))
+    return func.coalesce(values_of(_RECORD.metadata, key), *in_document)
 
 
 def _record_column(key: str) -> ColumnElement[Any]:

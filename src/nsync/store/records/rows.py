@@ -4,10 +4,11 @@ that both databases take, since an error here would stop a log."""
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
@@ -21,8 +22,9 @@ from nsync.store.records import full_text
 
 TITLE_CHARS_MAX = 1000
 """How much of a title a search shows. The longest one of CERN's portal has a third of it."""
-KEY_CHARS_MAX = 255
-"""How long the path to a value of the document may be, for a filter to find the value."""
+PATH_BYTES_MAX = 48
+"""Up to which length the index has the path to a value as it is. It has the digest of a longer one,
+since a document can have 400 000 values below one long key."""
 
 
 def document_of(entry: DidEntry) -> dict[str, Any]:
@@ -95,25 +97,61 @@ def _file_names(document: dict[str, Any]) -> Iterator[str]:
 
 def document_keys(document: dict[str, Any]) -> dict[str, list[Any]]:
     """Returns the values of a document by their paths, such as `collision_information.energy`.
+    A long path is there as its `index_key`.
 
     Each element of a list counts. A value is also under the last key of its path, `energy`, unless
     the document has that key at its top.
     """
-    found: dict[str, dict[tuple[type, Any], None]] = {}
-    for path, last, value in (leaf for key, inner in document.items() for leaf in _leaves(key, key, inner)):
-        for key in (path,) if last in document else (path, last):
-            found.setdefault(key, {})[type(value), value] = None
-    return {key: [value for _, value in values] for key, values in found.items()}
+    found: dict[str, list[Any]] = {}
+    for key, value in document.items():
+        _collect(found, document, _Path.of(key), key, value)
+    for values in found.values():
+        if len(values) > 1:  # with the types, since 1 equals True
+            values[:] = [value for _, value in dict.fromkeys((type(value), value) for value in values)]
+    return found
 
 
-def _leaves(path: str, last: str, value: Any) -> Iterator[tuple[str, str, Any]]:
-    if len(path) > KEY_CHARS_MAX or value is None:
-        return
-    if isinstance(value, dict):
-        for key, inner in value.items():
-            yield from _leaves(f"{path}.{key}", key, inner)
-    elif isinstance(value, list):
-        for inner in value:
-            yield from _leaves(path, last, inner)
-    else:
-        yield path, last, value
+def index_key(path: str) -> str:
+    """Returns the key under which `document_keys` has the values at a path."""
+    return _Path.of(path).key
+
+
+class _Path(NamedTuple):
+    """Stands for a path. It takes the same memory and time, however long the keys above it are."""
+
+    key: str
+    length: int
+    """How many bytes the path has."""
+    hashed: blake2b
+
+    @classmethod
+    def of(cls, text: str) -> _Path:
+        return cls("", 0, blake2b(digest_size=12)).followed_by(text)
+
+    def followed_by(self, text: str) -> _Path:
+        raw, hashed = text.encode(errors="surrogatepass"), self.hashed.copy()
+        hashed.update(raw)
+        length = self.length + len(raw)
+        key = self.key + text if length <= PATH_BYTES_MAX else f"#{b64encode(hashed.digest()).decode()}"
+        return _Path(key, length, hashed)
+
+
+def _collect(found: dict[str, list[Any]], document: dict[str, Any], path: _Path, last: str, value: Any) -> None:
+    """Adds what is in `value` to `found`. `last` is the last key of `path`."""
+    elements = list(_elements(value))
+    if plain := [element for element in elements if not isinstance(element, dict)]:
+        for key in (path.key,) if last in document else (path.key, index_key(last)):
+            found.setdefault(key, []).extend(plain)
+    for element in elements:
+        for key, inner in element.items() if isinstance(element, dict) else ():
+            _collect(found, document, path.followed_by(f".{key}"), key, inner)
+
+
+def _elements(value: Any) -> Iterator[Any]:
+    """Yields a value, or all that is in a list and in the lists within it. It leaves out null."""
+    waiting = [value]
+    while waiting:
+        if isinstance(value := waiting.pop(), list):
+            waiting += reversed(value)
+        elif value is not None:
+            yield value

@@ -37,8 +37,8 @@ record = Table(
     *(Index(f"nsync_record_{name}", name, postgresql_using="gin") for name in RANKS),
 )
 """Each DID that is PUBLIC or SUSPENDED, with shared values only. `document_keys` has the
-values of its document by their keys (store.records.rows). `facets` is JSON, by which hits are
-grouped.
+values of its document by their paths, or the digests of long ones (store.records.rows). `facets` is
+JSON, by which hits are grouped.
 
 PostgreSQL keeps the words in the columns RANKS. SQLite keeps them in WORDS, under the `id`."""
 

@@ -28,19 +28,16 @@ from werkzeug.datastructures import ImmutableMultiDict
 from werkzeug.wsgi import get_input_stream
 
 from nsync.errors import ConfigError, NotAuthorised
-from nsync.web import did_paths
+from nsync.web import did_paths, malformed
 from nsync.web.guests import accounts, tokens
 from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.rights import Call, NotSeen, Rights
 from nsync.web.guests.routes import ROUTES, Route
 from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
+from nsync.web.malformed import BODY_BYTES_MAX
 
 LOG = logging.getLogger(__name__)
-
-BODY_BYTES_MAX = 10 << 20
-"""How long the body of a guest's request may be. 1000 files fit, which is Rucio's own
-limit."""
 
 _UNCHECKED = ("/auth/", "/nsync/")
 """Paths whose requests are not checked here. A client that logs in again also sends its old token.
@@ -64,6 +61,10 @@ def enter() -> Optional[flask.Response]:
     token = flask.request.headers.get("X-Rucio-Auth-Token", "")
     is_guest = tokens.is_from_elsewhere(token)
     if is_guest or flask.request.path.startswith("/nsync/"):
+        try:
+            malformed.check_path()
+        except InvalidObject as error:
+            return refusal(400, error)
         did_paths.route_exactly()
     rule = flask.request.url_rule
     route = None if rule is None else ROUTES.get((flask.request.method, rule.rule))
@@ -127,6 +128,7 @@ def may_write(session: Session) -> bool:
 
 def leave(response: flask.Response) -> flask.Response:
     """Removes from an answer what the guest may not see. Logs who sent a request that writes."""
+    response = malformed.corrected(response)
     visit: Optional[Visit] = flask.g.get("nsync_visit")
     if visit is not None and visit.route.writes:
         request = flask.request
@@ -156,11 +158,7 @@ def _read_body(route: Route) -> Any:
     flask.request.query_string = urlencode(flask.request.args).encode()
     if is_get:
         return None
-    raw = get_input_stream(flask.request.environ, max_content_length=BODY_BYTES_MAX).read()
-    try:
-        body = json.loads(raw) if raw else None
-    except (ValueError, RecursionError) as error:
-        raise InvalidObject(f"the body is not valid JSON: {error}") from error
+    body = malformed.read_json(get_input_stream(flask.request.environ, max_content_length=BODY_BYTES_MAX).read())
     body = route.allowed(body) if isinstance(body, dict) else body
     _replace_body(body)
     return body

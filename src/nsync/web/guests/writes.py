@@ -18,6 +18,7 @@ from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
 from nsync.web.guests.rights import Call, DidName, dids_in, objects_in
+from nsync.web.malformed import is_plain
 from nsync.web.uploads import missing, places
 
 _DID = models.DataIdentifier
@@ -59,16 +60,21 @@ def attach_many(call: Call) -> None:
 
 def detach(call: Call) -> None:
     call.need("remove", [call.did])
+    dids_in(call.body.get("dids"))
 
 
 def set_status(call: Call) -> None:
     call.need("close", [call.did])
+    if "open" not in call.body:
+        raise InvalidObject("the request should say whether the DID is open")
 
 
 def set_metadata(call: Call) -> None:
     call.need("meta", [call.did])
     key = call.args.get("key")
     _check_metadata([key] if key is not None else dict(call.body["meta"]))
+    if key in COLUMNS and not is_plain(call.body["value"]):
+        raise InvalidObject(f"{key} is a column of Rucio, and takes a plain value")
 
 
 def _check_names(dids: Iterable[DidName], are_files: bool = True) -> None:
@@ -149,9 +155,9 @@ def add_replicas(call: Call, are_read: bool = True) -> None:
     for file in files:
         _check_owner(call, file)
         _check_metadata((file.get("meta") or {}).keys() - {"guid", "events"})
-    there = call.rights.rows(dids_in(files), _DID.bytes, _DID.adler32, _DID.md5)
+    there = call.rights.rows(dids_in(files), _DID.did_type, _DID.bytes, _DID.adler32, _DID.md5)
     for did, file in zip(dids_in(files), files):
-        if did in there and missing.differs(there[did], file, are_read):
+        if did in there and (there[did].did_type != DIDType.FILE or missing.differs(there[did], file, are_read)):
             raise AccessDenied(f"{did} exists with other content")
 
 

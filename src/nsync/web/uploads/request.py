@@ -14,6 +14,7 @@ from rucio.common.schema import validate_schema
 from nsync.errors import some_of
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
 from nsync.store.sql.queries import chunks
+from nsync.web import malformed
 
 FILES_MAX = 1000
 """Limits the files of a request. With the longest names they take 400 kB; nginx admits 1 MiB."""
@@ -46,8 +47,10 @@ class Upload(NamedTuple):
 
 
 def body() -> Mapping[str, Any]:
-    """Returns the JSON of the present request."""
-    given = flask.request.get_json(force=True, silent=True)
+    """Returns the JSON of the present request. Raises InvalidObject."""
+    if "nsync_upload" not in flask.g:
+        flask.g.nsync_upload = malformed.read_json(flask.request.get_data())
+    given = flask.g.nsync_upload
     return given if isinstance(given, dict) else {}
 
 

@@ -1,0 +1,156 @@
+"""Turns what is malformed in a request into status 400, for nsync's paths and for all guests.
+
+    when                  what
+    before any view       `check_path`: a control character in the path
+    with each JSON body   `read_json`: what no database holds, and fields of the wrong type
+    after the view        `corrected`: values that Rucio or its database have refused with 500, and
+                          texts of the request that cannot stand in a header
+
+Rucio's views take the types of fields on trust, and answer 500 for any error that follows.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import flask
+from rucio.common.exception import InvalidObject
+from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask
+from sqlalchemy import Engine, event
+from sqlalchemy.engine import ExceptionContext
+from sqlalchemy.exc import DataError, StatementError
+
+from nsync.core.namespace.canonical_json import json_problem, written
+from nsync.rucio_bridge.tables.metadata import COLUMNS
+
+BODY_BYTES_MAX = 10 << 20
+"""How long the body of a request may be. 1000 files fit, which is Rucio's own limit."""
+LIFETIME_S_MAX = 1000 * 366 * 86400
+"""How long a lifetime may be. Dates end with the year 9999."""
+
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+_NOT_FOR_HEADERS = re.compile(r"[^ -~]")
+
+_REFUSED_VALUES = "nsync.refused_values"
+"""The key in the WSGI environment of a list, which gets the errors of the database about values. An
+inner request shares it with the outer one."""
+_WRONG_TYPE = ("42804", "42846", "42883")
+"""The SQLSTATEs datatype_mismatch, cannot_coerce and undefined_function."""
+_OF_THE_REQUEST = ("InvalidObject", "InvalidMetadata", "InvalidValueForKey")
+"""The errors about a request that some of Rucio's views do not catch."""
+_UNFIT = "a value of the request is too long, too large or of the wrong type for its column in this Rucio"
+
+
+def check_path() -> None:
+    """Raises InvalidObject if the path of the present request has a control character."""
+    flask.request.environ.setdefault(_REFUSED_VALUES, [])
+    if _CONTROL.search(flask.request.path):
+        raise InvalidObject("the request has a character that is not allowed in names")
+
+
+# ---- bodies
+
+
+def read_json(raw: bytes) -> Any:
+    """Returns the value in a body; None if it is empty. Raises InvalidObject."""
+    try:
+        body = json.loads(raw) if raw else None
+        problem = json_problem(written(body), BODY_BYTES_MAX)
+    except (ValueError, RecursionError) as error:
+        raise InvalidObject(f"the body is not valid JSON: {error}") from error
+    if problem is not None:
+        raise InvalidObject(f"the body has JSON that this Rucio cannot store: {problem}")
+    _check_fields(body)
+    return body
+
+
+def is_plain(value: Any) -> bool:
+    """Tells whether a column of some type could hold `value`."""
+    return not isinstance(value, (dict, list)) and not (isinstance(value, int) and value.bit_length() > 63)
+
+
+def _is_text(value: Any) -> bool:
+    return isinstance(value, str)
+
+
+def _is_flag(value: Any) -> bool:
+    return isinstance(value, (int, str))
+
+
+def _is_lifetime(value: Any) -> bool:
+    return isinstance(value, (int, float)) and abs(value) <= LIFETIME_S_MAX
+
+
+def _is_metadata(value: Any) -> bool:
+    return isinstance(value, dict) and all(is_plain(value[key]) for key in value.keys() & COLUMNS)
+
+
+def _list_of(kind: type) -> Callable[[Any], bool]:
+    return lambda value: isinstance(value, list) and all(isinstance(element, kind) for element in value)
+
+
+_NEEDED = ("scope", "name", "type", "copies", "open")
+"""The fields that may not be null."""
+_TYPES: Mapping[str, tuple[Callable[[Any], bool], str]] = {
+    **dict.fromkeys(("scope", "name", "type", "account", "rse", "state", "adler32", "md5"), (_is_text, "a text")),
+    **dict.fromkeys(("rse_expression", "grouping", "activity", "comment", "sort", "domain"), (_is_text, "a text")),
+    **dict.fromkeys(("dids", "files", "attachments", "rules"), (_list_of(dict), "a list of objects")),
+    **dict.fromkeys(("bytes", "copies"), (is_plain, "a number of at most 63 bits")),
+    **dict.fromkeys(("open", "all_states", "resolve_parents"), (_is_flag, "true or false")),
+    **dict.fromkeys(("ignore_availability", "ignore_duplicate"), (_is_flag, "true or false")),
+    **dict.fromkeys(("dataset", "statuses"), (lambda value: isinstance(value, dict), "an object")),
+    "schemes": (_list_of(str), "a list of texts"),
+    "lifetime": (_is_lifetime, "a number of seconds, below 1000 years"),
+    "meta": (_is_metadata, "an object, with plain values for Rucio's columns"),
+}
+"""The type of each field. A name means the same in all requests, and at each depth."""
+_FREE = ("meta", "value")
+"""The fields within which users choose the names."""
+
+
+def _check_fields(value: Any) -> None:
+    for element in value if isinstance(value, list) else ():
+        _check_fields(element)
+    for name, inner in value.items() if isinstance(value, dict) else ():
+        if name in _TYPES and (inner is not None or name in _NEEDED):
+            fits, wanted = _TYPES[name]
+            if inner is None or not fits(inner):
+                raise InvalidObject(f"{name} should be {wanted}")
+        if name not in _FREE:
+            _check_fields(inner)
+
+
+# ---- answers
+
+
+def watch_databases() -> None:
+    """Notes from now on which requests have values that a database refuses. Rucio answers these as
+    it answers an outage."""
+    if not event.contains(Engine, "handle_error", _note):
+        event.listen(Engine, "handle_error", _note)
+
+
+def _note(context: ExceptionContext) -> None:
+    error = context.sqlalchemy_exception
+    is_unsendable = type(error) is StatementError  # SQLAlchemy could not convert a value
+    is_wrong_type = getattr(context.original_exception, "sqlstate", None) in _WRONG_TYPE
+    if flask.has_request_context() and (is_unsendable or is_wrong_type or isinstance(error, DataError)):
+        flask.request.environ.get(_REFUSED_VALUES, []).append(context.original_exception)
+
+
+def corrected(response: flask.Response) -> flask.Response:
+    """Returns the answer to send. It leaves alone the requests that `check_path` has not seen."""
+    refused_values = flask.request.environ.get(_REFUSED_VALUES)
+    if refused_values is None:
+        return response
+    if response.status_code == 500 and refused_values:
+        response = generate_http_error_flask(400, InvalidObject(_UNFIT))
+    elif response.status_code == 500 and response.headers.get("ExceptionClass") in _OF_THE_REQUEST:
+        response.status_code = 400
+    for name, value in list(response.headers):
+        if _NOT_FOR_HEADERS.search(value):  # the web server would answer 500
+            response.headers[name] = _NOT_FOR_HEADERS.sub("?", value)
+    return response
