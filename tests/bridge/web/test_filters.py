@@ -12,12 +12,13 @@ from rucio.common.exception import RucioException
 from rucio.common.types import InternalScope
 from rucio.common.utils import parse_did_filter_from_string_fe
 from rucio.core.did import list_dids
-from sqlalchemy import select
+from sqlalchemy import select, update
 from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.store import schema
+from nsync.store.records.rows import document_keys
 from nsync.web.guests.accounts import reading
 from tests.support.plugins.repetitions import times
 from tests.support.web.described_server import FAR, FOREIGN, OPEN, VARIED, Described, described, set_metadata
@@ -217,3 +218,14 @@ def test_no_filter_tells_of_private_or_local_values(described: Described) -> Non
     assert of_records("note=local;campaign=local", FOREIGN) == of_records("secret_key=1;secret_note=c*", OPEN) == set()
     with pytest.raises(RucioException, match="records cannot be filtered by accessed_at"):
         of_records("accessed_at>2020-01-01", OPEN)
+
+
+def test_a_long_path_is_found_in_a_new_row_and_in_one_of_an_older_release(described: Described) -> None:
+    long, record = "k" * 300, schema.record.c
+    found = select(record.name).where(record.name == "muons", DIDS.c.name == record.name)
+    found = found.where(sql.where_record(sql.parse(f"{long}.energy=8TeV"), "all"))
+    for keys in (document_keys({long: {"energy": "8TeV"}}), {f"{long}.energy": ["8TeV"]}):
+        with described.atlas.engine.connect() as connection:  # it is rolled back
+            assert not connection.execute(found).all()
+            connection.execute(update(schema.record).values(document_keys=keys))
+            assert connection.execute(found).all()
