@@ -147,7 +147,15 @@ def no_quota(call: Call, rse: str, before: str = "") -> AccessDenied:
 # ---- replicas
 
 
-def add_replicas(call: Call, are_read: bool = True) -> None:
+def add_replicas(call: Call) -> None:
+    """Admits the files of `_check_files`. Rucio fails if one has the name of a collection."""
+    _check_files(call, are_read=True)
+    for did, row in call.rights.rows(dids_in(call.body["files"]), _DID.did_type).items():
+        if row.did_type != DIDType.FILE:
+            raise InvalidObject(f"{did} is the name of a dataset or container; give the file another name")
+
+
+def _check_files(call: Call, are_read: bool) -> None:
     """Admits new files, and more replicas of a file with the same bytes. Rucio itself would accept
     other bytes without an error."""
     files = _files_to_store(call)
@@ -155,9 +163,9 @@ def add_replicas(call: Call, are_read: bool = True) -> None:
     for file in files:
         _check_owner(call, file)
         _check_metadata((file.get("meta") or {}).keys() - {"guid", "events"})
-    there = call.rights.rows(dids_in(files), _DID.did_type, _DID.bytes, _DID.adler32, _DID.md5)
+    there = call.rights.rows(dids_in(files), _DID.bytes, _DID.adler32, _DID.md5)
     for did, file in zip(dids_in(files), files):
-        if did in there and (there[did].did_type != DIDType.FILE or missing.differs(there[did], file, are_read)):
+        if did in there and missing.differs(there[did], file, are_read):
             raise AccessDenied(f"{did} exists with other content")
 
 
@@ -188,7 +196,7 @@ def upload(call: Call, are_read: bool = True) -> None:
     when the view puts them into the body."""
     known: list[DidName] = []
     if "files" in call.body or "parts" not in call.body:
-        add_replicas(call, are_read)
+        _check_files(call, are_read)
         known = list(call.rights.rows(dids_in(call.body["files"]), _DID.name))
     (dataset,) = dids_in([call.body.get("dataset")])
     if call.body.get("create"):
