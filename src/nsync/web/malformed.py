@@ -32,6 +32,7 @@ LIFETIME_S_MAX = 1000 * 366 * 86400
 """How long a lifetime may be. Dates end with the year 9999."""
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+_HALF_CHARACTER = re.compile(r"[\ud800-\udfff]")
 _NOT_FOR_HEADERS = re.compile(r"[^ -~]")
 
 _REFUSED_VALUES = "nsync.refused_values"
@@ -58,12 +59,14 @@ def read_json(raw: bytes) -> Any:
     """Returns the value in a body; None if it is empty. Raises InvalidObject."""
     try:
         body = json.loads(raw) if raw else None
-        problem = json_problem(written(body), BODY_BYTES_MAX)
+        text, halves = _HALF_CHARACTER.subn("?", written(body))
     except (ValueError, RecursionError) as error:
         raise InvalidObject(f"the body is not valid JSON: {error}") from error
-    if problem is not None:
+    if (problem := json_problem(text, BODY_BYTES_MAX)) is not None:
         raise InvalidObject(f"the body has JSON that this Rucio cannot store: {problem}")
-    _check_fields(body)
+    _check_fields(body)  # first, since it tells which name has a half character
+    if halves:
+        raise InvalidObject("the body has a text that is not valid Unicode")
     return body
 
 
@@ -119,6 +122,8 @@ def _check_fields(value: Any) -> None:
             fits, wanted = _TYPES[name]
             if inner is None or not fits(inner):
                 raise InvalidObject(f"{name} should be {wanted}")
+        if name == "name" and _HALF_CHARACTER.search(inner):  # as of a file whose name is not UTF-8
+            raise InvalidObject(f"this Rucio does not allow the name {inner[:300]!r}, which is not UTF-8; rename it")
         if name not in _FREE:
             _check_fields(inner)
 
