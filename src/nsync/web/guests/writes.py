@@ -18,6 +18,7 @@ from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
 from nsync.web.guests.rights import Call, DidName, dids_in, objects_in
+from nsync.web.malformed import is_plain
 from nsync.web.uploads import missing, places
 
 _DID = models.DataIdentifier
@@ -59,16 +60,21 @@ def attach_many(call: Call) -> None:
 
 def detach(call: Call) -> None:
     call.need("remove", [call.did])
+    dids_in(call.body.get("dids"))
 
 
 def set_status(call: Call) -> None:
     call.need("close", [call.did])
+    if "open" not in call.body:
+        raise InvalidObject("the request should say whether the DID is open")
 
 
 def set_metadata(call: Call) -> None:
     call.need("meta", [call.did])
     key = call.args.get("key")
     _check_metadata([key] if key is not None else dict(call.body["meta"]))
+    if key in COLUMNS and not is_plain(call.body["value"]):
+        raise InvalidObject(f"{key} is a column of Rucio, and takes a plain value")
 
 
 def _check_names(dids: Iterable[DidName], are_files: bool = True) -> None:
@@ -141,7 +147,15 @@ def no_quota(call: Call, rse: str, before: str = "") -> AccessDenied:
 # ---- replicas
 
 
-def add_replicas(call: Call, are_read: bool = True) -> None:
+def add_replicas(call: Call) -> None:
+    """Admits the files of `_check_files`. Rucio fails if one has the name of a collection."""
+    _check_files(call, are_read=True)
+    for did, row in call.rights.rows(dids_in(call.body["files"]), _DID.did_type).items():
+        if row.did_type != DIDType.FILE:
+            raise InvalidObject(f"{did} is the name of a dataset or container; give the file another name")
+
+
+def _check_files(call: Call, are_read: bool) -> None:
     """Admits new files, and more replicas of a file with the same bytes. Rucio itself would accept
     other bytes without an error."""
     files = _files_to_store(call)
@@ -182,7 +196,7 @@ def upload(call: Call, are_read: bool = True) -> None:
     when the view puts them into the body."""
     known: list[DidName] = []
     if "files" in call.body or "parts" not in call.body:
-        add_replicas(call, are_read)
+        _check_files(call, are_read)
         known = list(call.rights.rows(dids_in(call.body["files"]), _DID.name))
     (dataset,) = dids_in([call.body.get("dataset")])
     if call.body.get("create"):
