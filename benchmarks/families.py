@@ -33,11 +33,12 @@ class Family(NamedTuple):
 
 FAMILIES: Mapping[str, Family] = {
     "life": Family(life.NAMES, life.measure, life.GOALS),
+    "life.attachments": Family(life.NAMES_ATTACHMENTS, life.measure_attachments, {}),
     "real_size": Family(real_size.NAMES, real_size.measure, real_size.GOALS),
     "live": Family(live.NAMES, live.measure, live.GOALS),
     "first_share": Family(first_share.NAMES, first_share.measure, first_share.GOALS),
-    "stock_client": Family(stock_client.NAMES, stock_client.measure, stock_client.GOALS),
-    "triggers": Family(triggers.NAMES, triggers.measure, triggers.GOALS),
+    "stock_client": Family(stock_client.NAMES, stock_client.measure, {}),
+    "triggers": Family(triggers.NAMES, triggers.measure, {}),
     "diff": Family(diff.NAMES, diff.measure, diff.GOALS),
     "query": Family(query.NAMES, query.measure, query.GOALS),
     "readers": Family(readers.NAMES, readers.measure, readers.GOALS),

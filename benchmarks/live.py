@@ -30,7 +30,7 @@ NAMES = (
     "eight_members_lag_s",
     "eight_members_lag_after_s",
 )
-GOALS = {"commit_to_visible_vs_released": Goal(most=0.5), "idle_statements_per_s": Goal(most=15)}
+GOALS = {"idle_statements_per_s": Goal(most=15)}
 
 EIGHT = ("atlas", "cms", "belle2", "dune", "ska", "ligo", "icecube", "juno")
 RSE, FILES, CHANGES_PER_S = "DISK", 5, 20

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 
 from benchmarks.life.lab import Lab, write
 from benchmarks.life.nodes import Node, exchange
-from benchmarks.life.workloads import SINGLE, WORKLOADS, Writer
+from benchmarks.life.workloads import ATTACHMENTS, SINGLE, WORKLOADS, Writer
 
 CHANGESETS = 20
 
@@ -24,7 +24,12 @@ def main() -> None:
     parser.add_argument("--files", type=int, default=5000, help="of the release")
     options, writer = parser.parse_args(), Writer()
     warm_up = writer.warm_up()
-    changes = list(writer.single(CHANGESETS) if options.workload in SINGLE else writer.bulk(options.files))
+    if options.workload in SINGLE:
+        changes = list(writer.single(CHANGESETS))
+    elif options.workload in ATTACHMENTS:
+        changes = list(writer.attachments(options.files))
+    else:
+        changes = list(writer.bulk(options.files))
     with ExitStack() as stack:
         lab = Lab(stack, writer.used, warm_up)
         for change in changes:

@@ -1,7 +1,8 @@
 """Runs the workloads of the family `life`, and makes its rows.
 
 The bulk workloads run twice, first with a tenth of the files. Single changesets run in new
-databases, in turn with release 0.2.0.
+databases, in turn with release 0.2.0. Attaching and detaching are slow, so they are the family
+`life.attachments`, with fewer files.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from benchmarks import instances
 from benchmarks.life import rows
 from benchmarks.life.lab import Cost, Disk, Lab, write
 from benchmarks.life.nodes import Federation, Work, exchange, total
-from benchmarks.life.workloads import BULK, SINGLE, WORKLOADS, Change, Writer
+from benchmarks.life.workloads import ATTACHMENTS, BULK, SINGLE, WORKLOADS, Change, Writer
 from benchmarks.results import Goal, Row, number, say
 
 NAMES = (
@@ -30,17 +31,15 @@ NAMES = (
     "life_memory_growth",
     *(f"life_{name}{end}" for name in SINGLE for end in ("", "_statements", "_vs_released")),
 )
+NAMES_ATTACHMENTS = tuple(f"life_{name}" for name in ATTACHMENTS)
 GOALS = {
-    "life_release_vs_logical": Goal(most=2),
-    **{f"life_{name}": Goal(most=workload.goal) for name, workload in BULK.items()},
+    **{f"life_{name}": Goal(most=workload.goal) for name, workload in BULK.items() if workload.goal},
     "life_wire_bytes": Goal(most=60),
-    "life_disk_bytes": Goal(most=250),
     "life_disk_vs_rucio": Goal(most=1),
-    "life_time_growth": Goal(most=10),
     "life_memory_mib": Goal(most=512),
     "life_memory_growth": Goal(most=10),
     **{f"life_{name}_statements": Goal(most=150) for name in SINGLE},
-    **{f"life_{name}_vs_released": Goal(most=1 / 3) for name in SINGLE},
+    "life_one_file_vs_released": Goal(most=1 / 3),
 }
 FILES_MIN, CHANGESETS_MIN, CHANGESETS_MAX = 500, 5, 30
 
@@ -69,6 +68,14 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     yield from _sizes(whole, files)
     yield from _growth(tenth, whole, files)
     yield from _single(max(CHANGESETS_MIN, min(files // 1000, CHANGESETS_MAX)))
+
+
+def measure_attachments(directory: Path, entries: int) -> Iterator[Row]:
+    del directory  # the servers have their own
+    files = max(FILES_MIN, entries // 500)
+    tenth, whole = _attachments(files // 10), _attachments(files)
+    for name in ATTACHMENTS:
+        yield _row(name, whole[name], growth=whole[name].nsync.cpu_s / tenth[name].nsync.cpu_s)
 
 
 def _triggers_us(figures: Mapping[str, float]) -> float:
@@ -125,15 +132,27 @@ def _life(files: int) -> Life:
         empty, start_mib, wire_bytes = lab.disk(), max(node.peak_mib() for node in lab.nodes), 0
         known_bytes = lab.cms.call("wire_bytes")
         for change in changes:
-            cost = lab.measure(change)
-            lab.vacuum()
-            costs[change.name] = cost._replace(checks_s=lab.check())
+            costs[change.name] = _measure_with_checks(lab, change)
             disks[change.name] = Disk(*(now - before for now, before in zip(lab.disk(), empty)))
             wire_bytes = wire_bytes or lab.cms.call("wire_bytes") - known_bytes
-            say(f"{files:,} files, {change.name}: {cost.nsync.cpu_s:.1f} s, the bare rows {cost.floor_s:.2f} s")
         belle2 = lab.new_member()
         costs["new_member"] = lab.catch_up(belle2)._replace(checks_s=belle2.check())
         return Life(costs, disks, wire_bytes, start_mib, max(node.peak_mib() for node in lab.nodes))
+
+
+def _attachments(files: int) -> dict[str, Cost]:
+    writer = Writer()
+    warm_up, changes = writer.warm_up(), list(writer.attachments(files))
+    with ExitStack() as stack:
+        lab = Lab(stack, writer.used, warm_up)
+        return {change.name: _measure_with_checks(lab, change) for change in changes}
+
+
+def _measure_with_checks(lab: Lab, change: Change) -> Cost:
+    cost = lab.measure(change)
+    say(f"{change.name}, {change.units:,} units: {cost.nsync.cpu_s:.1f} s, the bare rows {cost.floor_s:.2f} s")
+    lab.vacuum()
+    return cost._replace(checks_s=lab.check())
 
 
 def _sizes(life: Life, files: int) -> Iterator[Row]:

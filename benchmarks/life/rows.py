@@ -24,15 +24,18 @@ CREATE FUNCTION bench_replicas(sc text, rse_name text, lo int, hi int) RETURNS v
   SELECT (SELECT id FROM rses WHERE rse = rse_name), sc, name, bytes, adler32, 'A', 0, now(), now()
   FROM bench_files WHERE i >= lo AND i < hi;
 END $$;
+CREATE FUNCTION bench_attach(sc text, ds text, lo int, hi int) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+  INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, bytes, adler32, guid, events,
+                        rule_evaluation, created_at, updated_at)
+  SELECT sc, ds, sc, name, 'D', 'F', bytes, adler32, guid, events, true, now(), now()
+  FROM bench_files WHERE i >= lo AND i < hi;
+END $$;
 CREATE FUNCTION bench_files(sc text, ds text, rse_name text, lo int, hi int) RETURNS void LANGUAGE plpgsql AS $$ BEGIN
   INSERT INTO dids (scope, name, account, did_type, monotonic, hidden, obsolete, availability, suppressed, bytes,
                     adler32, guid, events, transient, purge_replicas, created_at, updated_at)
   SELECT sc, name, 'root', 'F', false, false, false, 'A', false, bytes, adler32, guid, events, false, true, now(), now()
   FROM bench_files WHERE i >= lo AND i < hi;
-  INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, bytes, adler32, guid, events,
-                        rule_evaluation, created_at, updated_at)
-  SELECT sc, ds, sc, name, 'D', 'F', bytes, adler32, guid, events, true, now(), now()
-  FROM bench_files WHERE i >= lo AND i < hi;
+  PERFORM bench_attach(sc, ds, lo, hi);
   PERFORM bench_replicas(sc, rse_name, lo, hi);
 END $$;
 CREATE FUNCTION bench_dataset(sc text, ds text, rse_name text, lo int, hi int, closed bool, public bool) RETURNS void
@@ -97,6 +100,17 @@ def files(scope: str, name: str, rse: str, numbers: range) -> str:
 def replicas(scope: str, rse: str, numbers: range) -> str:
     """Returns the statement that gives known files one more replica."""
     return f"SELECT bench_replicas('{scope}', '{rse}', {numbers.start}, {numbers.stop})"
+
+
+def attach(scope: str, name: str, numbers: range) -> str:
+    """Returns the statement that attaches known files to the open dataset `name`."""
+    return f"SELECT bench_attach('{scope}', '{name}', {numbers.start}, {numbers.stop})"
+
+
+def detach(scope: str, name: str, numbers: range) -> str:
+    """Returns the statement that detaches files from the open dataset `name`."""
+    files = f"child_scope = '{scope}' AND child_name BETWEEN '{file_name(numbers[0])}' AND '{file_name(numbers[-1])}'"
+    return f"DELETE FROM contents WHERE scope = '{scope}' AND name = '{name}' AND {files}"
 
 
 def digest(connection: Connection) -> tuple[Any, ...]:

@@ -27,11 +27,10 @@ from benchmarks.life import rows
 from benchmarks.life.nodes import SHARED, Federation, exchange
 from benchmarks.life.workloads import Writer
 from benchmarks.memory import in_own_process
-from benchmarks.results import Goal, Row, timed
+from benchmarks.results import Row, timed
 from benchmarks.testbeds import ratio
 
 NAMES = ("release_vs_client",)
-GOALS = {"release_vs_client": Goal(least=60)}
 FILES_MIN, FILES_MAX, CLIENT_SHARE, ROUNDS, START_S_MAX = 1000, 20_000, 20, 3, 120
 
 

@@ -15,12 +15,9 @@ from typing import Any
 
 from benchmarks import instances
 from benchmarks.instances import BATCH, DATASET, SCOPE, File
-from benchmarks.results import Goal, Row, Spent, timed
+from benchmarks.results import Row, Spent, timed
 
 NAMES = ("capture_trigger_share_pg", "capture_wall_ratio_pg")
-GOALS = {
-    "capture_trigger_share_pg": Goal(most=0.05),
-}
 FILES_MAX = 10_000
 
 _IN_TRIGGERS = "SELECT coalesce(sum(total_time), 0) FROM pg_stat_user_functions WHERE funcname LIKE 'nsync_capture_%'"

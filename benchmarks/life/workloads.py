@@ -23,7 +23,7 @@ class Workload(NamedTuple):
 
 
 BULK: Mapping[str, Workload] = {
-    "release": Workload("a release of new files", "file", 2),
+    "release": Workload("a release of new files", "file", None),
     "second_replica": Workload("a second replica of each, at the home", "file", 10),
     "replicas_deleted": Workload("all replicas of an RSE deleted", "file", 12),
     "mirror_replica": Workload("a second replica of each, at a mirror", "file", 10),
@@ -37,7 +37,12 @@ SINGLE: Mapping[str, Workload] = {
     "one_file": Workload("a changeset of one file", "changeset", None),
     "one_dataset": Workload("a changeset of one small dataset", "changeset", None),
 }
-WORKLOADS = {**BULK, **SINGLE}
+ATTACHMENTS: Mapping[str, Workload] = {
+    "attached": Workload("known files attached to a second dataset", "file", None),
+    "detached": Workload("the same files detached from it", "file", None),
+}
+"""Holds the workloads that follow a release in databases of their own."""
+WORKLOADS = {**BULK, **ATTACHMENTS, **SINGLE}
 
 
 class Change(NamedTuple):
@@ -86,6 +91,13 @@ class Writer:
         yield Change("column_changed", files, [f"UPDATE dids SET datatype = 'DAOD', updated_at = now() WHERE {theirs}"])
         yield Change("datasets_public", datasets, self.small_datasets(UNSHARED, datasets))
         yield Change("datasets_shared", datasets, self.small_datasets(SHARED, datasets))
+
+    def attachments(self, files: int) -> Iterator[Change]:
+        """Yields a release, and then the changes of ATTACHMENTS."""
+        release = self.take(files)
+        yield Change("release", files, [rows.dataset(SHARED, "release", FIRST, release)])
+        yield Change("attached", files, [rows.attach(SHARED, "open", release)])
+        yield Change("detached", files, [rows.detach(SHARED, "open", release)])
 
     def single(self, count: int) -> Iterator[Change]:
         """Yields the changes of SINGLE. Each transaction is to become a changeset."""

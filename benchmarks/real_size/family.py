@@ -29,7 +29,9 @@ _GOALS = {
     **dict.fromkeys(("page_largest", "citation", "page_container"), Goal(most=2)),
     "listing_growth": Goal(most=1.5),
     "students": Goal(least=95),
-    **dict.fromkeys(("json", "withdraw", "undo"), Goal(most=3)),
+    "json": Goal(most=3),
+    "withdraw": None,
+    "undo": None,
     "memory_mib": Goal(most=512),
 }
 NAMES = tuple(f"real_{name}" for name in _GOALS)

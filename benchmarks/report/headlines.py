@@ -33,7 +33,7 @@ def table(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> list[str]:
     return [first, "|---" * len(heads) + "|", *others]
 
 
-def _by_name(results: Results) -> dict[str, Row]:
+def by_name(results: Results) -> dict[str, Row]:
     return {row.name: row for result in results.values() for row in result.rows}
 
 
@@ -47,7 +47,7 @@ def _about(*values: float) -> str:
 
 
 def readme(results: Results) -> Iterator[str]:
-    rows = _by_name(results)
+    rows = by_name(results)
     texts = _life(rows) if "life" in results else [f"The speed from Rucio to Rucio is {NOT_MEASURED}."]
     if "live" in results:
         texts.append(
@@ -60,19 +60,25 @@ def readme(results: Results) -> Iterator[str]:
 
 
 def _life(rows: Mapping[str, Row]) -> list[str]:
-    worst = max(
-        times_logical(rows[f"life_{name}"].figures) for name in (*CHANGES, "datasets_public", "datasets_shared")
-    )
+    others = [times_logical(rows[f"life_{name}"].figures) for name in (*CHANGES, "datasets_public", "datasets_shared")]
     release = rows["life_release"].figures
     return [
         f"**New files:** sharing a large release takes {_about(times_logical(release))} times the CPU of PostgreSQL's logical"
         " replication, which signs and merges nothing. This includes the triggers, both nodes and their databases,"
         " comparing the result and counting copies, but not HTTP, TLS or compression.",
-        f"**Other bulk changes**, such as new replicas or many small datasets, take up to {_about(worst)} times its CPU,"
-        " measured in the same way. Single small changes cost far more per file.",
+        f"**Other bulk changes:** adding or deleting replicas, changing a column and publishing many small datasets take"
+        f" {_about(*others)} times its CPU, measured in the same way.{_attachments(rows)} Single small changes cost far"
+        " more per file.",
         f"**Disk:** a new file takes {_about(release['nsync_bytes'] + release['rucio_bytes'])} bytes at every member,"
         " including Rucio's own rows and all indexes.",
     ]
+
+
+def _attachments(rows: Mapping[str, Row]) -> str:
+    if "life_attached" not in rows:
+        return ""
+    attached, detached = (_about(times_logical(rows[name].figures)) for name in ("life_attached", "life_detached"))
+    return f" Attaching known files to a second dataset takes {attached} times, and detaching them {detached} times."
 
 
 # ---- capacity
@@ -82,7 +88,7 @@ def portal(results: Results) -> Iterator[str]:
     if "real_size" not in results:
         yield f"This is {NOT_MEASURED}."
         return
-    rows = _by_name(results)
+    rows = by_name(results)
     load, sizes = rows["real_load_minutes"], rows["real_disk_bytes"].figures
     largest_ms = rows["real_unit_ms"].value * rows["real_replica_largest"].value
     lines = [
@@ -99,7 +105,7 @@ def disk(results: Results) -> Iterator[str]:
     if "life" not in results:
         yield f"The size of the tables is {NOT_MEASURED}."
         return
-    lines, rows = [], _by_name(results)
+    lines, rows = [], by_name(results)
     for at, name in enumerate(("release", *CHANGES)):
         sizes = (
             f"{_about(rows[f'life_{name}'].figures[f'{whose}_bytes'] * FILES / 1e9)} GB" for whose in ("nsync", "rucio")
@@ -116,7 +122,7 @@ def disk(results: Results) -> Iterator[str]:
 
 
 def memory(results: Results) -> Iterator[str]:
-    rows = _by_name(results)
+    rows = by_name(results)
     if "life" not in results:
         yield f"The memory for large changesets is {NOT_MEASURED}."
         return
@@ -127,7 +133,7 @@ def memory(results: Results) -> Iterator[str]:
 
 
 def time(results: Results) -> Iterator[str]:
-    rows = _by_name(results)
+    rows = by_name(results)
 
     def by_rate(name: str, rows_a_file: int = 1) -> str:
         return _duration(FILES * rows_a_file / rows[name].value if name in rows else None)
@@ -167,6 +173,6 @@ def _duration(seconds: Optional[float]) -> str:
 
 
 def network(results: Results) -> Iterator[str]:
-    wire = _by_name(results).get("life_wire_bytes")
+    wire = by_name(results).get("life_wire_bytes")
     size = f"about {_about(wire.value * FILES / 1e6)} MB" if wire else NOT_MEASURED
     yield f"The traffic between two nodes for ten million new files is {size}."

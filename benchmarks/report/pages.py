@@ -39,8 +39,8 @@ def write(root: Path) -> None:
 
 
 def _workload_rows(results: Results) -> dict[str, Row]:
-    rows = {row.name: row for row in results["life"].rows}
-    return {name: rows[f"life_{name}"] for name in WORKLOADS}
+    rows = headlines.by_name(results)
+    return {name: rows[f"life_{name}"] for name in WORKLOADS if f"life_{name}" in rows}
 
 
 def _line(name: str, row: Row) -> picture.Line:

@@ -95,6 +95,7 @@ def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Chec
     assert "| one column of each file changed | **5.71** | 7 | 1 | 1 |" in checkout.text()
     assert "not yet measured" not in checkout.text() + checkout.text("README.md")
     assert "a large release takes 5.7 times the CPU" in checkout.text("README.md")
+    assert "a second dataset takes 5.7 times, and detaching them 5.7 times" in checkout.text("README.md")
     assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
     labels = set(ElementTree.parse(checkout.root / pages.PICTURE).getroot().itertext())
     assert {workload.title for workload in WORKLOADS.values()} <= labels
@@ -116,7 +117,7 @@ def test_families_of_different_commits_each_name_their_own(checkout: Checkout) -
     before = checkout.code
     checkout.change_code()
     checkout.run("--record", "query")
-    assert f"`life` at {before}, `query` at {checkout.code}." in checkout.text()
+    assert f"`life` at {before}, `life.attachments` at {before}, `query` at {checkout.code}." in checkout.text()
     assert "one run" not in checkout.text()
 
 
