@@ -103,18 +103,19 @@ def _is_listed(row: Row) -> bool:
 
 
 def _run(results: Results) -> Iterator[str]:
-    """Names the one run of all results, or else the commit of each family."""
-    runs, machines = {one.run for one in results.values()}, sorted({one.run.machine for one in results.values()})
-    if len(runs) == 1:
-        (run,), loads = runs, [one.load for one in results.values() if one.load is not None]
-        load = f" The load was at most {max(loads)} when a family began." if loads else ""
-        yield from fill(f"All figures are from one run of commit {run.commit}, on {run.machine}.{load}")
-        return
-    for at, machine in enumerate(machines):
-        there = [name for name in FAMILIES if name in results and results[name].run.machine == machine]
-        named = ", ".join(f"`{name}` at {results[name].run.commit}" for name in there)
-        opening = "" if at else "The figures are from several runs, and each describes nsync at its own commit. "
-        yield from fill(f"{opening}On {machine}: {named}.")
+    """Names each run with its families, the smallest first."""
+    runs: dict[recorded.Run, list[str]] = {}
+    for family in FAMILIES:
+        if family in results:
+            runs.setdefault(results[family].run, []).append(family)
+    for run, families in sorted(runs.items(), key=lambda item: len(item[1])):
+        if len(runs) == 1:
+            subject = "All figures"
+        else:
+            subject = f"The figures of {', '.join(f'`{family}`' for family in families)}"
+        loads = [load for family in families if (load := results[family].load) is not None]
+        busy = f" The load was at most {max(loads)} when a family began." if loads else ""
+        yield from fill(f"{subject} are from one run of commit {run.commit}, on {run.machine}.{busy}", "- ")
 
 
 _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {

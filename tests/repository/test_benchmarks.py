@@ -117,8 +117,9 @@ def test_families_of_different_commits_each_name_their_own(checkout: Checkout) -
     before = checkout.code
     checkout.change_code()
     checkout.run("--record", "query")
-    assert f"`life` at {before}, `life.attachments` at {before}, `query` at {checkout.code}." in checkout.text()
-    assert "one run" not in checkout.text()
+    assert f"`life`, `life.attachments` are from one run of commit {before}" in checkout.text()
+    assert f"`query` are from one run of commit {checkout.code}" in checkout.text()
+    assert "All figures" not in checkout.text()
 
 
 def test_code_that_no_commit_names_is_not_recorded(checkout: Checkout, capsys: pytest.CaptureFixture[str]) -> None:
