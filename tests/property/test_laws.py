@@ -61,7 +61,7 @@ class Logs:
         """Returns any stamp if an op of `by` has seen `dot`; otherwise None."""
         return next((Stamp(0, 0) for own in self.seen if own.author == by.author and self.saw(own, dot)), None)
 
-    def grants_of(self, by: Instance) -> Sequence[RecordedGrant]:
+    def grants_of(self, by: Instance, scope: Optional[str] = None) -> Sequence[RecordedGrant]:
         return ()
 
 

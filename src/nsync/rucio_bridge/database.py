@@ -62,7 +62,7 @@ class RucioTransaction(Transaction):
         """Tells whether this instance may state more than its replicas in a scope."""
         if scope is None:
             return False
-        return self.charter.is_home(self.me, scope) or scope in self.catalogue.rulings.granted_scopes(self.me)
+        return self.charter.is_home(self.me, scope) or scope in self.catalogue.rulings.granted_scopes(self.me, scope)
 
     def shared_records(self, dids: Collection[Did]) -> dict[Did, int]:
         """Returns the shared record ids of `dids` while this Rucio cannot tell its own (R7.11)."""

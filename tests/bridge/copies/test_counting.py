@@ -13,7 +13,7 @@ from rucio.db.sqla.constants import BadFilesStatus, DIDType, OpenDataDIDState, R
 
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did, Rse
-from nsync.core.namespace.ops import Assert, Retract
+from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant
 from nsync.node import follow_up
 from nsync.preservation.copies import count
 from nsync.preservation.copies import tables as copies
@@ -21,6 +21,7 @@ from nsync.preservation.copies.tables import CopyCount, DamageReport
 from tests.support.bridge import storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, revoke, sign, state
 from tests.support.bridge.curating import PUBLIC, key, settle_and_compare
+from tests.support.call_counts import calls
 from tests.support.databases.instances import REFUSALS, ROOT, settle
 
 SUSPENDED = OpenDataDIDState.SUSPENDED
@@ -61,6 +62,25 @@ def mirrored(instances):
     storage.copy(cms, FILES, "DISK")
     assert agreed(instances).copies == 2
     return atlas, cms
+
+
+def test_grants_in_other_scopes_cost_a_mirrors_replica_and_its_count_nothing(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset("atlas", "d", files=5)
+    grant(atlas, cms)
+
+    def copy(name):
+        storage.copy(cms, [name], "DISK")
+        settle_and_compare([atlas, cms])
+
+    copy("d.f0")
+    beside_one = calls(lambda: copy("d.f1"))
+    others = [encode_grant(Grant("cms", f"atlas.other{number}", "", ("replica",), None)) for number in range(2000)]
+    atlas.bridge.publish_ops(others, atlas.now_ms)
+    settle_and_compare([atlas, cms])
+    copy("d.f2")
+    assert calls(lambda: copy("d.f3")) < beside_one + 2000, "less than one call for each grant"
+    assert files_of(agreed([atlas, cms])) == {"atlas": 5, "cms": 4}
 
 
 def test_a_copy_is_an_organisation_with_every_file_on_any_of_its_open_rses(either):

@@ -3,13 +3,13 @@ measure time."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
 from sqlalchemy import Connection, Engine, insert, select
 
+from nsync import Namespace, SigningKey, file, grant, replica, rse, trial_charter
 from nsync.core.log.branches import BRANCHES_MAX, LogPosition
 from nsync.core.log.heads import RefusalCode
 from nsync.core.log.segment import EMPTY, Dep, Segment, Tip, build_changeset, decode_header
@@ -20,29 +20,15 @@ from nsync.store import schema
 from nsync.store.catalogue.index import NODES_BYTES_MAX, NameHashes
 from nsync.store.logs.append import WAITING_SEGMENTS_MAX
 from nsync.store.logs.branches import Branches
+from nsync.store.logs.grants import forget as forget_grants
 from nsync.store.logs.op_reader import OPS_BYTES_MAX
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
+from tests.support.call_counts import calls
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 from tests.support.stores.database import apply_all, disposed, memory_engine, receive
 
 NOW_MS = 1_700_000_000_000
-
-
-def calls(job: Callable[[], Any]) -> int:
-    """Counts the functions that `job` calls, including built-in ones."""
-    count = 0
-
-    def counted(frame: object, event: str, arg: object) -> None:
-        nonlocal count
-        count += event in ("call", "c_call")
-
-    sys.setprofile(counted)
-    try:
-        job()
-    finally:
-        sys.setprofile(None)
-    return count
 
 
 def steps(connection: Connection, job: Callable[[], Any]) -> int:
@@ -100,8 +86,7 @@ def take(engine: Engine, segments: Sequence[Segment]) -> None:
 
 def granting(name: str, count: int) -> list[Segment]:
     """Returns changesets with `count` grants and a revocation of each."""
-    grant = encode_grant(Grant("belle2", name, "", ("meta",), None))
-    grants = changeset(name, [grant] * count)
+    grants = changeset(name, [encode_grant(Grant("belle2", name, "", ("meta",), None))] * count)
     return grants + changeset(
         name, [encode_revoke(Revoke(grants[0].hash, seq)) for seq in range(1, count + 1)], end(grants[-1])
     )
@@ -113,6 +98,7 @@ def cost_of_grants(count: int, home: str) -> int:
     with disposed(memory_engine()) as engine:
         take(engine, [*granting("cms", count), *granting("atlas", 3)])
         with engine.connect() as connection:
+            forget_grants(connection)
             branches = Branches(connection, CHARTER)
             assert len(branches.by_id) == 2
             return calls(lambda: branches.grants_of(CHARTER.by_name(home)))
@@ -123,10 +109,34 @@ def test_grants_of_one_home_slow_its_own_scopes_only() -> None:
     assert cost_of_grants(200, "cms") <= 11 * cost_of_grants(20, "cms"), "each revocation is looked at once"
 
 
+def test_a_replica_costs_the_same_beside_any_number_of_grants_in_other_scopes() -> None:
+    keys = {name: SigningKey.generate() for name in ("atlas", "cms")}
+    with (
+        Namespace.open("sqlite://", trial_charter(keys), keys["atlas"]) as home,
+        Namespace.open("sqlite://", trial_charter(keys), keys["cms"]) as mirror,
+    ):
+        home.publish([file(f"atlas.open:{name}", size=1, adler32="00000001") for name in "abcd"])
+        home.publish(grant("cms", "atlas.open", "replica"))
+        mirror.pull(home)
+        mirror.publish(rse("DISK", "https://data.example.org/"))
+
+        def copy(name: str) -> None:
+            mirror.publish(replica(f"atlas.open:{name}", "DISK", name))
+            home.pull(mirror)
+
+        copy("a")
+        beside_one = calls(lambda: copy("b"))
+        home.publish([grant("cms", f"atlas.other{number}", "replica") for number in range(2000)])
+        mirror.pull(home)
+        copy("c")
+        assert calls(lambda: copy("d")) < beside_one + 1000, "less than one call for each grant"
+        assert len(list(home.replicas("atlas.open:d"))) == 1
+
+
 def test_who_revokes_what_another_has_granted_says_nothing() -> None:
     with disposed(memory_engine()) as engine:
-        (grant,) = changeset("atlas", [encode_grant(Grant("belle2", "atlas", "", VERBS, None))])
-        take(engine, [grant, *changeset("cms", [encode_revoke(Revoke(grant.hash, 1))])])
+        (granted,) = changeset("atlas", [encode_grant(Grant("belle2", "atlas", "", VERBS, None))])
+        take(engine, [granted, *changeset("cms", [encode_revoke(Revoke(granted.hash, 1))])])
         with engine.connect() as connection:
             (given,) = Branches(connection, CHARTER).grants_of(CHARTER.by_name("atlas"))
     assert given.revocations == ()

@@ -76,8 +76,8 @@ class LogView(Past, Protocol):
         organisation's statement, in their past; None if there is none yet."""
         ...
 
-    def grants_of(self, by: Organisation) -> Sequence[RecordedGrant]:
-        """Returns the grants in the logs of `by`."""
+    def grants_of(self, by: Organisation, scope: Optional[str] = None) -> Sequence[RecordedGrant]:
+        """Returns the grants in the logs of `by`; only those in `scope`, if it is given."""
         ...
 
 
@@ -163,7 +163,7 @@ class Rulings:
         """Decides the same by the grants of `home` alone. So it holds also for the users of
         `instance`, who work at `home` and are not its own (R9.2)."""
         refused = f"{home.name} has not granted {instance.name} the verb {verb} there"
-        for given in self.past.grants_of(home):
+        for given in self.past.grants_of(home, scope):
             if _covers(given.grant, instance, scope, name, (verb,)):
                 if given.has_ended(now_ms):  # its home revokes it then, too
                     refused = f"the grant {given.name} of {home.name} has ended"
@@ -186,20 +186,20 @@ class Rulings:
             self.may(instance, scope, name_for_prefix(key), verb).effective for verb in verbs_for(key, retract, value)
         )
 
-    def granted_scopes(self, instance: Instance) -> set[str]:
+    def granted_scopes(self, instance: Instance, scope: Optional[str] = None) -> set[str]:
         """Returns the scopes of other organisations in which `instance` may state more than its
-        replicas."""
-        in_force = (given.grant for given in self.grants_to(instance) if not given.revocations)
+        replicas. If `scope` is given, no other is examined."""
+        in_force = (given.grant for given in self.grants_to(instance, scope) if not given.revocations)
         return {grant.scope for grant in in_force if not WRITING_VERBS.isdisjoint(grant.verbs)}
 
-    def grants_to(self, instance: Instance) -> Iterator[RecordedGrant]:
+    def grants_to(self, instance: Instance, scope: Optional[str] = None) -> Iterator[RecordedGrant]:
         """Yields what other organisations have granted `instance` in their scopes, revoked grants
-        included."""
+        included; only those in `scope`, if it is given."""
         return (
             given
             for home in self.charter.organisations
             if home.name != instance.organisation
-            for given in self.past.grants_of(home)
+            for given in self.past.grants_of(home, scope)
             if given.grant.to == instance.name and self.charter.home(given.grant.scope) == home
         )
 
@@ -214,7 +214,7 @@ class Rulings:
     def _can_write_in(self, instance: Instance, scope: str) -> bool:
         if (instance.name, scope) not in self._writers:
             home = self.charter.home(scope)
-            grants = (given.grant for given in self.past.grants_of(home)) if home is not None else ()
+            grants = (given.grant for given in self.past.grants_of(home, scope)) if home is not None else ()
             granted = any((grant.to, grant.scope) == (instance.name, scope) for grant in grants)
             self._writers[instance.name, scope] = granted or self.charter.is_home(instance, scope)
         return self._writers[instance.name, scope]
@@ -281,7 +281,7 @@ class Rulings:
         """Yields the grants of `home` that cover the statement, revoked ones included."""
         return (
             given
-            for given in self.past.grants_of(home)
+            for given in self.past.grants_of(home, scope)
             if _covers(given.grant, instance, scope, name_for_prefix(key), verbs)
         )
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from functools import lru_cache
 from hashlib import blake2b
 from itertools import groupby
 from operator import itemgetter
@@ -27,6 +28,7 @@ from nsync.rucio_bridge.sums.table import holders_at
 from nsync.rucio_bridge.tables import opendata
 from nsync.store import comparisons, due, schema
 from nsync.store.due import DueRow
+from nsync.store.logs.grants import HomeGrants
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 
@@ -124,11 +126,18 @@ def _basis(tx: RucioTransaction, counting: Counting) -> bytes:
     """Returns a digest for each member, and for each RSE with the grants of its instance."""
     members = [_digest(member.name, member.organisation, member.is_closed) for member in tx.charter.instances]
     members += [_digest(home.name, sorted(home.scopes)) for home in tx.charter.organisations]
-    grants = {name: _digest(*its) for name, its in groupby(replica_grants(tx.catalogue), itemgetter(0))}
+    grants = _grant_digests(tuple(tx.branches.home_grants(home) for home in tx.charter.organisations))
     rses = {
         rse_id: _digest(place, grants.get(place.rse.instance)) for rse_id, place in counting.definition.rses.items()
     }
     return json.dumps([sorted(members), rses], sort_keys=True).encode()
+
+
+@lru_cache(maxsize=4)  # each round asks, and grants seldom change; a process has few databases
+def _grant_digests(homes: tuple[HomeGrants, ...]) -> Mapping[str, str]:
+    """Returns a digest of the grants of `replica` that each instance has."""
+    granted = sorted((grant.to, grant.scope, grant.prefix) for grant in replica_grants(homes))
+    return {instance: _digest(*its) for instance, its in groupby(granted, itemgetter(0))}
 
 
 def _change_basis(tx: RucioTransaction, basis: bytes) -> None:

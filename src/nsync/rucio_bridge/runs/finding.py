@@ -197,9 +197,7 @@ class RunFinder:
         """Returns the files about whose replicas this instance may not state that. Rights differ
         only between Asserts and Retracts, and by the prefixes of grants."""
         rulings, me = self._tx.catalogue.rulings, self._tx.me
-        prefixes = sorted(
-            {grant.grant.prefix for grant in rulings.grants_to(me) if grant.grant.scope == topic.scope} - {""}
-        )
+        prefixes = sorted({grant.grant.prefix for grant in rulings.grants_to(me, topic.scope)} - {""})
         kinds = {name: (path is None, *map(name.startswith, prefixes)) for name, path in paths.items()}
         samples = dict(zip(kinds.values(), kinds))
         keys = zip(samples.items(), map(key_of, topic.keys(list(samples.values()))))

@@ -5,8 +5,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from functools import cached_property
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import NamedTuple, Optional, Protocol
 
@@ -14,6 +13,7 @@ from sqlalchemy import select
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums import table
@@ -22,7 +22,7 @@ from nsync.rucio_bridge.sums.table import SummedRange
 from nsync.rucio_bridge.sums.values import Digest, FileSum, RangeSums, Spread, joined
 from nsync.rucio_bridge.tables.lookup import Names, names_of
 from nsync.store import schema
-from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.logs.grants import HomeGrants
 from nsync.store.sql.bound_rows import among_dids
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
@@ -75,6 +75,7 @@ class Sums:
         self._changed = changed
         self._ends_s = time.monotonic() + read_s_max
         self._ranges: dict[Did, list[SummedRange]] = {}
+        self._prefixes_by_scope: dict[str, list[str]] = {}
 
     def of(self, holders: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
         """Returns the sums of holders, which are given with their types. With `way`, each has that
@@ -184,7 +185,7 @@ class Sums:
         for child in children:
             if child.did_type == fields.FILE:
                 spread = child.spread
-                for prefix in self._prefixes.get(spread.scope, ()):
+                for prefix in self._prefixes(spread.scope):
                     if child.did.name.startswith(prefix):
                         spread = spread._replace(prefix=prefix)
                 groups.setdefault(spread, []).append(child)
@@ -193,18 +194,17 @@ class Sums:
             for spread, files in groups.items()
         }
 
-    @cached_property
-    def _prefixes(self) -> dict[str, list[str]]:
-        """Returns the prefixes of grants by their scope, each before those that begin with it."""
-        found: dict[str, set[str]] = {}
-        for _, scope, prefix in replica_grants(self.tx.catalogue):
-            if prefix:
-                found.setdefault(scope, set()).add(prefix)
-        return {scope: sorted(prefixes) for scope, prefixes in found.items()}
+    def _prefixes(self, scope: str) -> list[str]:
+        """Returns the prefixes of the grants in `scope`, each before those that begin with it."""
+        if scope not in self._prefixes_by_scope:
+            homes = [self.tx.branches.home_grants(home) for home in self.tx.charter.organisations]
+            prefixes = {grant.prefix for grant in replica_grants(homes, scope) if grant.prefix}
+            self._prefixes_by_scope[scope] = sorted(prefixes)
+        return self._prefixes_by_scope[scope]
 
     def _prefixes_for(self, spreads: Collection[Spread]) -> tuple[tuple[str, str], ...]:
         scopes = sorted({spread.scope for spread in spreads})
-        return tuple((scope, prefix) for scope in scopes for prefix in self._prefixes.get(scope, ()))
+        return tuple((scope, prefix) for scope in scopes for prefix in self._prefixes(scope))
 
 
 def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
@@ -247,12 +247,9 @@ def shared_types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
     return found
 
 
-def replica_grants(catalogue: Catalogue) -> list[tuple[str, str, str]]:
-    """Returns the instance, scope and prefix of each grant of `replica` that is not revoked."""
-    found = []
-    for home in catalogue.charter.organisations:
-        for recorded in catalogue.branches.grants_of(home):
-            grant = recorded.grant
-            if "replica" in grant.verbs and not recorded.revocations:
-                found.append((grant.to, grant.scope, grant.prefix))
-    return sorted(found)
+def replica_grants(homes: Iterable[HomeGrants], scope: Optional[str] = None) -> Iterator[Grant]:
+    """Yields each grant of `replica` that is not revoked; only those in `scope`, if it is given."""
+    for home in homes:
+        for recorded in home.in_scope(scope):
+            if "replica" in recorded.grant.verbs and not recorded.revocations:
+                yield recorded.grant

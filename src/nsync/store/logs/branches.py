@@ -5,8 +5,8 @@ this database. Every numbering gives the same answers. A question about a past t
 lookup in `nsync_step`.
 
 There are few branches, so all are read at once. An author can write any number of grants and
-revocations. So those of one organisation are read only when one of its scopes is asked about, and
-it can slow down nothing else.
+revocations. So those of one organisation are read only when they are asked for and have changed
+(`grants`).
 """
 
 from __future__ import annotations
@@ -23,15 +23,16 @@ from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.log import branches as trees
 from nsync.core.log.branches import OPEN, LogPosition, path_to
 from nsync.core.log.segment import Dep
-from nsync.core.namespace.ops import Grant, decode_op
 from nsync.crdt import Dot
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
+from nsync.store.logs import grants
+from nsync.store.logs.grants import GrantingBranch, HomeGrants
 from nsync.store.sql import direct, named_values, query_cache
 from nsync.store.sql.watch import BY_KEY
 
 _BRANCH, _STEP, _SEGMENT = schema.branch.c, schema.step.c, schema.segment.c
-_OP, _GRANT, _REVOCATION = schema.op.c, schema.grant.c, schema.revocation.c
+_OP = schema.op.c
 _DAMAGED = select(func.min(schema.damaged.c.first)).where(schema.damaged.c.branch == _BRANCH.id).scalar_subquery()
 _BETWEEN = (_STEP.branch == bindparam("branch"), _STEP.other == bindparam("other"))
 _FIRST = select(_STEP.seq).where(*_BETWEEN, _STEP.seq >= bindparam("seq")).order_by(_STEP.seq).limit(1)
@@ -53,7 +54,6 @@ _SEGMENT_WITH = (
     .limit(1)
     .suffix_with(BY_KEY)
 )
-_GRANTING = select(_GRANT.branch).union(select(_REVOCATION.branch))
 _STEPS = frozenset({schema.step.name})
 _ALL = select(schema.branch, _DAMAGED).suffix_with(BY_KEY)
 _CHANGE = update(schema.branch).where(_BRANCH.id == bindparam("at")).prefix_with(BY_KEY)
@@ -106,14 +106,14 @@ class Branches:
         self._seen: dict[tuple[int, int], list[tuple[int, int, Optional[int]]]] = {}
         """Holds, in order, the steps that were read of what one branch saw of another: up to which
         seq, after which one, and where. So all ops of a changeset share one query."""
-        self._given: dict[str, tuple[RecordedGrant, ...]] = {}
+        self._given: dict[str, HomeGrants] = {}
 
     def forget(self) -> None:
         """Forgets what was read, so that it is read again."""
         self._counting.clear()
         self._seen.clear()
         self._given.clear()
-        for name in ("by_id", "_by_author", "_granting"):
+        for name in ("by_id", "_by_author", "_newest_grants"):
             self.__dict__.pop(name, None)
 
     # ---- branches
@@ -329,36 +329,24 @@ class Branches:
 
     # ---- grants
 
-    def grants_of(self, by: Organisation) -> Sequence[RecordedGrant]:
-        """Returns the grants in the logs of organisation `by`."""
+    def grants_of(self, by: Organisation, scope: Optional[str] = None) -> Sequence[RecordedGrant]:
+        """Returns the grants in the logs of organisation `by`; only those in `scope`, if it is
+        given."""
+        return self.home_grants(by).in_scope(scope)
+
+    def home_grants(self, by: Organisation) -> HomeGrants:
+        """Returns the same object for as long as the grants of `by` are the same."""
         if by.name not in self._given:
-            self._given[by.name] = tuple(self._grants(by))
+            self._given[by.name] = grants.of(self._connection, by.name, tuple(self._granting_branches(by)))
         return self._given[by.name]
 
     @cached_property
-    def _granting(self) -> set[int]:
-        """Returns the branches that have a grant or a revocation."""
-        return set(self._connection.execute(_GRANTING).scalars())
+    def _newest_grants(self) -> dict[int, tuple[int, bytes]]:
+        return grants.newest(self._connection)
 
-    def _grants(self, by: Organisation) -> Iterator[RecordedGrant]:
-        own = [branch.id for branch in self.all_of(by) if branch.id in self._granting]
-        if not own:
-            return
-        revoked: dict[tuple[bytes, int], list[Dot]] = {}
-        for row in self._connection.execute(select(schema.revocation).where(_REVOCATION.branch.in_(own))):
-            if self.counts(LogPosition(row.branch, row.seq)):
-                revoked.setdefault((row.grant_segment, row.grant_seq), []).append(
-                    self.dot(LogPosition(row.branch, row.seq))
-                )
-        within = select(_SEGMENT.hash).where(_SEGMENT.branch == _OP.branch, _SEGMENT.first <= _OP.seq)
-        segment_hash = within.order_by(_SEGMENT.first.desc()).limit(1).correlate(schema.op).scalar_subquery()
-        query = select(_OP.branch, _OP.seq, _OP.raw, segment_hash)
-        query = query.join(schema.grant, (_GRANT.branch == _OP.branch) & (_GRANT.seq == _OP.seq))
-        for branch, seq, raw, segment in self._connection.execute(
-            query.where(_GRANT.branch.in_(own)).order_by(_OP.branch, _OP.seq)
-        ):
-            (grant,) = decode_op(raw)
-            assert isinstance(grant, Grant)
-            if self.counts(LogPosition(branch, seq)):
-                dot = self.dot(LogPosition(branch, seq))
-                yield RecordedGrant(dot, segment, grant, tuple(revoked.get((segment, seq), ())))
+    def _granting_branches(self, by: Organisation) -> Iterator[GrantingBranch]:
+        for branch in self.all_of(by):
+            if branch.id in self._newest_grants:
+                seq, segment = self._newest_grants[branch.id]
+                valid_until = min(seq, self.counted_until(branch.author)[branch.id])
+                yield GrantingBranch(branch.id, branch.author, branch.first, segment, valid_until)

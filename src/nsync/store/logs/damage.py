@@ -24,6 +24,7 @@ from nsync.core.log.segment import EMPTY, Header, Segment, Tip, body_hash, decod
 from nsync.core.namespace.ops import count_ops
 from nsync.errors import DamagedSegment, RejectedSegment
 from nsync.store import schema
+from nsync.store.logs import grants
 from nsync.store.logs import read as read_log
 from nsync.store.logs.append import OP_COLUMNS, SEGMENT_COLUMNS, rows_of, tip_at
 from nsync.store.logs.branches import Branches, BranchRow
@@ -105,6 +106,7 @@ def _repair(connection: Connection, branches: Branches, segment: Segment) -> boo
     for branch in fitting:
         _replace(connection, branch, segment)
         branches.forget()
+        grants.forget(connection)
         LOG.warning(
             "%s is intact again: a peer has sent it%s",
             segment,

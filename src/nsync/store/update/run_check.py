@@ -105,8 +105,8 @@ class RunCheck:
             return VOID
         statements, home = self._catalogue.statements, self._catalogue.charter.home(op.topic.scope)
         is_home = home is not None and home.name == organisation_of(self._catalogue.packed.origin(op.position))
-        grants = () if is_home or home is None else self._branches.grants_of(home)
-        prefixes = sorted({grant.grant.prefix for grant in grants if grant.grant.scope == op.topic.scope} - {""})
+        grants = () if is_home or home is None else self._branches.grants_of(home, op.topic.scope)
+        prefixes = sorted({grant.grant.prefix for grant in grants} - {""})
         kinds = {(value is None, *map(name.startswith, prefixes)): name for name, value in op.values.items()}
         decoded = statements.reader.op(op.position)
         found = {
