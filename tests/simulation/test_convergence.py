@@ -9,7 +9,8 @@ import statistics
 import pytest
 
 from tests.support.plugins.repetitions import times
-from tests.support.simulator.convergence import rounds, seconds
+from tests.support.simulator.convergence import rounds, seconds, spread
+from tests.support.simulator.host import INTERVAL_S
 
 SEEDS = range(times(1, 10))
 ROUNDS_BEYOND_MAX = 4.0
@@ -21,12 +22,23 @@ def test_anti_entropy_alone_takes_logarithmically_many_rounds(peers: int) -> Non
     assert max(found) <= math.log2(peers) + ROUNDS_BEYOND_MAX, f"{peers} instances: {found} rounds"
 
 
-@pytest.mark.parametrize("peers", [2, 9, 10, 20, pytest.param(50, marks=pytest.mark.long)])
+@pytest.mark.parametrize("peers", [2, 10, pytest.param(50, marks=pytest.mark.long)])
 def test_what_is_new_is_everywhere_within_a_second(peers: int) -> None:
-    """Up to nine instances, the author tells all others. With more instances, those that were told
-    tell others."""
     found = [seconds(peers, seed) for seed in SEEDS]
     assert max(found) < 1.0, f"{peers} instances: {found} s"
+
+
+def test_each_of_thirty_far_members_gets_one_push_over_an_open_connection() -> None:
+    found = spread(30, seed=0)
+    assert found.requests["push"] == 29 and found.handshakes == 0
+    assert found.requests["tell"] == found.requests["pull"] == 0
+
+
+@pytest.mark.parametrize("peers", [12, pytest.param(30, marks=pytest.mark.long)])
+def test_a_change_is_forwarded_if_its_author_reaches_only_one_member(peers: int) -> None:
+    for seed in SEEDS:
+        found = spread(peers, seed, reached=1)
+        assert found.seconds < 2 * INTERVAL_S, "in virtual time"
 
 
 @pytest.mark.long

@@ -4,12 +4,10 @@ nobody.
 The task of a healthy peer begins an exchange when an event wakes it. The task of a failing peer
 begins one when its back-off ends. These are the events:
 
-                         up to FEW_PEERS peers                      more peers
-    own new segments     wake(): an exchange with all, at once;     some peers are notified, and
-                         only a push while others write steadily    notify others (transport.flood)
-    others' segments     received(): soon an exchange with          the same
-                         RELAY_PEERS_MAX random peers; left to
-                         anti-entropy while they keep coming
+    own new segments     wake(): a push to all peers at once, and then an exchange with each; only
+                         the push while others write steadily
+    others' segments     received(): soon an exchange with RELAY_PEERS_MAX random peers, for those
+                         that the author cannot reach; left to anti-entropy while they keep coming
     a peer notifies      told(): pulls what is missing from this peer, unless another one is already
                          asked for it (transport.pull_claims)
     anti-entropy         about every `interval_s`: an exchange with the next ASKED_PEERS_MAX peers
@@ -39,7 +37,6 @@ from nsync.core.log.heads import Head, PeerWord, WithdrawnHoldings
 from nsync.errors import NsyncError
 from nsync.peer_record import PeerRecord
 from nsync.transport.exchange import Exchange, Peer
-from nsync.transport.flood import Flood
 from nsync.transport.peer_state import Meter, PeerState, median_ahead_ms
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
@@ -52,9 +49,6 @@ INTERVAL_S = 5.0
 """The usual time between two rounds of anti-entropy."""
 ASKED_PEERS_MAX = 3
 """How many peers one round of anti-entropy polls."""
-FEW_PEERS = 8
-"""Up to this number of peers, an instance has an exchange with all of them when it has published
-something."""
 RELAY_PEERS_MAX = 4
 """With how many peers an instance has an exchange after it has stored segments of others."""
 RELAY_S_MAX = 0.5
@@ -65,9 +59,6 @@ RELAY_PAUSE_S_MIN = 1.0
 RELAY_PAUSE_S_MAX = INTERVAL_S
 """Up to which time that pause doubles while segments keep coming. Their authors push them to
 all whom they reach."""
-START_S_PER_PEER = 0.02
-"""The average pause between two first exchanges in a large federation. When the process
-starts, perhaps all others have just started, too."""
 ROOM_S_MIN = 0.25
 """The shortest time between two attempts to store the same batch."""
 ROOM_S_MAX = 2.0
@@ -107,7 +98,6 @@ class Gossip:
         connect: Connect,
         rng: random.Random,
         interval_s: float = INTERVAL_S,
-        few_peers: int = FEW_PEERS,
     ) -> None:
         self.charter = charter
         self.me = me
@@ -118,9 +108,7 @@ class Gossip:
         self._authors = frozenset(Roster(charter).authors)
         self._links = {i.name: PeerLink(i) for i in charter.instances if i.name != me.name and not i.is_closed}
         self.meters = {name: link.meter for name, link in self._links.items()}
-        self._is_large = len(self._links) > few_peers
         self._is_running = False
-        self._flood = Flood(me.name, log, rng, lambda name: self._links[name].is_healthy)
         self._claims = PullClaims(lambda: sum(link.is_healthy for link in self._links.values()), self._on_release)
         self._releases = 0
         """How often claims were released."""
@@ -141,14 +129,12 @@ class Gossip:
     async def run(self) -> None:
         """Keeps in sync with every peer, until cancelled."""
         async with self._connect() as make_client:
-            clients = {name: make_client(link.peer, link.meter) for name, link in self._links.items()}
-            work = [self._keep_in_sync(link, clients[name]) for name, link in self._links.items()]
-            tasks = [
-                asyncio.ensure_future(loop) for loop in (*work, self._flood.run(clients), self._run_anti_entropy())
-            ]
+            work = [self._keep_in_sync(link, make_client(link.peer, link.meter)) for link in self._links.values()]
+            tasks = [asyncio.ensure_future(loop) for loop in (*work, self._run_anti_entropy())]
             self._is_running = True
             try:
                 await asyncio.gather(*tasks)
+                await asyncio.Event().wait()  # without peers, no task lasts
             finally:
                 self._is_running = False
                 for task in tasks:
@@ -172,19 +158,14 @@ class Gossip:
 
     def wake(self) -> None:
         """Notifies the peers that this instance has published new segments."""
-        if self._is_large:
-            self._flood.wake()
-        else:
-            for link in self._links.values():
-                link.has_published = True
-                link.is_whole_due |= not self._others_write_steadily()
-                link.woken.set()
+        for link in self._links.values():
+            link.has_published = True
+            link.is_whole_due |= not self._others_write_steadily()
+            link.woken.set()
 
     def received(self) -> None:
         """Notifies some peers soon that segments of others were stored here."""
-        if self._is_large:
-            self._flood.wake()
-        elif self._relay_timer is None:
+        if self._relay_timer is None:
             loop = asyncio.get_running_loop()
             delay_s = max(self._rng.uniform(0, RELAY_S_MAX), self._relayed_s + self._relay_pause_s - loop.time())
             longer_s = min(2 * self._relay_pause_s, RELAY_PAUSE_S_MAX)
@@ -291,8 +272,6 @@ class Gossip:
                 self._links[shuffled.pop()].want_exchange()
 
     async def _keep_in_sync(self, link: PeerLink, client: Peer) -> None:
-        if self._is_large:
-            await asyncio.sleep(self._rng.uniform(0, START_S_PER_PEER * len(self._links)))
         link.is_whole_due = True
         while True:
             await self._exchange(link, client)

@@ -1,11 +1,10 @@
 """Writes what the gossip knows of the peers into the table of peers, where the commands read it,
 and carries out the resets that an operator asked for there.
 
-The table is written when a peer begins to fail, fails for another reason, works again, reports its
-heads for the first time, reports another release or another result of its comparisons, or can no
-longer reach this instance; otherwise every WRITE_S. Up to FEW_PEERS are also written when their
-heads change, so that the commands soon know who has everything. `nsync peer reset` takes effect
-within LOOK_S_MAX, or within the gossip's interval if that is shorter.
+The table is written when a peer begins to fail, fails for another reason, works again, reports
+other heads, another release or another result of its comparisons, or can no longer reach this
+instance; otherwise every WRITE_S. `nsync peer reset` takes effect within LOOK_S_MAX, or within the
+gossip's interval if that is shorter.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from concurrent.futures import Executor
 from typing import Optional, Protocol
 
 from nsync.peer_record import PeerRecord
-from nsync.transport.gossip import FEW_PEERS, Gossip
+from nsync.transport.gossip import Gossip
 
 logger = logging.getLogger("nsync.transport.peer_table_writer")
 
@@ -94,15 +93,7 @@ class PeerTableWriter:
 
     def _summary(self) -> object:
         """Returns what is written at once when it changes."""
-        records = self._gossip.records()
         return [
-            (
-                record.name,
-                record.reason,
-                bool(record.unreached),
-                record.version,
-                record.compared,
-                record.heads if len(records) <= FEW_PEERS else record.heads is None,
-            )
-            for record in records
+            (record.name, record.reason, bool(record.unreached), record.version, record.compared, record.heads)
+            for record in self._gossip.records()
         ]

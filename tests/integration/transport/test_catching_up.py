@@ -26,8 +26,7 @@ from nsync.store.transaction import Transaction
 from nsync.testbed.layout import free_ports
 from nsync.transport import exchange, gossip, pull_claims
 from nsync.transport.exchange import PUSH_OPS_MAX
-from nsync.transport.flood import Flood
-from nsync.transport.gossip import FEW_PEERS, Gossip
+from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
@@ -336,32 +335,27 @@ async def test_who_cannot_ask_is_sent_all() -> None:
 
 
 @on_a_loop
-async def test_news_floods_a_large_federation() -> None:
-    """The timers of the twelve nodes never fire. Whoever has a new segment tells some peers, and
-    they pull it."""
+async def test_who_is_told_of_a_small_change_pulls_it() -> None:
+    """Nodes up to 0.4.0 announce each change so, if they have more than eight peers."""
+    async with federation("ab", interval_s=3600, start=False) as (a, b):
+        await a.start(gossip=False)
+        await b.start()
+        await until(lambda: b.met("a"), "met")
+        a.log.append(a.me.author)
+        async with client(a, b) as released:
+            assert await released.tell(a.log.heads())
+        await until(converged(a, b), "b has pulled it")
+
+
+@on_a_loop
+async def test_a_change_is_pushed_to_all_of_many_peers() -> None:
+    """The timers of the twelve nodes never fire."""
     async with federation("abcdefghijkl", interval_s=3600) as nodes:
-        assert len(nodes) - 1 > FEW_PEERS
-        names = [node.me.name for node in nodes]
-        await until(
-            lambda: all(node.met(*(n for n in names if n != node.me.name)) for node in nodes),
-            "all nodes have met",
-        )
+        await until(lambda: all(node.gossip.all_met.is_set() for node in nodes), "all nodes have met")
         for node in random.Random(1).sample(nodes, 3):
             node.log.append(node.me.author)
             node.gossip.wake()
             await until(converged(*nodes), "all nodes have the new segment")
-        assert all(sum(node.log.received) <= 4 for node in nodes), "each node fetches each segment once"
-
-
-def test_the_next_in_the_ring_is_always_told() -> None:
-    flood = Flood("c", None, random.Random(1), lambda name: name != "d")  # type: ignore[arg-type]
-    names = dict.fromkeys("abdefghij")
-    for _ in range(20):
-        first, *others = flood.choose_peers(names)
-        assert first == "e", "d is left out, because it is not healthy"
-        assert len(set(others)) == 4 and not {"c", "d", "e"} & set(others)
-    assert Flood("z", None, random.Random(1), lambda _: True).choose_peers({"a": 1, "b": 2})[0] == "a"  # type: ignore[arg-type]
-    assert Flood("z", None, random.Random(1), lambda _: True).choose_peers({}) == []  # type: ignore[arg-type]
 
 
 # ---- versions

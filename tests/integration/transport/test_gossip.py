@@ -118,6 +118,18 @@ async def test_a_local_segment_does_not_wait_for_a_hello() -> None:
 
 
 @on_a_loop
+async def test_a_peer_may_close_idle_connections_earlier(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Released nodes and proxies do."""
+    monkeypatch.setattr("nsync.transport.http.listener.KEEPALIVE_S", 0.05)
+    async with federation("ab", interval_s=3600, start=False) as (a, b):
+        await b.start(gossip=False)
+        await a.start()
+        await until(lambda: a.met("b") and not b.listener._connections, "b has closed the connection")
+        write(a)
+        await until(converged(a, b), "b has it")
+
+
+@on_a_loop
 async def test_what_comes_from_a_peer_is_passed_on() -> None:
     """a can reach only b, and b tells c. The timers never fire."""
     async with federation("abc", interval_s=3600, start=False) as (a, b, c):

@@ -12,6 +12,7 @@ continents, where a new connection costs round trips.
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import random
 import statistics
@@ -60,6 +61,8 @@ class Spread(NamedTuple):
     seconds: float
     requests: Counter[str]
     """The requests of all instances, by verb."""
+    handshakes: int
+    """How many of them needed a new connection."""
     idle_handshakes: float
     """How many connections an instance has opened in the last minute before the change."""
 
@@ -186,13 +189,14 @@ async def _measure_far(peers: int, seed: int, reached: int) -> Spread:
         idle_handshakes = over.handshakes / peers
 
         over.requests.clear()
+        over.handshakes = 0
         begun_s = loop.time()
         first.peer.work(BEGINNING_MS, [ACKNOWLEDGE])
         first.gossip.wake()
         await _everywhere(nodes, first)
         took_s = loop.time() - begun_s
         await asyncio.sleep(max(0.0, COUNTED_S - took_s))
-        return Spread(took_s, over.requests.copy(), idle_handshakes)
+        return Spread(took_s, over.requests.copy(), over.handshakes, idle_handshakes)
 
 
 async def _everywhere(nodes: Sequence[_Node], first: _Node) -> None:
@@ -219,4 +223,5 @@ def main(sizes: Sequence[int], seeds: Sequence[int] = range(5)) -> None:
 
 
 if __name__ == "__main__":
+    logging.disable(logging.WARNING)  # about the peers that cannot be reached
     main([int(size) for size in sys.argv[1:]])

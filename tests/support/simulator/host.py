@@ -20,7 +20,7 @@ from nsync.failpoints import watched
 from nsync.signing import SigningKey
 from nsync.store.transaction import Applied
 from nsync.transport.exchange import Peer as RemotePeer
-from nsync.transport.gossip import FEW_PEERS, Gossip
+from nsync.transport.gossip import Gossip
 from nsync.transport.peer_state import Meter
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import sync_plan
@@ -120,7 +120,6 @@ class Host:
             self._connect,
             self._stage.rng("gossip", self.name, self.life),
             interval_s=INTERVAL_S,
-            few_peers=self._stage.rng("flood").choice((FEW_PEERS, 0)),
         )
         self._tasks = [asyncio.ensure_future(self._gossip.run()), asyncio.ensure_future(self._keep_working())]
         for task in self._tasks:

@@ -47,9 +47,10 @@ REQUEST_S_MAX = 30.0
 """The time for a whole request with one message as its answer."""
 TELL_S_MAX = 10.0
 """The time for the request `tell`. A slower peer learns of new segments from others."""
-KEEPALIVE_S = 20.0
-"""How long an idle connection stays open. It is shorter than the server's time, so that no
-request meets a connection that is being closed."""
+KEEPALIVE_S = 120.0
+"""How long an idle connection stays open. Among 30 members, anti-entropy uses each one within this
+time, so a push needs no handshake. It is shorter than the server's time, so that no request meets a
+connection that is being closed."""
 
 PEER_CONNECTIONS_MAX = 2
 """How many connections go to one peer."""

@@ -40,7 +40,7 @@ from nsync.transport.http.quotas import Bucket, Budget, LimitReached
 
 HEADER_S_MAX = 5.0
 
-KEEPALIVE_S = 30.0
+KEEPALIVE_S = 130.0
 """How long an idle connection stays open. Clients close earlier, so they never write into a
 closing connection."""
 
