@@ -21,7 +21,7 @@ from sqlalchemy import Connection, inspect, text
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError
 from nsync.instance import mirrors_option, options, saved_charter, server_limits
-from nsync.instance.option_table import BULK, POLLED_AUDIT_INTERVAL
+from nsync.instance.option_table import BULK, POLLED_AUDIT_INTERVAL, REPLICA_INTERVAL_S
 from nsync.instance.options import PORT_MAX, SECTION
 from nsync.net import DIRECT, EgressProxy, read_proxy
 from nsync.rucio_bridge.capture.polling import PollingSettings
@@ -98,6 +98,8 @@ class Settings:
     """Where the node of a sidecar answers readers; None if it does not."""
     publish_max: int = 0
     """How many files one change may newly share; 0 for any number."""
+    replica_interval_s: float = REPLICA_INTERVAL_S
+    """The shortest time between two changesets that hold nothing but replicas, in seconds."""
 
     @property
     def documents_copy(self) -> Path:
@@ -196,6 +198,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         ),
         "sleep_time_s": options.seconds("sleep_time"),
         "gossip_interval_s": options.seconds("gossip_interval"),
+        "replica_interval_s": options.seconds("replica_interval", zero=True),
         "metrics": options.address("metrics", metrics) if metrics else None,
         "is_new": options.flag("is_new"),
         "private_metadata": _private_metadata(),

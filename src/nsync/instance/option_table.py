@@ -10,6 +10,8 @@ from typing import NamedTuple, Optional
 from nsync.instance.server_limits import REQUESTS_PER_S, THREADS
 from nsync.rucio_bridge.storage.settings import DISTANCE, HEARD_WITHIN_S
 
+REPLICA_INTERVAL_S = 10.0
+"""The default time between two changesets of replicas. A mirror then makes 8640 a day at most."""
 BULK = 8192
 """Limits the rows that an audit reads in one transaction by default. More rows make it no
 faster, and keep Rucio's writers waiting."""
@@ -116,6 +118,11 @@ OPTIONS = {
     ),
     "gossip_interval": ConfigOption(
         "Seconds between two comparisons of the logs with 3 peers. New changesets are sent immediately.", default="5.0"
+    ),
+    "replica_interval": ConfigOption(
+        "The shortest time in seconds between two changesets that hold [nothing but"
+        " replicas](capacity.md#steady-writes). With `0`, each is published at once.",
+        default=str(REPLICA_INTERVAL_S),
     ),
     "bulk": ConfigOption(
         "Rows that an audit reads in one transaction, from 1 to 100000. On SQLite, the transaction blocks Rucio's"

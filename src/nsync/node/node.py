@@ -20,7 +20,7 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync import metrics
 from nsync.curation import withdrawn_data
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, NsyncError
 from nsync.instance import jobs
 from nsync.instance.config import Settings
 from nsync.instance.jobs import Job, JobThreads
@@ -50,6 +50,8 @@ APPLY_S = 0.2
 """How often a node that runs once applies what an exchange has brought so far."""
 AUDIT_WAIT_S = 10.0
 """Limits how long a node that runs once waits for open transactions, such as autovacuum's."""
+LAST_SEND_S_MAX = 2.0
+"""How long a stopping node waits for its last replicas to be published, and then for its peers."""
 
 
 class Node:
@@ -143,8 +145,8 @@ class Node:
             self.gossip.run(),
             self.peer_table_writer.run(),
             *(jobs.repeat(job) for job in self._jobs()),
-            self._watch.run(self._working.wake, self._note_changed_tables),
-            stop.wait(),
+            self._watch.run(self._working.wake, self._note_changed_tables, self._working.gathers_replicas),
+            self._until_stopped(stop),
         ]
         try:
             async with jobs.in_background(work) as tasks:
@@ -156,6 +158,18 @@ class Node:
             with suppress(DBAPIError):
                 await self.peer_table_writer.write()
                 self._observing.write_record(ended=True)
+
+    async def _until_stopped(self, stop: asyncio.Event) -> None:
+        """Waits for `stop`, and sends the replicas that have gathered. If that fails, they leave
+        after the next start."""
+        await stop.wait()
+        if not self._working.gathers_replicas():
+            return
+        try:
+            await asyncio.wait_for(self._working.publish_gathered(), LAST_SEND_S_MAX)
+            await asyncio.wait_for(self.gossip.sync_once(), LAST_SEND_S_MAX)
+        except (asyncio.TimeoutError, DBAPIError, NsyncError) as error:
+            LOG.info("some peers get the last replicas later: %s", str(error) or "no answer in time")
 
     async def _listen(self) -> Listener:
         """Opens the ports for peers and for the metrics. Raises ConfigError."""

@@ -1,18 +1,21 @@
 """Decides when a node may publish again: the first changes at once, and later ones together.
 
-A changeset of one file costs each member about as much as one of twenty. So each step that
-publishes takes an interval from a credit, which time fills again. While the credit is used up,
-changes gather in the outbox. The changesets of others are applied meanwhile, as they come.
+A changeset of one file costs each member about as much as one of twenty, and a member that joins
+later pays for it again. Changes therefore gather in the outbox:
 
-The interval grows with the number of members that write, and with the time that their changesets
-take here. Pure: the time is passed in, in seconds of a monotonic clock.
+    it holds only replicas    until `replicas_s` after the last changeset of replicas. Transfers
+                              end one by one, for weeks, and nobody waits for a single one
+    it holds anything else    while the credit is used up. Each such changeset takes an interval
+                              from the credit, which time fills again
+
+Changesets of replicas take no credit, so they delay no other change. The changesets of others are
+applied meanwhile, as they come. Pure: the time is passed in, in seconds of a monotonic clock.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection
 
 INTERVAL_S_MIN = 0.5
 """The shortest mean time between two changesets of all members together. Without it, a fast
@@ -20,9 +23,7 @@ node would make so many that slower ones have no time left for anything else."""
 INTERVAL_S_MAX = 10.0
 """The longest interval."""
 STEP_TIMES = 4
-"""How many times as long as a step its interval is: steps take a quarter of the time."""
-APPLYING_TIMES = 1.5
-"""The same for the steps between, which only apply. They may take two thirds of the time."""
+"""How many times as long as a step its interval is, up to CREDIT_S."""
 CREDIT_S = 2.0
 """How far the intervals may run ahead of the clock: enough for a user who adds, fills, closes
 and publishes a dataset."""
@@ -37,61 +38,50 @@ out before it."""
 
 
 class Pace:
-    """Keeps the credit of one node."""
+    """Remembers what one node has published lately."""
 
-    def __init__(self, peers: int = 1) -> None:
+    def __init__(self, peers: int, replicas_s: float) -> None:
         self._catch_up_s = min(peers * CATCH_UP_S_PER_PEER, CATCH_UP_S_MAX)
+        self._replicas_s = replicas_s
+        self._replicas_until_s = -math.inf
         self._until_s = -math.inf
         """When the credit is full again."""
         self._published_s = -math.inf
         self._interval_s = INTERVAL_S_MIN
         self.is_behind = False
         """Whether changesets of others wait."""
-        self._is_in_steady_step = False
-        self._is_gathering = False
-        """Whether the last step has left changes of users in the outbox."""
-        self._applying_s = 0.0
-        """How long the steps since the last charge have taken."""
+        self.is_waiting = False
+        """Whether the last step has left more than replicas in the outbox."""
         self._writers: set[bytes] = set()
-        """The authors of the changesets that these steps have applied."""
+        """The authors of the changesets that were applied since the last charge."""
 
-    @contextmanager
-    def stepping(self, now_s: float) -> Iterator[None]:
-        """Notes that a step runs. Under steady writes it is no calm moment, however long it
-        takes."""
-        self._is_in_steady_step = now_s < self._until_s
-        try:
-            yield
-        finally:
-            self._is_in_steady_step = False
+    # ---- replicas
 
-    def note_applying(self, took_s: float, others: Collection[bytes], is_gathering: bool) -> None:
-        """Notes a step that has only applied changesets of the authors `others`."""
-        self._is_gathering = is_gathering
-        self._applying_s += took_s
+    def note_replicas(self, now_s: float) -> None:
+        """Notes a step that has just published nothing but replicas."""
+        self._replicas_until_s = now_s + self._replicas_s
+
+    def gathers_replicas(self, now_s: float) -> bool:
+        """Tells whether replicas must wait, as long as the outbox holds nothing else."""
+        return now_s < self._replicas_until_s
+
+    # ---- all other changes
+
+    def note_writers(self, others: Collection[bytes]) -> None:
+        """Notes that changesets of the authors `others` were applied."""
         self._writers.update(others)
 
-    def charge(self, took_s: float, now_s: float, others: Collection[bytes] = ()) -> None:
-        """Notes a step that has just published. It has also applied changesets of `others`.
-
-        The interval begins small, and at most doubles. So one large step delays nothing. But
-        when others write too, each early changeset costs them time that they need to keep up.
-        """
-        writers = self._writers.union(others)
-        is_steady = self._is_gathering or now_s - took_s < self._until_s
-        if not is_steady:
-            longest_s = INTERVAL_S_MIN
-        elif writers:
-            longest_s = INTERVAL_S_MAX
+    def charge(self, took_s: float, now_s: float) -> None:
+        """Notes a step that has just published. Under steady writes the interval grows with the
+        number of members that write, and with the duration of the step."""
+        if self.is_waiting or now_s - took_s < self._until_s:
+            shared_s = min(INTERVAL_S_MIN * (1 + len(self._writers)), INTERVAL_S_MAX)
+            self._interval_s = max(shared_s, min(took_s * STEP_TIMES, CREDIT_S))
         else:
-            longest_s = min(2 * self._interval_s, INTERVAL_S_MAX)
-        wanted_s = max(took_s * STEP_TIMES + self._applying_s * APPLYING_TIMES, INTERVAL_S_MIN * (1 + len(writers)))
-        self._interval_s = max(INTERVAL_S_MIN, min(wanted_s, longest_s))
+            self._interval_s = INTERVAL_S_MIN
         self._until_s = min(max(self._until_s, now_s) + self._interval_s, now_s + CREDIT_S + INTERVAL_S_MAX)
 
         self._published_s = now_s
-        self._is_gathering = False
-        self._applying_s = 0.0
         self._writers.clear()
 
     def wait_s(self, now_s: float) -> float:
@@ -101,6 +91,8 @@ class Pace:
             free_s = max(free_s, self._published_s + self._catch_up_s)
         return max(0.0, free_s - now_s)
 
+    # ---- comparisons and inventories
+
     @property
     def patience_s(self) -> float:
         """Says after how long comparisons and inventories are made although the node is busy."""
@@ -109,6 +101,5 @@ class Pace:
     def busy_s(self, now_s: float) -> float:
         """Returns how long comparisons and inventories must wait at least. Half of the credit is
         kept for users, and changesets that wait come first."""
-        is_at_work = self.is_behind or self._is_gathering or self._is_in_steady_step
-        shortest_s = INTERVAL_S_MIN if is_at_work else 0.0
+        shortest_s = INTERVAL_S_MIN if self.is_behind or self.is_waiting else 0.0
         return max(shortest_s, self._until_s - CREDIT_S / 2 - now_s)

@@ -69,12 +69,13 @@ class Working:
         self._threads = threads
         self._watch = watch
         self._observing = observing
-        self.pace = Pace(len(gossip.status()))
+        self.pace = Pace(len(gossip.status()), settings.replica_interval_s)
         self.listeners: list[Callable[[WorkReport], None]] = []
         """They get the report of each transaction."""
         self._woken = asyncio.Event()
         self._received = asyncio.Event()
         self._publish_only = False
+        self._is_stopping = False
         self._next_upkeep_s = -math.inf
 
     def job(self) -> Job:
@@ -93,6 +94,15 @@ class Working:
         self._received.set()
         self._woken.set()
 
+    def gathers_replicas(self) -> bool:
+        """Tells whether replicas wait for more."""
+        return not self._is_stopping and self.pace.gathers_replicas(time.monotonic())
+
+    async def publish_gathered(self) -> None:
+        """Publishes the replicas that wait, before the node stops."""
+        self._is_stopping = True
+        await self.transact(partial(self._bridge.work, wall_ms(), publish_only=True))
+
     async def meet_peers(self) -> None:
         """Waits for the peers before anything is signed. Their clocks show whether the local one is
         right."""
@@ -102,6 +112,7 @@ class Working:
     async def transact(self, transaction: Callable[[], WorkReport]) -> WorkReport:
         """Runs a transaction of the bridge that may sign or apply changesets."""
         self._bridge.publisher.held_back = clock_problem(self._gossip.clock_ahead_ms())
+        self._bridge.publisher.gathers_replicas = self.gathers_replicas()
         worked = await self._threads.write(transaction)
         for listener in self.listeners:
             listener(worked)
@@ -140,7 +151,7 @@ class Working:
         await self._leave_lock_free(worked)
         if worked.is_behind:
             return Pause()
-        if worked.left_captured:  # the watch reports these rows again and again
+        if self.pace.is_waiting:  # the watch reports these rows again and again
             await wait_for_event(self._received, self.pace.wait_s(time.monotonic()))
         else:
             await self._wait_for_work()
@@ -148,13 +159,14 @@ class Working:
 
     async def _publish_and_apply(self) -> WorkReport:
         turn = Turn.PAUSED if self.pace.wait_s(time.monotonic()) else Turn.LONG
-        with self.pace.stepping(time.monotonic()):
-            worked = await self.transact(partial(self._bridge.work, wall_ms(), self._publish_only, turn))
-        others = {applied.author for applied in worked.applied} - {self._bridge.me.author}
-        if worked.found_captured and not worked.left_captured:
-            self.pace.charge(worked.held_ms / 1000, time.monotonic(), others)
-        else:
-            self.pace.note_applying(worked.held_ms / 1000, others, worked.left_captured)
+        worked = await self.transact(partial(self._bridge.work, wall_ms(), self._publish_only, turn))
+        self.pace.note_writers({applied.author for applied in worked.applied} - {self._bridge.me.author})
+        has_drained = worked.found_captured and not worked.left_captured
+        if has_drained and not worked.only_replicas:
+            self.pace.charge(worked.held_ms / 1000, time.monotonic())
+        elif has_drained and worked.published:  # the row of a transfer that has only begun makes no op
+            self.pace.note_replicas(time.monotonic())
+        self.pace.is_waiting = worked.left_captured and not worked.only_replicas
         return worked
 
     async def _update_grants(self) -> WorkReport:

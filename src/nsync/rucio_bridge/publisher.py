@@ -85,6 +85,8 @@ class Publisher:
         self.audit_interval_ms = int(audit_interval_s * 1000)
         self.held_back: Optional[str] = None
         """Why nothing may be signed for now; the node sets it (R3.7)."""
+        self.gathers_replicas = False
+        """Whether replicas stay in the outbox while it holds nothing else; the node sets it."""
         self._why_not_signing: Optional[str] = None
         """Why nothing is signed, as last logged."""
         self._expression_problem: Optional[str] = None

@@ -6,7 +6,7 @@
 4. A second one applies the changesets of others, and acknowledges those of grantees. It has no
    snapshot, so Rucio's own work does not disturb it (ADR 34).
 
-While users write all the time, most steps leave out 3 (`node.pace`).
+While users write all the time, or replicas gather, most steps leave out 3 (`node.pace`).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from nsync.errors import DamagedSegment
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import failures
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture import audit, gathering
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.publisher import Publisher
@@ -97,6 +97,8 @@ class WorkReport(NamedTuple):
     """Whether it has left them there because of a pause."""
     is_behind: bool = False
     """Whether the time of the step was over before all changesets were applied."""
+    only_replicas: bool = False
+    """Whether the rows in the outbox named nothing but replicas."""
 
     @property
     def idle(self) -> bool:
@@ -122,6 +124,9 @@ class _Due(NamedTuple):
     newest: int
     """The arrival number of the newest segment if any segment waits, else 0."""
     has_captured: bool
+    only_replicas: bool
+    is_gathering: bool
+    """Whether nothing is to be published but replicas that wait for more."""
     has_newer_documents: bool
     publishes: bool
     applies: bool
@@ -161,7 +166,7 @@ class Worker:
             if not self.apply_documents(now_ms):
                 self._retry_documents_at = now_ms + STUCK_MS
             due = due._replace(publishes=True, applies=True)
-        elif due.has_captured and turn is Turn.PAUSED:
+        elif due.is_gathering or (due.has_captured and turn is Turn.PAUSED):
             leaves_captured = True
         elif not due.publishes and not due.applies:
             if due.can_rest:
@@ -172,7 +177,9 @@ class Worker:
             report = self._publish(now_ms) if due.publishes and not leaves_captured else IDLE
             if due.applies and not publish_only:
                 report = self._apply(report, now_ms, due.newest, turn)
-            return report._replace(found_captured=due.has_captured, left_captured=leaves_captured)
+            return report._replace(
+                found_captured=due.has_captured, left_captured=leaves_captured, only_replicas=due.only_replicas
+            )
         except DamagedSegment as error:
             self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
             return IDLE
@@ -187,15 +194,21 @@ class Worker:
             ((newest, has_captured),) = direct.rows(tx.connection, _WAITING)
             has_newer_documents = documents.has_newer(tx.connection)
 
-            publishes = self._upgrader.is_due(tx.connection) or has_captured or self._is_sweep_due(now_ms)
+            only_replicas = has_captured and gathering.has_only_replicas(tx.connection)
+            may_gather = only_replicas and self.publisher.gathers_replicas
+            drains = has_captured and not may_gather
+            publishes = self._upgrader.is_due(tx.connection) or drains or self._is_sweep_due(now_ms)
             audits_soon = not publishes and self._is_audit_due(tx, soon_ms)
             if audits_soon:
                 publishes = self._is_audit_due(tx, now_ms)
 
             acknowledges = self._is_acknowledgement_due(tx)
         applies = self._has_segments_to_try(newest, now_ms) or acknowledges
+        is_gathering = may_gather and not publishes
         can_rest = not (newest or has_newer_documents or audits_soon)
-        return _Due(newest, has_captured, has_newer_documents, publishes, applies, can_rest)
+        return _Due(
+            newest, has_captured, only_replicas, is_gathering, has_newer_documents, publishes, applies, can_rest
+        )
 
     def _has_segments_to_try(self, newest: int, now_ms: int) -> bool:
         if newest == 0:

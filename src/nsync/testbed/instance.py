@@ -172,6 +172,7 @@ def _server_sections(instance: RucioInstance) -> Sections:
             "listen": f"{LOOPBACK}:{instance.node_port}",
             "source_address": instance.source_address,
             "public": "true",
+            "replica_interval": "1",  # people watch a testbed, and its history is short
             "shared_scopes": ", ".join(instance.shared_scopes),
             "tls_cert": str(files(instance).directory / "tls.pem"),
             "tls_key": str(files(instance).directory / "tls.key"),

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
 import pytest
-from sqlalchemy import event
+from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import event, insert, select
 
 from nsync.core.namespace.ops import Grant, encode_grant
+from nsync.preservation.letting_go.runs import MarkedRun
 from nsync.rucio_bridge import worker
-from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture import audit, gathering
 from nsync.rucio_bridge.capture.outbox_watch import WatchConnection
 from nsync.rucio_bridge.worker import REST_MS_MAX, Turn
+from nsync.store import schema
 from nsync.store.sql.transactions import writing
+from tests.support.bridge import storage
+from tests.support.bridge.counts import counted
+from tests.support.bridge.curating import compare
 from tests.support.databases.instances import Instance
 from tests.support.fixed_keys import learn_documents
 
@@ -36,6 +42,66 @@ def test_in_a_pause_changesets_are_applied_and_the_changes_of_users_gather(eithe
     assert "d0" in cms.names("atlas")
     worked = cms.bridge.work(atlas.now_ms, turn=Turn.LONG)
     assert worked.published and worked.found_captured and not worked.left_captured
+
+
+def gathers(at: Instance) -> None:
+    """Leaves a dataset in the catalogue, and a new replica of one of its files in the outbox."""
+    at.publish_dataset("atlas", "d")
+    storage.add_rse(at, storage.protocol("https"))
+    at.work()
+    at.bridge.publisher.gathers_replicas = True
+    storage.copy(at, ["d.f0"])
+
+
+def test_gathered_replicas_stay_while_changesets_are_applied_and_collections_compared(either: list[Instance]) -> None:
+    atlas, cms, _ = either
+    gathers(atlas)
+    waiting(cms, atlas, 1)
+
+    worked = atlas.bridge.work(max(atlas.now_ms, cms.now_ms), turn=Turn.LONG)
+    assert worked.applied and not worked.published and worked.only_replicas
+    assert compare(atlas)
+    assert atlas.bridge.work(atlas.now_ms).left_captured
+
+    atlas.bridge.publisher.gathers_replicas = False
+    worked = atlas.bridge.work(atlas.now_ms)
+    assert worked.published and worked.only_replicas
+    assert counted(atlas)["d"].is_due, "what was counted meanwhile is counted again"
+
+
+def suspend(at: Instance) -> None:
+    at.set_open_data("atlas", "d", state=OpenDataDIDState.SUSPENDED)
+
+
+def request_an_audit(at: Instance) -> None:
+    with writing(at.engine) as connection:
+        audit.request(connection, "a test", "atlas")
+
+
+def announce_a_removal(at: Instance) -> None:
+    MarkedRun(at.bridge.database).announce()
+
+
+def cancel_a_removal(at: Instance) -> None:
+    MarkedRun(at.bridge.database).cancel()
+
+
+@pytest.mark.parametrize("cause", [suspend, request_an_audit, announce_a_removal, cancel_a_removal])
+def test_nothing_else_waits_behind_replicas(either: list[Instance], cause: Callable[[Instance], None]) -> None:
+    atlas = either[0]
+    gathers(atlas)
+    cause(atlas)
+    worked = atlas.bridge.work(atlas.now_ms)
+    assert worked.published and not worked.left_captured
+
+
+def test_many_replicas_do_not_wait_for_more(federation: list[Instance]) -> None:
+    atlas = federation[0]
+    gathers(atlas)
+    with writing(atlas.engine) as connection:
+        row = connection.execute(select(schema.outbox)).one()._asdict()
+        connection.execute(insert(schema.outbox), [{**row, "id": None}] * gathering.REPLICAS_MAX)
+    assert atlas.bridge.work(atlas.now_ms).published
 
 
 def test_a_step_that_publishes_holds_the_write_lock_no_longer_than_others(

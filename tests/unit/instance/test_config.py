@@ -45,7 +45,7 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Options:
 def test_the_least_that_works(options: Options) -> None:
     settings = config.read()
     assert (settings.host, settings.port, settings.source_address, settings.metrics) == ("127.0.0.1", 8440, None, None)
-    assert (settings.sleep_time_s, settings.gossip_interval_s) == (0.5, 5.0)
+    assert (settings.sleep_time_s, settings.gossip_interval_s, settings.replica_interval_s) == (0.5, 5.0, 10.0)
     assert (settings.polling, settings.audit_interval_s) == (None, 0)
 
 
@@ -81,6 +81,7 @@ def test_what_is_required(options: Options, option: str) -> None:
         ("poll_interval", ("0", "-1")),
         ("poll_overlap", ("0", "a minute")),
         ("audit_interval", ("-1", "daily")),
+        ("replica_interval", ("-1", "10 s")),
         ("gossip_interval", ("5 s", "0", "-0.1", "nan")),
         (
             "listen",

@@ -18,6 +18,7 @@ from nsync.core.namespace.holds import ENDING
 from nsync.errors import ConfigError
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.preservation.mirrors.tables import RULES
+from nsync.rucio_bridge.capture import gathering
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.tables import replica_marks
@@ -111,6 +112,7 @@ class MarkedRun:
         """Lets the node sign that these replicas are not held."""
         with self._database.writing() as tx, using_indexes(tx.connection):
             replica_marks.set_word(tx.connection, ENDING, f"t.run = :run AND {_LOSES_PROTECTION}", run=self._id)
+            gathering.request_publication(tx.connection)
 
     def keep_alive(self) -> None:
         """Renews the lease if it is time."""
@@ -131,6 +133,7 @@ class MarkedRun:
         """Removes the marks, so that the copies count again."""
         with self._database.writing() as tx:
             _forget(tx.connection, self._id)
+            gathering.request_publication(tx.connection)
 
 
 def _forget(connection: Connection, run: str) -> None:

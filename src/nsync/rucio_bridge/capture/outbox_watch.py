@@ -23,6 +23,7 @@ from typing import Any, Callable, NamedTuple, Optional, TypeVar
 from sqlalchemy import Connection, Engine, case, func, literal_column, null, select, union_all
 from sqlalchemy.exc import DBAPIError
 
+from nsync.rucio_bridge.capture import gathering
 from nsync.store import schema
 from nsync.store.sql import direct, single_statements
 
@@ -103,12 +104,15 @@ class Watch:
         """Tells whether the watch works, and nothing waits in the database."""
         return not self._failing and time.monotonic() - self._calm_s < SILENT_S_MAX
 
-    async def run(self, wake: Wake, changed: Wake = lambda: None) -> None:
+    async def run(
+        self, wake: Wake, changed: Wake = lambda: None, gathers_replicas: Callable[[], bool] = lambda: False
+    ) -> None:
         """Calls `wake` whenever something was captured, and `changed` when the nsync tables have
-        changed otherwise, until it is cancelled."""
+        changed otherwise, until it is cancelled. While the node `gathers_replicas`, they alone do
+        not wake it."""
         while True:
             try:
-                await self._watch(wake, changed)
+                await self._watch(wake, changed, gathers_replicas)
             except Exception as error:  # the node's poll goes on and finds the changes
                 if not self._failing:
                     LOG.warning(
@@ -120,7 +124,7 @@ class Watch:
                 changed()
             await asyncio.sleep(self._retry_s)
 
-    async def _watch(self, wake: Wake, changed: Wake) -> None:
+    async def _watch(self, wake: Wake, changed: Wake, gathers_replicas: Callable[[], bool]) -> None:
         reader, glanced_s, woken_s, pause_s = WatchConnection(self._engine), -math.inf, -math.inf, 0.0
         try:
             while True:
@@ -128,6 +132,8 @@ class Watch:
                     glanced_s, has_captured = now_s, await self._glance(reader, changed)
                 else:
                     has_captured = await self._in_thread(reader.has_changes)
+                if has_captured and gathers_replicas():
+                    has_captured = not await self._in_thread(reader.has_only_replicas)
                 if has_captured:
                     woken_s = now_s
                     wake()
@@ -179,6 +185,9 @@ class WatchConnection:
         has_rows = direct.scalars(connection, _CAPTURED) != [None]
         self._version = version  # only now: a failed check is repeated
         return has_rows
+
+    def has_only_replicas(self) -> bool:
+        return gathering.has_only_replicas(self._connected())
 
     def glance(self) -> Glance:
         """Reads the outbox and all else that can give the node work."""
