@@ -24,6 +24,8 @@ INTERVAL_S_MAX = 10.0
 """The longest interval."""
 STEP_TIMES = 4
 """How many times as long as a step its interval is, up to CREDIT_S."""
+APPLYING_TIMES = 1.5
+"""The same for the steps between, which only apply. They may take two thirds of the time."""
 CREDIT_S = 2.0
 """How far the intervals may run ahead of the clock: enough for a user who adds, fills, closes
 and publishes a dataset."""
@@ -52,6 +54,8 @@ class Pace:
         """Whether changesets of others wait."""
         self.is_waiting = False
         """Whether the last step has left more than replicas in the outbox."""
+        self._applying_s = 0.0
+        """How long the steps since the last charge have taken."""
         self._writers: set[bytes] = set()
         """The authors of the changesets that were applied since the last charge."""
 
@@ -67,21 +71,25 @@ class Pace:
 
     # ---- all other changes
 
-    def note_writers(self, others: Collection[bytes]) -> None:
-        """Notes that changesets of the authors `others` were applied."""
+    def note_applying(self, others: Collection[bytes], took_s: float = 0.0) -> None:
+        """Notes that changesets of the authors `others` were applied. `took_s` is the duration of a
+        step that did nothing else."""
+        self._applying_s += took_s
         self._writers.update(others)
 
     def charge(self, took_s: float, now_s: float) -> None:
         """Notes a step that has just published. Under steady writes the interval grows with the
-        number of members that write, and with the duration of the step."""
+        number of members that write, and with the time that the changesets take here."""
         if self.is_waiting or now_s - took_s < self._until_s:
-            shared_s = min(INTERVAL_S_MIN * (1 + len(self._writers)), INTERVAL_S_MAX)
-            self._interval_s = max(shared_s, min(took_s * STEP_TIMES, CREDIT_S))
+            by_writers_s = INTERVAL_S_MIN * (1 + len(self._writers))
+            by_work_s = min(took_s * STEP_TIMES, CREDIT_S) + self._applying_s * APPLYING_TIMES
+            self._interval_s = min(max(by_writers_s, by_work_s), INTERVAL_S_MAX)
         else:
             self._interval_s = INTERVAL_S_MIN
         self._until_s = min(max(self._until_s, now_s) + self._interval_s, now_s + CREDIT_S + INTERVAL_S_MAX)
 
         self._published_s = now_s
+        self._applying_s = 0.0
         self._writers.clear()
 
     def wait_s(self, now_s: float) -> float:

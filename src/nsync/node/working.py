@@ -160,10 +160,12 @@ class Working:
     async def _publish_and_apply(self) -> WorkReport:
         turn = Turn.PAUSED if self.pace.wait_s(time.monotonic()) else Turn.LONG
         worked = await self.transact(partial(self._bridge.work, wall_ms(), self._publish_only, turn))
-        self.pace.note_writers({applied.author for applied in worked.applied} - {self._bridge.me.author})
+        others = {applied.author for applied in worked.applied} - {self._bridge.me.author}
         has_drained = worked.found_captured and not worked.left_captured
+        took_s = worked.held_ms / 1000
+        self.pace.note_applying(others, 0.0 if has_drained else took_s)
         if has_drained and not worked.only_replicas:
-            self.pace.charge(worked.held_ms / 1000, time.monotonic())
+            self.pace.charge(took_s, time.monotonic())
         elif has_drained and worked.published:  # the row of a transfer that has only begun makes no op
             self.pace.note_replicas(time.monotonic())
         self.pace.is_waiting = worked.left_captured and not worked.only_replicas

@@ -27,7 +27,7 @@ def steady(pace: Pace, step_s: float, count: int, writers: int = 0) -> list[floa
     now_s, ends = 0.0, []
     for _ in range(count):
         now_s += pace.wait_s(now_s) + step_s
-        pace.note_writers([bytes([number]) for number in range(writers)])
+        pace.note_applying([bytes([number]) for number in range(writers)])
         pace.charge(step_s, now_s)
         ends.append(now_s)
     return ends
@@ -67,6 +67,15 @@ def test_the_interval_grows_with_the_step_and_the_writers(step_s: float, writers
     assert last - before == pytest.approx(interval_s)
 
 
+@pytest.mark.parametrize(("applying_s", "interval_s"), [(4, 6), (60, INTERVAL_S_MAX)])
+def test_a_node_that_is_slow_to_apply_publishes_less_often(applying_s: float, interval_s: float) -> None:
+    pace = new_pace()
+    pace.is_waiting = True
+    pace.note_applying([b"cms"], applying_s)
+    pace.charge(0, 100)
+    assert pace.wait_s(100) == pytest.approx(interval_s - CREDIT_S)
+
+
 def test_one_large_step_delays_nothing() -> None:
     pace = new_pace()
     pace.charge(0.01, 100)
@@ -76,7 +85,7 @@ def test_one_large_step_delays_nothing() -> None:
 
 def test_who_wrote_before_a_calm_time_delays_nothing() -> None:
     pace = new_pace()
-    pace.note_writers([bytes([number]) for number in range(29)])
+    pace.note_applying([bytes([number]) for number in range(29)])
     assert steady(pace, 0.01, 4) == pytest.approx([0.01, 0.02, 0.03, 0.04])
 
 
