@@ -87,9 +87,9 @@ class Inheritance:
         """Returns the instance and the prefix of each grant of `publish` that holds in a scope."""
         home = self.charter.home(scope)
         found = set()
-        for recorded in () if home is None else self._tx.branches.grants_of(home):
+        for recorded in () if home is None else self._tx.branches.grants_of(home, scope):
             grant = recorded.grant
-            if grant.scope == scope and PUBLISH in grant.verbs and not recorded.revocations:
+            if PUBLISH in grant.verbs and not recorded.revocations:
                 found.add((grant.to, grant.prefix))
         return sorted(found)
 

@@ -118,6 +118,18 @@ async def test_a_local_segment_does_not_wait_for_a_hello() -> None:
 
 
 @on_a_loop
+async def test_a_peer_may_close_idle_connections_earlier(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Released nodes and proxies do."""
+    monkeypatch.setattr("nsync.transport.http.listener.KEEPALIVE_S", 0.05)
+    async with federation("ab", interval_s=3600, start=False) as (a, b):
+        await b.start(gossip=False)
+        await a.start()
+        await until(lambda: a.met("b") and not b.listener._connections, "b has closed the connection")
+        write(a)
+        await until(converged(a, b), "b has it")
+
+
+@on_a_loop
 async def test_what_comes_from_a_peer_is_passed_on() -> None:
     """a can reach only b, and b tells c. The timers never fire."""
     async with federation("abc", interval_s=3600, start=False) as (a, b, c):
@@ -395,6 +407,19 @@ async def test_a_peer_that_announces_what_it_does_not_send_is_backed_off() -> No
         await a.start()
         await until(lambda: a.peer("b").failures == 1, "a has noticed that something is missing")
         assert "did not come" in a.peer("b").reason
+
+
+@on_a_loop
+async def test_announced_heads_are_known_until_the_peer_reports_all_its_heads() -> None:
+    """A node that catches up waits for them before it shows new data (R7.21)."""
+    async with federation("ab", interval_s=3600) as (a, b):
+        await a.gossip.all_met.wait()
+        promised, unknown = Head(b.me.author, 99, bytes(16)), Head(bytes(16), 5, bytes(16))
+        a.gossip.told("b", [promised, unknown])
+        assert a.gossip.announced() == [promised]
+        await a.gossip.sync_once()
+        await a.gossip.sync_once()
+        assert a.gossip.announced() == []
 
 
 @on_a_loop
