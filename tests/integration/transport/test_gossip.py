@@ -414,7 +414,7 @@ async def test_announced_heads_are_known_until_the_peer_reports_all_its_heads() 
     """A node that catches up waits for them before it shows new data (R7.21)."""
     async with federation("ab", interval_s=3600) as (a, b):
         await a.gossip.all_met.wait()
-        promised, unknown = Head(b.me.author, 99, bytes(16)), Head(bytes(16), 5, bytes(16))
+        promised, unknown = Head(b.me.author, 99, bytes(16)), Head(b"\xff" * 16, 5, bytes(16))
         a.gossip.told("b", [promised, unknown])
         assert a.gossip.announced() == [promised]
         await a.gossip.sync_once()
