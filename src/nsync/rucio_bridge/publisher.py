@@ -16,10 +16,11 @@ from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
 from nsync.core.namespace.ops import ACKNOWLEDGE, encode_op
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.capture import audit, polling, shared_rses, withdrawal_parts
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan, WithdrawalPart
-from nsync.rucio_bridge.completeness import due, losses
+from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.database import Merging, RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy, outbox_is_empty
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
@@ -174,6 +175,10 @@ class Publisher:
         failpoint("publish-drained")
         if drained is None:
             return []
+        # Everything is due at the end of a full audit. If each part marked what it has found equal,
+        # a container would be compared once for each part of its files.
+        if drained.has_ops or named_by is not NamedBy.FULL_AUDIT:
+            stale.mark_drained(tx, drained.names)
         has_misfits = offers.note_misfits(tx.rows)
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         drain.forget(drained.until)
@@ -229,7 +234,7 @@ class Publisher:
             LOG.warning("%s", wrong)
         self._expression_problem = wrong
         tx.rows.forget_rses()
-        due.note_rses(tx)
+        stale.note_rses(tx)
 
     def _close_foreign_rses(self, tx: RucioTransaction, now_ms: int) -> None:
         """Parks the foreign RSEs that could reach storage which this site has added since."""
@@ -274,7 +279,7 @@ class Publisher:
         listed = withheld.listing(tx.connection)
         while part := {row.fact for row in islice(listed, self._audit_rows)}:
             polling.capture_again(tx.connection, part, tx.me.name)
-        due.mark_all(tx)
+        stale.renew_all(tx)
 
     # ---- large withdrawals
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from sqlalchemy import Connection
 
-from nsync.rucio_bridge.completeness import due
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release, rows_release
 from nsync.rucio_bridge.operations import release_change
@@ -72,7 +72,7 @@ UPGRADES = (
         "sums",
         UpgradeMoment.AFTER_PUBLISHING,
         is_needed=sums.must_begin_again,
-        list_changes=lambda tx, _: due.begin_sums(tx),
+        list_changes=lambda tx, _: stale.begin_sums(tx),
     ),
 )
 

@@ -25,7 +25,7 @@ from sqlalchemy.exc import DBAPIError
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import DamagedSegment
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import failures
+from nsync.rucio_bridge import failures, stale
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
@@ -33,7 +33,7 @@ from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.upgrades import UpgradeMoment, Upgrader
-from nsync.store import comparisons, documents, schema
+from nsync.store import documents, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.peer_log import PeerLog, require_charter
 from nsync.store.sql import direct, query_cache
@@ -333,7 +333,7 @@ class Worker:
         if _prefixes(previous, self.database.me) != _prefixes(charter, self.database.me):
             audit.request(tx.connection, "the prefixes of scopes have changed")
         if previous.instances != charter.instances:  # another one may state an inventory
-            comparisons.mark_all_due(tx.connection, complete_too=False)
+            stale.mark_not_complete(tx)
         LOG.info(
             "version %d of the charter is in effect, with the newest manifest of each organisation", charter.version
         )

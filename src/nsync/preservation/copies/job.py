@@ -20,12 +20,11 @@ from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
-from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums, replica_grants
-from nsync.rucio_bridge.sums.table import holders_at
-from nsync.rucio_bridge.tables import opendata
-from nsync.store import comparisons, due, schema
+from nsync.rucio_bridge.tables.holders import PublicHolders
+from nsync.store import comparisons, due
 from nsync.store.due import DueRow
 from nsync.store.inheritance import PUBLISH
 from nsync.store.sql import named_values
@@ -79,7 +78,7 @@ def record(tx: RucioTransaction, found: Recount, now_ms: int) -> None:
     """Stores what `read_due` has found."""
     if found.basis is not None:
         _change_basis(tx, found.basis)
-        note_rses(tx)  # a member may have left, or be heard no more
+        stale.note_rses(tx)  # a member may have left, or be heard no more
     _note_spoilt(tx, found.datasets.values())
     for row in found.gone:
         if row.did_type == fields.CONTAINER:
@@ -88,18 +87,18 @@ def record(tx: RucioTransaction, found: Recount, now_ms: int) -> None:
     copies.save(tx.connection, {**found.datasets, **listed, **dict.fromkeys(found.gone)}, now_ms)
     for row, datasets in found.containers.items():
         _link(tx, row.did, datasets)
-    due.COUNTS.mark(tx.connection, found.dependent)
+    stale.mark_counts(tx, found.dependent)
 
 
 def _link(tx: RucioTransaction, container: Did, datasets: Collection[Did]) -> None:
     """Stores the datasets of a container. Containers of other homes may show those too that have
     changed, but only while this one does (R5.9)."""
-    above, inheritance = DueCollections(tx), tx.inheritance
+    above, inheritance = PublicHolders(tx.session), tx.inheritance
     changed = copies.link(tx.connection, tx.charter, container, datasets)
-    above.add_above(changed)
+    above.add(changed)
     scopes = {did.scope for did in changed}
-    others = [did for did in above.datasets - {container} if any(inheritance.crosses(did.scope, it) for it in scopes)]
-    due.COUNTS.mark(tx.connection, others)
+    others = [did for did in above.counted - {container} if any(inheritance.crosses(did.scope, it) for it in scopes)]
+    stale.mark_counts(tx, others)
 
 
 def _note_spoilt(tx: RucioTransaction, datasets: Collection[PublicDataset]) -> None:
@@ -107,9 +106,7 @@ def _note_spoilt(tx: RucioTransaction, datasets: Collection[PublicDataset]) -> N
     replica."""
     before = comparisons.spoilt_datasets(tx.connection) if datasets else {}
     if changed := [dataset.did for dataset in datasets if dataset.spoilt != before.get(dataset.did, 0)]:
-        above = DueCollections(tx, datasets_too=False)
-        above.add_above(changed)
-        above.mark()
+        stale.mark_comparisons(tx, changed)
 
 
 def has_old_basis(tx: RucioTransaction) -> bool:
@@ -162,12 +159,9 @@ def _change_basis(tx: RucioTransaction, basis: bytes) -> None:
     old_members, old_rses = json.loads(copies.basis(tx.connection) or b"[[], {}]")
     if old_members and set(old_members) <= set(members):
         changed = {rse_id for rse_id, _ in rses.items() ^ old_rses.items()}
-        # A single file has no sums, and those of a dataset that is due may not name the RSE yet.
-        due.COUNTS.mark_all(tx.connection, (schema.dataset.c.type == fields.FILE) | (schema.dataset.c.due > 0))
-        due.COUNTS.mark(tx.connection, holders_at(tx.connection, changed))
+        stale.mark_counts_at(tx, changed)
     else:
-        due.COUNTS.mark_all(tx.connection)
-        due.add_to_counts(tx.connection, tx.charter, opendata.public_dids(tx.connection))
+        stale.mark_all_counts(tx)
     named_values.write(tx.connection, due.COUNT_BASIS, basis)
 
 

@@ -16,10 +16,10 @@ from sqlalchemy import ColumnElement, Connection, Row, delete, insert, select, t
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.preservation.verify import local_copies, progress
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import external, names_of
 from nsync.store import schema
-from nsync.store.due import COUNTS
 from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import KeyedSql, are_among
 from nsync.store.sql.queries import chunks, using_indexes
@@ -127,7 +127,7 @@ def note_found(tx: RucioTransaction, bad: BadCopy) -> None:
     """Stores what another command than `verify` has found. The node then signs it."""
     if not of(tx.connection, bad.rse_id, [bad.did]):
         store(tx, bad.rse_id, [bad])
-        COUNTS.mark(tx.connection, datasets_of(tx, [bad.did])[bad.did])
+        stale.mark_counts(tx, datasets_of(tx, [bad.did])[bad.did])
 
 
 def store(tx: RucioTransaction, rse_id: str, bad: Sequence[BadCopy], ended: Collection[Did] = ()) -> None:

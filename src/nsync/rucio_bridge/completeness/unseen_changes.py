@@ -16,7 +16,7 @@ from sqlalchemy import select, text
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Did, Replica, fact_of, key_of
-from nsync.rucio_bridge.completeness.due import DueCollections
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import replica_marks
 from nsync.rucio_bridge.tables.lookup import external, internal
@@ -43,40 +43,37 @@ def follow_up(tx: RucioTransaction, applied: Applied) -> None:
     if tx.charter.name_of(applied.author) == tx.me.name:
         _doubt_own_rows(tx, applied.author, seqs)
     elif positions := acknowledgements.ops_since_waiting(tx.catalogue, tx.me, applied.author, seqs):
-        due = DueCollections(tx)
         for part in _statements(tx, positions):
-            due.add(_replicas(key for key, _ in part))
-        due.mark()
+            stale.mark_facts(tx, _replicas(key for key, _ in part))
 
 
 def _doubt_own_rows(tx: RucioTransaction, author: bytes, seqs: range) -> None:
     signed_here = tx.branches.own_branch(author)
     branches = [branch for branch in tx.branches.of(author) if branch.id != signed_here]
     positions = [LogPosition(it.id, seq) for it in branches for seq in seqs if it.first <= seq <= it.applied]
-    due, let_go = DueCollections(tx), set[str]()
+    let_go = set[str]()
     for part in _statements(tx, positions):
         gone = _replicas(key for key, value in part if value is RETRACT or key[0] == fields.ATTRIBUTE)
         own = [replica for replica in gone if replica.rse.instance == tx.me.name]
         replica_marks.doubt(tx.connection, replica_marks.by_row(tx.rows, own))
-        due.add(own)
+        stale.mark_facts(tx, own)
         let_go.update(
             digest for key, value in part if (digest := holds.digest_in(key)) and holds.word_in(value) != holds.HELD
         )
     # No deletion is stated while a file is not shared, or without a grant. But the word is.
     if let_go:
-        _doubt_files(tx, due, _KEPT)
+        _doubt_files(tx, _KEPT)
     for some in chunks(let_go):
         named = select(schema.dataset.c.scope, schema.dataset.c.name).where(schema.dataset.c.digest.in_(some))
         for scope, name in tx.connection.execute(named).all():
             if not tx.charter.is_home(tx.me, scope):
-                _doubt_files(tx, due, _IN_DATASET, scope=internal(scope), name=name)
-    due.mark()
+                _doubt_files(tx, _IN_DATASET, scope=internal(scope), name=name)
 
 
-def _doubt_files(tx: RucioTransaction, due: DueCollections, files: str, **values: str) -> None:
+def _doubt_files(tx: RucioTransaction, files: str, **values: str) -> None:
     for rows in tx.connection.execute(text(_OWN_REPLICAS.format(files=files)), values).partitions(KEYS_MAX):
         replica_marks.doubt(tx.connection, [tuple(row) for row in rows])
-        due.add([Did(external(scope), name) for scope, name, _ in rows])
+        stale.mark_facts(tx, [Did(external(scope), name) for scope, name, _ in rows])
 
 
 def _statements(tx: RucioTransaction, positions: Iterable[LogPosition]) -> Iterator[list[tuple[Any, Any]]]:

@@ -19,13 +19,13 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable
-from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.content import ContentReader
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED
+from nsync.rucio_bridge.tables.holders import PublicHolders
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import comparisons, schema
 from nsync.store.comparisons import COMPLETE, IS_DUE, Verdict
@@ -52,10 +52,10 @@ def concerned_by_outbox(tx: RucioTransaction) -> Optional[Concerned]:
     if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
         return None
     facts = facts_in(tx, rows)
-    due = DueCollections(tx)
-    due.add(facts)
+    above = PublicHolders(tx.session)
+    above.add(facts)
     named = {fact for fact in facts if isinstance(fact, Did)}
-    return Concerned(due.found, due.datasets | named)
+    return Concerned(above.compared, above.counted | named)
 
 
 def current_sums(tx: RucioTransaction, read_s_max: float = math.inf) -> Sums:

@@ -35,10 +35,10 @@ from nsync.core.namespace.keys import (
 )
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
+from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.completeness.due import DueCollections
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.leaving import Leaving, as_withdrawn
 from nsync.rucio_bridge.drain.new_files import NewFiles
@@ -48,6 +48,7 @@ from nsync.rucio_bridge.drain.sharing import Sharing, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
 from nsync.rucio_bridge.runs.finding import RunFinder
+from nsync.rucio_bridge.tables.holders import PublicHolders
 from nsync.store import schema, withheld
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
@@ -70,10 +71,13 @@ class NamedBy(Enum):
 
 
 class Drained(NamedTuple):
-    """Holds the ops that a drain made, and the last row of the outbox that they cover."""
+    """Holds what a drain has made and read."""
 
     ops: Iterable[bytes]
     until: int
+    """The last row of the outbox that the ops cover."""
+    has_ops: bool
+    names: DrainedNames
 
 
 class Drain:
@@ -86,8 +90,8 @@ class Drain:
         self._maker = StatementMaker(tx, self.sharing.scopes)
         self._leaving = Leaving(tx, self.sharing, plan)
         self._withheld = WithheldList(tx.connection)
-        self._due = DueCollections(tx)
-        self._restated = DueCollections(tx, datasets_too=False)
+        self._names = DrainedNames(tx.connection)
+        self._restated = PublicHolders(tx.session, counted_too=False)
         """The public collections whose inventory is outdated by this changeset."""
         self.erased: set[Did] = set()
         """The PUBLIC collections whose rows are gone."""
@@ -100,30 +104,25 @@ class Drain:
             return None
 
         # Runs and sheets take their files first. Only the rest is read fact by fact.
-        runs = RunFinder(self.tx, self._due.ranges)
+        runs = RunFinder(self.tx, self._names)
         # An audit names a file for its links and replicas too; a run compares only columns.
         runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
         new_files = self.sharing.new_files = NewFiles(
-            self.tx, self.sharing.scopes, bool(self._withheld.codes), self._due.ranges
+            self.tx, self.sharing.scopes, bool(self._withheld.codes), self._names
         )
         shared = self._shared_facts(until, new_files, runs)
         single_file_ops, others = self._compare(shared)
 
         # Only now is it known which collections this changeset changes.
-        self._restated.add_above(new_files.holders | runs.restated)
+        self._restated.add(new_files.holders | self._names.with_changed_files)
         context = self._maker.context([*new_files.samples, *runs.samples.values()])
         for statement in (*context, *self._outdated_inventories(), *self._plan.statements):
             others[statement.key] = statement
-        self._due.add_above(new_files.holders | new_files.compared_in | runs.holders | runs.restated)
 
         file_ops = chain(single_file_ops, new_files.ops, runs.ops())
         ops = iter(ops_of(others.values(), file_ops, self.sharing.late))
         first = list(islice(ops, 1))
-        # Everything is due at the end of a full audit. If each part marked what it has found equal,
-        # a container would be compared once for each part of its files.
-        if first or named_by is not NamedBy.FULL_AUDIT:
-            self._due.mark()
-        return Drained(chain(first, ops), until)
+        return Drained(chain(first, ops), until, bool(first), self._names)
 
     def forget(self, until: int) -> None:
         """Deletes the rows of the outbox up to `until`: they are published. Rows that others have
@@ -165,18 +164,19 @@ class Drain:
 
     def _pass_private(self, captured: FactSet, shared: FactSet) -> None:
         """Notes the captured facts that are not shared, such as a foreign replica that a local
-        daemon has removed. Nothing of them is withheld, and their collections are due."""
+        daemon has removed. Nothing of them is withheld."""
         for part in captured.parts():
             private = set(part) - shared.among(part)
             self._withheld.replace(private)
-            self._due.add(private)
+            self._names.add_facts(private)
 
     @collector_paused()
     def _statements(self, facts: Sequence[Fact]) -> tuple[list[Statement], list[Statement]]:
         """Returns what must be stated because of `facts`: what is stated with a file, and all
         else."""
         rows, shown = self.tx.rows.read(facts), self.catalogue.entries(facts)
-        self._due.add(facts, rows)
+        self._names.add_facts(facts)
+        self._names.add_public(rows)
         staying = {fact: rows.pop(fact) for fact in self._leaving.among(rows)}
         not_yet_public = self._hold_back_open_data(rows)
         emptying = self._leaving.emptying
@@ -187,7 +187,7 @@ class Drain:
         ]
         self._withheld.replace(facts, [*left_out, *not_yet_public, *self._leaving.withheld(staying)])
         stated = {keys.fact_of(statement.key) for statement in found}
-        self._restated.add_above(fact for fact in stated if not isinstance(fact, Replica))
+        self._restated.add(fact for fact in stated if not isinstance(fact, Replica))
         self._note_losses([statement.key for statement in found if isinstance(statement, Retract)], shown, staying)
 
         entries = {**shown, **rows}.items()
@@ -217,7 +217,7 @@ class Drain:
 
     def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
         """Notes what was detached, and the PUBLIC DIDs whose rows are gone."""
-        self._due.ranges.add_whole([key for key in retracted if isinstance(key, Did)])
+        self._names.add_retracted([key for key in retracted if isinstance(key, Did)])
         if detached := [key for key in retracted if isinstance(key, Attachment)]:
             losses.note_detached(self.tx, detached)
         for key in retracted:
@@ -229,7 +229,7 @@ class Drain:
     def _outdated_inventories(self) -> list[Statement]:
         """Retracts the inventories of collections whose content this changeset changes. Otherwise
         peers would compare the new rows with the old inventory (R7.9)."""
-        entries = self.catalogue.entries(self._restated.found).items()
+        entries = self.catalogue.entries(self._restated.compared).items()
         stated = (did for did, entry in entries if isinstance(entry, DidEntry) and entry.inventory is not None)
         return self.catalogue.allowed_statements(
             self.tx.me, (Retract(Attribute(did, fields.INVENTORY)) for did in stated)

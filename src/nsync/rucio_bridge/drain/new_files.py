@@ -29,9 +29,9 @@ from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
 from nsync.errors import RejectedSegment
+from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.sheet_files import FilePart, SheetCandidates
-from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables.archives import ARCHIVES
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
@@ -64,13 +64,11 @@ class NewFiles:
     """Finds new files within one transaction."""
 
     def __init__(
-        self, tx: RucioTransaction, shared_scopes: Collection[str], withholds: bool, ranges: ChangedRanges
+        self, tx: RucioTransaction, shared_scopes: Collection[str], withholds: bool, drained: DrainedNames
     ) -> None:
         """Prepares one drain. `withholds` says whether anything is withheld here."""
         self._withholds = withholds
-        self._ranges = ranges
-        self.compared_in: set[Fact] = set()
-        """The collections and archives of the packed files that agree with their sheets."""
+        self._drained = drained
         self.tx, self.session, self.rows = tx, tx.session, tx.rows
         self._shared_scopes = shared_scopes
         self._opening: set[Did] = set()
@@ -171,10 +169,9 @@ class NewFiles:
                 its_columns = {field: [column[index] for index in some] for field, column in columns.items()}
                 locations = self._locations(part.scope, its_names, group.rse_ids)
                 sheet = make_sheet(part.scope, group.holders, locations, its_names, its_columns)
-                self._ranges.add_sheet(sheet)
+                self._drained.add_sheet(sheet)
                 if not group.is_new:
                     packed.append(sheet)
-                    self.compared_in.update(holder.did for holder in group.holders)
                 elif self._add(sheet):
                     done.update(its_names)
         unchanged = set(unchanged_files(packed, part.positions, self.tx)) - self._unoffered

@@ -38,7 +38,6 @@ from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
-from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables import archives, metadata, opendata
 from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
 from nsync.rucio_bridge.tables.staging import Stage
@@ -79,17 +78,15 @@ class Attempt:
         prerequisites: Prerequisites,
         is_new: bool,
         is_captured: bool,
-        ranges: ChangedRanges,
     ) -> None:
-        """Prepares the try. `is_new` and `is_captured` are those of `Materialise`. `ranges` gets
-        the files of sheets."""
+        """Prepares the try. `is_new` and `is_captured` are those of `Materialise`."""
         self.tx, self.instance = tx, tx.me.name
         self.session, self.catalogue, self.rows, self.charter = tx.session, tx.catalogue, tx.rows, tx.charter
         self.parking, self.checks, self.changed = parking, parking.checks, parking.changed
         self.prerequisites, self.is_captured = prerequisites, is_captured
         stage = Stage(self.session)
         self.inserts = Inserts(self.session, stage, is_new)
-        self.sheet_rows = SheetRows(tx, self.inserts, self.checks, prerequisites, ranges)
+        self.sheet_rows = SheetRows(tx, self.inserts, self.checks, prerequisites)
         self.collections = CollectionWriter(self.session, stage)
         self.removal = Removal(tx, stage)
         self.keeper = Keeper(tx, stage)

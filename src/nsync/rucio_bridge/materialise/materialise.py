@@ -13,26 +13,22 @@ A second run writes nothing, so whatever waits can simply be tried again.
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Optional
+from typing import Any, Optional
 
-from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact
-from nsync.rucio_bridge import failures
+from nsync.core.namespace import codec
+from nsync.core.namespace.keys import Did, Fact, key_of
+from nsync.rucio_bridge import failures, stale
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTarget
-from nsync.rucio_bridge.completeness.due import DueCollections, note_rses
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
-from nsync.rucio_bridge.materialise.parking import FACTS, Parking
+from nsync.rucio_bridge.materialise.parking import Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
-from nsync.rucio_bridge.sums import table as sums
-from nsync.store import comparisons, withdrawn, withheld
-from nsync.store.due import recount_all
+from nsync.store import withdrawn, withheld
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
 
@@ -67,7 +63,6 @@ class Materialise:
         self.sees_all = sees_all
         self.is_captured = is_captured
         self.checks = EntryChecks(tx)
-        self.due = DueCollections(tx)
         self.prerequisites = Prerequisites(tx, self.checks)
         self.changed = ChangedFields(tx, is_captured, repairs)
         self.to_read_again: set[Fact] = set()
@@ -77,7 +72,7 @@ class Materialise:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
         written. Raises StaleSnapshot and RowsInUse."""
         self.parking = Parking(self.tx, self.checks, self.changed, Batch(changeset, self.kind), now_ms)
-        of_runs = writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
+        writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches()
         is_settled, outdated = False, set[Fact]()
         while not is_settled:
@@ -85,13 +80,16 @@ class Materialise:
             # that no user changes a row between the check and the write (ADR 34).
             row_locks.lock_changed(self.tx)
             LocalChanges(self.tx).require_published()
-            attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured, self.due.ranges)
+            attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured)
             is_settled = self._try(attempt)
             outdated |= attempt.to_read_again
         self.parking.report()
         needs_follow_up = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
         if needs_follow_up and not self.parking.is_as_before:
-            self._follow_up(of_runs | attempt.sheet_rows.holders, outdated)
+            stale.mark_changes(self.tx)
+            self.to_read_again = outdated | self._unpublished()
+        else:  # even then a row may have been suspended
+            stale.mark_facts(self.tx, attempt.removal.suspended)
         self.catalogue.changes.clear()  # last, since the follow-up reads them
         return self.parking.is_whole
 
@@ -101,31 +99,23 @@ class Materialise:
         self._take_sheets_apart()
         self.parking.park_unread(why, self.is_captured)
         self.parking.report()
-        comparisons.mark_all_due(self.tx.connection)
-        recount_all(self.tx.connection)
-        sums.mark_all(self.tx.connection)
+        stale.mark_all(self.tx)
         self.catalogue.changes.clear()
 
-    def _follow_up(self, holders: Collection[Fact], outdated: Collection[Fact]) -> None:
-        """Lets the node compare the collections again in which something changed. Lets it read
-        again what was withheld of these facts, and `outdated`, whose rows say more. `holders`
-        has the collections of the files in sheets and runs."""
-        due, changes = self.due, self.catalogue.changes
-        due.add_above(holders)
-        for run in changes.runs:
-            names, *_ = run.columns()
-            due.ranges.add_files(run.topic.scope, names)
-        withholds, again = bool(withheld.codes(self.tx.connection)), set(outdated)
-        for part in (part for kind in FACTS for part in changes.parts(kind)):
-            due.add_changed(part)
+    def _unpublished(self) -> set[Fact]:
+        """Returns the changed facts of which something is withheld here, and the withdrawn DIDs
+        that are shown again."""
+        connection, found = self.tx.connection, set[Fact]()
+        withholds = bool(withheld.codes(connection))
+        if not withholds and not withdrawn.has_any(connection):
+            return found
+        for keys in self.catalogue.changes.keys_in_parts():
+            facts: list[Any] = [key_of(codec.load(key)) for key in keys]
             if withholds:
-                again.update(row.fact for row in withheld.of(self.tx.connection, part))
-            shown = [did for did, entry in part.items() if isinstance(did, Did) and entry is not None]
-            again.update(withdrawn.among(self.tx.connection, shown))
-        due.mark()
-        self.to_read_again = again
-        if changes.count(fields.RSE):
-            note_rses(self.tx)
+                found.update(row.fact for row in withheld.of(connection, facts))
+            if dids := withdrawn.among(connection, [fact for fact in facts if isinstance(fact, Did)]):
+                found.update(self.catalogue.entries(dids))
+        return found
 
     def _try(self, attempt: Attempt) -> bool:
         """Writes or parks everything except what waits alone. Returns False if another attempt must

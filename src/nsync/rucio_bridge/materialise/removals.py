@@ -36,7 +36,6 @@ from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
 from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue import withdrawals
-from nsync.store.due import COMPARISONS
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql.queries import using_indexes
@@ -61,6 +60,8 @@ class Removal:
         self.stage, self.catalogue = stage, tx.catalogue
         self.removed: Counter[str] = Counter()
         """How many rows were removed, by what they were."""
+        self.suspended: set[Did] = set()
+        """The DIDs that had to stay, and were suspended instead."""
         self._foreign = frozenset(
             InternalAccount(account_of(organisation.name)).internal for organisation in tx.charter.organisations
         )
@@ -216,8 +217,8 @@ class Removal:
         others, and returns them with their reasons."""
         held = {did: holders[0] for did, holders in self._holders(dids).items()}
         connection, free = self.session.connection(), [names_of(did) for did in dids if did not in held]
-        if _SUSPEND.run(connection, list(map(names_of, held))):
-            COMPARISONS.mark(connection, held)  # a retry changes no entry, so nothing else marks them
+        suspended = _SUSPEND.rows(connection, list(map(names_of, held)))
+        self.suspended.update(Did(external(scope), name) for scope, name in suspended)
         _DELETE_DATASET_REPLICAS.run(connection, free)
         self.removed["dids"] += _DELETE_DIDS.run(connection, free)
         covering = withdrawals.covering(self.catalogue, held)
@@ -278,8 +279,9 @@ _HELD = BoundQuery(_DID, lambda sql: f"SELECT s.scope, s.name, {_HOLDS} FROM {sq
 _SUSPENDED = f"'{OpenDataDIDState.SUSPENDED.value}'"
 _SUSPEND = BoundQuery(
     _DID,
-    lambda sql: sql.update(
-        OPEN.name, f"state = {_SUSPENDED}, updated_at = :now", f"{_AT_DID} AND t.state <> {_SUSPENDED}"
+    lambda sql: (
+        sql.update(OPEN.name, f"state = {_SUSPENDED}, updated_at = :now", f"{_AT_DID} AND t.state <> {_SUSPENDED}")
+        + f" RETURNING {OPEN.name}.scope, {OPEN.name}.name"
     ),
 )
 _DELETE_DATASET_REPLICAS = BoundQuery(_DID, lambda sql: sql.delete(models.CollectionReplica.__tablename__, _AT_DID))

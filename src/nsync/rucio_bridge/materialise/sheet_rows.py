@@ -26,7 +26,6 @@ from nsync.rucio_bridge.host.naming_rules import accepts_names
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_path_below
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables.lookup import internal, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
@@ -52,10 +51,7 @@ _Values = Mapping[str, ColumnElement[Any]]
 class SheetRows:
     """Adds rows within one transaction."""
 
-    def __init__(
-        self, tx: RucioTransaction, inserts: Inserts, checks: EntryChecks, needed: Prerequisites, ranges: ChangedRanges
-    ) -> None:
-        self._ranges = ranges
+    def __init__(self, tx: RucioTransaction, inserts: Inserts, checks: EntryChecks, needed: Prerequisites) -> None:
         self._now = literal(utc_now(), DateTime())
         """The date of all rows. By it, `sums.content` knows the attachments that came with their
         files."""
@@ -63,8 +59,6 @@ class SheetRows:
         self.inserts, self.checks, self.prerequisites = inserts, checks, needed
         self.datasets: set[Did] = set()
         """The datasets that got files."""
-        self.holders: set[Did] = set()
-        """The same, with the archives."""
 
     def add(self, new: Iterable[SheetFiles]) -> bool:
         """Adds the rows of all these files. Returns False if one of them may not fit. The caller
@@ -98,8 +92,6 @@ class SheetRows:
                     self._stage(sheets, rse_index)
                 self._insert_replicas(sheets, values, rse_index)
         for sheet in sheets:
-            self._ranges.add_sheet(sheet)
-            self.holders.update(Did(holder.scope, holder.name) for holder in sheet.holders)
             for archive in _holders(sheet, fields.CONSTITUENT):
                 self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
         return True

@@ -12,11 +12,10 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import scope_of
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import parked, stale
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
 from nsync.rucio_bridge.changed_fields import without_their_number
-from nsync.rucio_bridge.completeness import due
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.keeping import containers
@@ -102,7 +101,7 @@ class Commands:
         self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written
         moved = tx.rebuild_with_changes()
         self._writer.write(tx, "rebuilt catalogue", now_ms)
-        due.mark_all(tx)
+        stale.renew_all(tx)
         return moved
 
     def is_worth_a_retry(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:

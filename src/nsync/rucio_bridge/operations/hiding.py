@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, did_of
 from nsync.errors import ConfigError
-from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.completeness.due import DueCollections
+from nsync.rucio_bridge import parked, stale
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.checks import is_home
@@ -28,10 +27,8 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
         raise ConfigError(f"{did} belongs to {tx.me.organisation} itself: suspend or remove it in Rucio, for everybody")
     if parked.hidden(tx.session, [did]):
         return
-    stage, due = Stage(tx.session), DueCollections(tx)
-    due.add([did])
-    due.ranges.add_whole([did])
-    due.mark()
+    stale.mark_hidden(tx, did)
+    stage = Stage(tx.session)
     removal, collections = Removal(tx, stage), CollectionWriter(tx.session, stage)
     row_locks.lock_facts(tx, [did, *removal.foreign_replicas([did])])
     links = _links(tx, removal, did)

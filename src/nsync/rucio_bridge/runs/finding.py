@@ -15,15 +15,15 @@ import zstandard
 from rucio.db.sqla.constants import ReplicaState
 
 from nsync.core.namespace import codec, fields, runs
-from nsync.core.namespace.keys import Did, Fact, Rse, did_of, key_of
+from nsync.core.namespace.keys import Did, Rse, did_of, key_of
 from nsync.core.namespace.ops import Assert, Statement, checked_op
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import hashed_paths
 from nsync.errors import RejectedSegment
+from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
-from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables import replica_marks
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.metadata import COLUMNS, agree, holds_json, of_json, shared_values
@@ -45,23 +45,19 @@ _OTHER_STATES = {ReplicaState[state].value for state in fields.STATES} - {_AVAIL
 class RunFinder:
     """Finds the runs of one drain."""
 
-    def __init__(self, tx: RucioTransaction, ranges: ChangedRanges) -> None:
+    def __init__(self, tx: RucioTransaction, drained: DrainedNames) -> None:
         self._tx = tx
-        self._ranges = ranges
+        self._drained = drained
         self._found: list[tuple[RunTopic, bytes]] = []
         """The names and new values of some files, compressed."""
         self._ops: list[bytes] = []
         """The ops for each of these, compressed."""
         self.samples: dict[RunTopic, Statement] = {}
         """One new replica of each run, for what must be stated with it."""
-        self.holders: set[Fact] = set()
-        """The datasets and archives of the files whose replicas were compared."""
-        self.restated: set[Fact] = set()
-        """Those of the files of which a column changes."""
 
     def take_captured(self, until: int, with_columns: bool) -> None:
         """Takes the rows up to `until` out of the outbox for which a run says all."""
-        outbox = OutboxReader(self._tx.connection, until)
+        outbox = OutboxReader(self._tx.connection, until, self._drained)
         for group in outbox.groups():
             if group.rse_id is None:
                 if with_columns:
@@ -118,7 +114,7 @@ class RunFinder:
         scope = external(group.local_scope)
         if self._tx.charter.is_home(self._tx.me, scope) and swapped(scope) == scope:
             for part in outbox.files(group):
-                outbox.done(self._compare_dids(scope, part))
+                outbox.done(group, self._compare_dids(scope, part))
 
     @collector_paused()
     def _compare_dids(self, scope: str, part: CapturedFiles) -> set[str]:
@@ -141,9 +137,7 @@ class RunFinder:
         names = {name for values in changed.values() for name in values}
         others |= self._not_plain(RunTopic(scope), list(names), shown)
         self._add({topic: _without(values, others) for topic, values in changed.items()})
-        self.restated |= files.holders(self._tx, RunTopic(scope), names := names - others)
-        self._ranges.add_files(scope, names)
-        return names
+        return names - others
 
     def _compare_json(
         self, shown: PackedColumns, part: CapturedFiles, changed: dict[RunTopic, dict[str, Any]]
@@ -172,7 +166,7 @@ class RunFinder:
             local = rows.rse_of(rse)
             local = local if local is not None and local.id in rows.shared_rse_ids() else None
             for part in outbox.files(group, local and local.id):
-                outbox.done(self._compare_replicas(topic, part, local and rows.path_rule(local)))
+                outbox.done(group, self._compare_replicas(topic, part, local and rows.path_rule(local)))
 
     @collector_paused()
     def _compare_replicas(self, topic: RunTopic, part: CapturedFiles, rule: Optional[PathRule]) -> set[str]:
@@ -189,8 +183,6 @@ class RunFinder:
         if not self._tx.charter.is_home(self._tx.me, topic.scope):
             others.update(name for name in _other_identities(shown, part) if different.get(name))
         self._add({topic: _without(different, others)})
-        self.holders |= files.holders(self._tx, topic, names)
-        self._ranges.add_files(topic.scope, names)
         return set(names) - others
 
     def _not_allowed(self, topic: RunTopic, paths: Mapping[str, Optional[str]]) -> set[str]:

@@ -12,6 +12,7 @@ from sqlalchemy import Connection, delete, text
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields, runs
 from nsync.rucio_bridge.capture.captured_tables import DID, REPLICA
+from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import RSE_ID
@@ -54,8 +55,8 @@ class CapturedFiles(NamedTuple):
 class OutboxReader:
     """Reads the outbox up to one row, within one transaction."""
 
-    def __init__(self, connection: Connection, until: int) -> None:
-        self._connection, self._until = connection, until
+    def __init__(self, connection: Connection, until: int, drained: DrainedNames) -> None:
+        self._connection, self._until, self._drained = connection, until, drained
         self._is_postgresql = connection.dialect.name == "postgresql"
         self._part: Sequence[Any] = ()
         self._done = array("q")
@@ -89,8 +90,10 @@ class OutboxReader:
                     yield CapturedFiles(dict(zip(files, map(LogPosition, branches, seqs))), dict(zip(names, columns)))
         self._delete(group, values)
 
-    def done(self, names: Collection[str]) -> None:
-        """Notes that all is said about these files of the last part."""
+    def done(self, group: OutboxGroup, names: Collection[str]) -> None:
+        """Notes that all is said about these files of the last part. They move from the outbox to
+        the drained names."""
+        self._drained.add_run(external(group.local_scope), names, of_replicas=group.rse_id is not None)
         self._done.extend([row[0] for row in self._part if row[1] in names])
 
     def _delete(self, group: OutboxGroup, values: dict[str, Any]) -> None:

@@ -25,23 +25,21 @@ from nsync.store.sql.bound_rows import BoundQuery
 from nsync.store.sql.gc_pause import collector_paused
 
 
-def sort_out(tx: RucioTransaction, is_captured: bool, is_private: Callable[[Collection[Fact]], object]) -> set[Did]:
+def sort_out(tx: RucioTransaction, is_captured: bool, is_private: Callable[[Collection[Fact]], object]) -> None:
     """Lists the facts of the runs among the catalogue's changes, unless all can be written as runs,
-    as far as that can be known before. Returns the collections that the runs concern then.
+    as far as that can be known before.
 
     `is_captured`: they were just read from the rows here. `is_private` tells whether facts lie in a
     private scope of this Rucio.
     """
-    runs, holders = tx.catalogue.changes.runs, set[Did]()
+    runs = tx.catalogue.changes.runs
     for run in runs:
         names, values, *_ = run.columns()
         if files.special(tx, run.topic, names) or not (is_captured or _fits(tx, run, names, values, is_private)):
             tx.catalogue.list_runs()
-            return set()
-        holders |= set() if is_captured else files.holders(tx, run.topic, names)
+            return
     if is_captured:
         runs.clear()
-    return holders
 
 
 def write_columns(tx: RucioTransaction) -> bool:

@@ -12,7 +12,6 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, or_, select, text, update
 
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, did_of
-from nsync.core.namespace.sheets import Sheet
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums import values
 from nsync.rucio_bridge.sums.content import FIRST, Span
@@ -77,11 +76,11 @@ class ChangedRanges:
         self._children.update((local, name) for name in names)
         self._look_up(unless_below=KEYS_MAX)
 
-    def add_sheet(self, sheet: Sheet) -> None:
+    def add_sheet(self, scope: str, holders: Iterable[Did], names: Sequence[str]) -> None:
         """Does the same for files whose shared holders are all known."""
-        for holder in sheet.holders:
-            begins = (*names_of(holder.did), internal(sheet.scope))
-            self._links += [(*begins, name) for name in sheet.names]
+        for holder in holders:
+            begins = (*names_of(holder), internal(scope))
+            self._links += [(*begins, name) for name in names]
         self._look_up(unless_below=KEYS_MAX)
 
     def add_whole(self, holders: Collection[Did]) -> None:

@@ -46,6 +46,15 @@ _PUBLIC = """
 """Looks up the type of each PUBLIC DID. For a join, PostgreSQL may read all private DIDs."""
 
 
+def public_among(entries: Mapping[Fact, Optional[Entry]]) -> dict[Did, str]:
+    """Returns the PUBLIC DIDs among some entries or rows, each with its type."""
+    return {
+        did: entry.identity.type
+        for did, entry in entries.items()
+        if isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC and isinstance(did, Did)
+    }
+
+
 def public_dids(connection: Connection) -> dict[Did, str]:
     """Returns the DIDs that are PUBLIC in this Rucio, each with its type."""
     return {Did(external(scope), name): kind for scope, name, kind in connection.execute(text(_PUBLIC))}

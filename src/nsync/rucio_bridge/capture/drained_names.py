@@ -1,0 +1,92 @@
+"""Lists what a drain has compared with the catalogue, whether it differed or not.
+
+A row can change without a statement, as when a replica gets a tombstone or a value is withheld. So
+the changes of the catalogue do not tell all that users have changed, and this list does. The names
+wait compressed, since there can be millions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any
+
+import zstandard
+from sqlalchemy import Connection
+
+from nsync.core.catalogue.entries import Entry
+from nsync.core.namespace import codec
+from nsync.core.namespace.keys import Did, Fact, key_of
+from nsync.core.namespace.sheets import Holder, Sheet
+from nsync.rucio_bridge.tables import opendata
+from nsync.rucio_bridge.tables.holders import holders_of
+
+
+class DrainedNames:
+    """Holds the names of one drain, in the three forms in which it reads them."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._facts: list[bytes] = []
+        self._retracted: list[bytes] = []
+        self._sheets: list[tuple[str, Sequence[Holder], bytes]] = []
+        self._runs: list[tuple[str, bytes]] = []
+        self.public: dict[Did, str] = {}
+        """The types of the DIDs among the single facts whose rows are PUBLIC."""
+        self.with_changed_files: set[Did] = set()
+        """The datasets and archives of the files in runs of columns."""
+        self.with_changed_replicas: set[Did] = set()
+        """Those of the files in runs of replicas, and the files that can be read through these."""
+
+    def add_facts(self, facts: Collection[Fact]) -> None:
+        """Adds single facts."""
+        if facts:
+            self._facts.append(_compressed(facts))
+
+    def add_public(self, rows: Mapping[Fact, Entry]) -> None:
+        """Notes which of these rows are PUBLIC."""
+        self.public.update(opendata.public_among(rows))
+
+    def add_retracted(self, dids: Collection[Did]) -> None:
+        """Notes that these DIDs among the single facts leave the namespace."""
+        if dids:
+            self._retracted.append(_compressed(dids))
+
+    def add_sheet(self, sheet: Sheet) -> None:
+        """Adds the files whose rows were read as this sheet."""
+        self._sheets.append((sheet.scope, sheet.holders, _compressed(sheet.names)))
+
+    def add_run(self, scope: str, names: Collection[str], of_replicas: bool) -> None:
+        """Adds packed files of which the columns were read, or the replicas at one RSE."""
+        self._runs.append((scope, _compressed(names)))
+        holders = self.with_changed_replicas if of_replicas else self.with_changed_files
+        holders.update(holders_of(self._connection, scope, names, with_content=of_replicas))
+
+    def facts(self) -> Iterator[list[Any]]:
+        """Yields the single facts in parts."""
+        return map(_facts_in, self._facts)
+
+    def retracted(self) -> Iterator[list[Any]]:
+        """Yields the DIDs that leave the namespace, in parts."""
+        return map(_facts_in, self._retracted)
+
+    def sheets(self) -> Iterator[tuple[str, Sequence[Holder], Sequence[str]]]:
+        """Yields the scope, the shared holders and the files of each sheet."""
+        for scope, holders, names in self._sheets:
+            yield scope, holders, _items_in(names)
+
+    def runs(self) -> Iterator[tuple[str, Sequence[str]]]:
+        """Yields the scope and the files of each run."""
+        for scope, names in self._runs:
+            yield scope, _items_in(names)
+
+
+def _compressed(items: Collection[Any]) -> bytes:
+    return zstandard.compress(codec.pack(list(items)), 1)
+
+
+def _items_in(compressed: bytes) -> Any:
+    return codec.load(zstandard.decompress(compressed))
+
+
+def _facts_in(compressed: bytes) -> list[Any]:
+    return [key_of(wire) for wire in _items_in(compressed)]

@@ -1,0 +1,227 @@
+"""Marks the sums (R7.15), comparisons (R7.9) and counts (R7.13) that a change makes stale.
+
+The node derives all three from Rucio's rows, and renews what is marked. Code that reads or writes
+rows knows nothing of them. The marks follow from two lists, each of which has single facts, sheets
+and runs:
+
+    mark_changes   `Catalogue.changes`, whose rows nsync has written or parked
+    mark_drained   the names that a drain has read, whose rows users may have changed
+
+The other functions are for causes that are in neither list. All marks are written in the
+transaction of their cause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from sqlalchemy import select, text
+
+from nsync.core.catalogue.entries import DidEntry, values_without_inventory
+from nsync.core.catalogue.inventory import is_compared, keeper_of
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Fact
+from nsync.core.namespace.sheets import Holder
+from nsync.rucio_bridge.capture.drained_names import DrainedNames
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.storage import readable
+from nsync.rucio_bridge.sums import table as sums
+from nsync.rucio_bridge.sums.table import ChangedRanges
+from nsync.rucio_bridge.tables import opendata, scope_names
+from nsync.rucio_bridge.tables.holders import PublicHolders, holders_of
+from nsync.store import comparisons, schema
+from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.due import COMPARISONS, COUNTS, add_to_counts, recount_all
+from nsync.store.sql.queries import chunks
+
+_KINDS = (fields.SCOPE, fields.RSE, fields.DID, fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
+
+
+# ---- the two lists
+
+
+def mark_changes(tx: RucioTransaction) -> None:
+    """Marks what the changes of the catalogue concern. Call it after their rows are written."""
+    changes, marks = tx.catalogue.changes, _Marks(tx)
+    for files in changes.sheets:
+        sheet, _ = tx.catalogue.packed.read_sheet(files)
+        marks.add_sheet(sheet.scope, sheet.holders, sheet.names)
+    for run in changes.runs:
+        names, *_ = run.columns()
+        marks.ranges.add_files(run.topic.scope, names)
+        marks.holders.add(holders_of(tx.connection, run.topic.scope, names, with_content=run.topic.rse is not None))
+    for kind in _KINDS:
+        for part in changes.parts(kind):
+            marks.add_entries(part)
+    marks.write()
+    if changes.count(fields.RSE):
+        note_rses(tx)
+
+
+def mark_drained(tx: RucioTransaction, drained: DrainedNames) -> None:
+    """Marks what the names of a drain concern. Call it before its changeset is applied, which may
+    remove the links by which the collections are found."""
+    marks = _Marks(tx)
+    for scope, holders, names in drained.sheets():
+        marks.add_sheet(scope, holders, names)
+    for scope, names in drained.runs():
+        marks.ranges.add_files(scope, names)
+    marks.holders.add(drained.with_changed_files | drained.with_changed_replicas)
+    for facts in drained.facts():
+        marks.add_facts(facts)
+    for dids in drained.retracted():
+        marks.ranges.add_whole(dids)
+    marks.public.update(drained.public)
+    marks.write()
+
+
+class _Marks:
+    """Collects marks within one transaction. It writes nothing before `write`."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self._tx = tx
+        self.ranges = ChangedRanges(tx)
+        self.holders = PublicHolders(tx.session)
+        self._with_new_inventory: set[Did] = set()
+        self.public: dict[Did, str] = {}
+        """The types of the PUBLIC DIDs, which may have no comparison and no count yet."""
+
+    def add_facts(self, facts: Collection[Fact]) -> None:
+        """Adds the ranges in which these facts are summed, and the public DIDs above them."""
+        self.ranges.add(facts)
+        self.holders.add(facts)
+
+    def add_sheet(self, scope: str, holders: Sequence[Holder], names: Sequence[str]) -> None:
+        """Does the same for files whose shared holders are all known."""
+        dids = [holder.did for holder in holders]
+        self.ranges.add_sheet(scope, dids, names)
+        self.holders.add(dids)
+
+    def add_entries(self, part: ChangedEntries) -> None:
+        """Adds changed entries. A new inventory concerns only the comparison of its own collection,
+        and not at the instance that has just stated it."""
+        tx, others = self._tx, set(part)
+        for did, was in part.before.items():
+            entry = part[did]
+            if (
+                isinstance(did, Did)
+                and isinstance(entry, DidEntry)
+                and values_without_inventory(was) == values_without_inventory(entry)
+            ):
+                others.remove(did)
+                if entry.inventory is None or keeper_of(tx.charter, did, entry) != tx.me.name:
+                    self._with_new_inventory.add(did)
+        self.add_facts(others)
+        self.public.update(opendata.public_among(part))
+        self.ranges.add_whole([did for did, entry in part.items() if isinstance(did, Did) and entry is None])
+
+    def write(self) -> None:
+        """Marks all that was added."""
+        connection = self._tx.connection
+        self.ranges.mark()
+        COMPARISONS.mark(connection, self.holders.compared | self._with_new_inventory)
+        comparisons.add(connection, [did for did, kind in self.public.items() if kind != fields.FILE])
+        COUNTS.mark(connection, self.holders.counted)
+        add_to_counts(connection, self._tx.charter, self.public)
+
+
+# ---- other causes that concern some DIDs
+
+
+def mark_facts(tx: RucioTransaction, facts: Collection[Fact]) -> None:
+    """Marks what these facts concern, although their entries are as before and no drain has read
+    them."""
+    marks = _Marks(tx)
+    marks.add_facts(facts)
+    marks.write()
+
+
+def mark_hidden(tx: RucioTransaction, did: Did) -> None:
+    """Marks what concerns a DID that the operator hides. Call it before its rows are removed."""
+    marks = _Marks(tx)
+    marks.add_facts([did])
+    marks.ranges.add_whole([did])
+    marks.write()
+
+
+def mark_comparisons(tx: RucioTransaction, dids: Iterable[Did]) -> None:
+    """Marks only the comparisons of these DIDs and of the collections above them."""
+    above = PublicHolders(tx.session, counted_too=False)
+    above.add(dids)
+    COMPARISONS.mark(tx.connection, above.compared)
+
+
+def mark_counts(tx: RucioTransaction, dids: Collection[Did]) -> None:
+    """Marks only the counts of these DIDs."""
+    COUNTS.mark(tx.connection, dids)
+
+
+# ---- causes that concern some RSEs
+
+
+def note_rses(tx: RucioTransaction) -> None:
+    """Marks the comparisons of the collections with files at RSEs that can be read now, or no
+    longer."""
+    now, before = readable.readable_rses(tx), readable.noted(tx.connection)
+    if now == before:
+        return
+    changed = {rse_id for rse_id, _ in now.items() ^ before.items()}
+    # The sums of those that are due may not name the RSE yet, and may be being compared.
+    COMPARISONS.mark_all(tx.connection, schema.comparison.c.due > 0)
+    with scope_names.in_effect(tx.connection):
+        mark_comparisons(tx, sums.holders_at(tx.connection, changed))
+    readable.note(tx.connection, now)
+
+
+def mark_counts_at(tx: RucioTransaction, rse_ids: Collection[str]) -> None:
+    """Marks the counts of what may have a replica at these RSEs."""
+    # A single file has no sums, and those of a dataset that is due may not name the RSE yet.
+    COUNTS.mark_all(tx.connection, (schema.dataset.c.type == fields.FILE) | (schema.dataset.c.due > 0))
+    COUNTS.mark(tx.connection, sums.holders_at(tx.connection, rse_ids))
+
+
+# ---- causes that can concern anything
+
+
+def mark_all(tx: RucioTransaction) -> None:
+    """Marks all stored results, without reading a row of Rucio. Readers do not use the stored sums
+    until they are renewed."""
+    comparisons.mark_all_due(tx.connection)
+    recount_all(tx.connection)
+    sums.mark_all(tx.connection)
+
+
+def mark_all_counts(tx: RucioTransaction) -> None:
+    """Marks the counts of all that is PUBLIC in this Rucio, or was counted before."""
+    COUNTS.mark_all(tx.connection)
+    add_to_counts(tx.connection, tx.charter, opendata.public_dids(tx.connection))
+
+
+def mark_not_complete(tx: RucioTransaction) -> None:
+    """Marks the comparisons of all collections that are not known to be complete."""
+    comparisons.mark_all_due(tx.connection, complete_too=False)
+
+
+def renew_all(tx: RucioTransaction) -> None:
+    """Marks all sums, and all collections that are PUBLIC in this Rucio or in the catalogue.
+    Readers go on using the stored sums meanwhile."""
+    comparisons.mark_all_due(tx.connection)
+    recount_all(tx.connection)
+    comparisons.add(
+        tx.connection, [did for did, kind in opendata.public_dids(tx.connection).items() if kind != fields.FILE]
+    )
+    named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
+    collections = [Did(*row) for row in tx.session.execute(named)]
+    sums.renew_all(tx.connection, collections)
+    for some in chunks(collections):
+        entries = tx.catalogue.entries(some)
+        comparisons.add(tx.connection, [did for did in some if is_compared(entries.get(did))])
+
+
+def begin_sums(tx: RucioTransaction) -> bool:
+    """Marks everything if the sums must be made anew. Returns False: no row of Rucio changes."""
+    if sums.must_begin_again(tx.connection):
+        sums.mark_all(tx.connection)
+        renew_all(tx)
+        sums.note_begun(tx.connection)
+    return False
