@@ -7,6 +7,8 @@ import json
 
 from nsync.core.catalogue import inventory, large_fields
 from nsync.monitoring import headline
+from nsync.rucio_bridge import stale
+from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.changed_fields import ChangedFields
 from nsync.rucio_bridge.completeness.inspection import _Inspection
 from nsync.rucio_bridge.drain import withholding
@@ -16,6 +18,7 @@ from nsync.rucio_bridge.tables import metadata
 from tests.planted.faults import Fault, function, method, whole_entry, wrapped
 
 SUMS = "bridge.whole.test_sums::test_files_in_sheets_and_runs_mark_their_ranges"
+DRAINED = "bridge.whole.test_stale::test_a_drain_marks_sheets_runs_and_single_facts"
 KNOWN = "bridge.whole.test_any_values::test_a_known_history"
 
 
@@ -68,6 +71,10 @@ WHOLE_FAULTS = [
     ),
     Fault("a run marks no sums", method(ChangedRanges, "add_files", lambda *_: None), SUMS),
     Fault("a sheet marks no sums", method(ChangedRanges, "add_sheet", lambda *_: None), SUMS),
+    Fault("a drain does not list its sheets", method(DrainedNames, "add_sheet", lambda *_: None), DRAINED),
+    Fault("a drain does not list its runs", method(DrainedNames, "add_run", lambda *_, **__: None), DRAINED),
+    Fault("a drain does not list single facts", method(DrainedNames, "add_facts", lambda *_: None), DRAINED),
+    Fault("written rows mark nothing", function(stale.mark_changes, lambda _: None), SUMS),
     Fault("all rows count as equal", function(inventory._digest, lambda _: 0), f"{KNOWN}[an edit]"),
     Fault("a peer's word is not asked for", function(headline._at_peers, lambda _: []), f"{KNOWN}[an edit]"),
 ]

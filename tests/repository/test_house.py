@@ -76,3 +76,27 @@ def test_examples_import_only_public_packages() -> None:
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("nsync"):
                 assert node.module in ("nsync", "nsync.client", "nsync.crdt"), f"{path.name} imports {node.module}"
+
+
+_MARKING = re.compile(
+    r"\b(?:(?:COMPARISONS|COUNTS)\.mark\w*|(?:comparisons|sums|table)\.(?:mark_all\w*|renew_all)|comparisons\.add"
+    r"|add_to_counts|recount_(?:all|checked)|due\.recount)\(|\.mark\(\)"
+)
+
+
+def test_only_one_module_marks_sums_comparisons_and_counts() -> None:
+    """If this fails, list the change in `Catalogue.changes`, or call a function of `stale`."""
+    found = {
+        str(path.relative_to(SOURCE))
+        for path in SOURCE.rglob("*.py")
+        if _MARKING.search(path.read_text(encoding="utf-8"))
+    }
+    assert found == {
+        "rucio_bridge/stale.py",
+        # These own the tables of comparisons and counts.
+        "store/due.py",
+        "store/comparisons.py",
+        "preservation/copies/tables.py",
+        # A check or a hold state changes no entry, and the store is below the bridge.
+        "store/update/deriver.py",
+    }
