@@ -88,7 +88,7 @@ class Materialise:
         if needs_follow_up and not self.parking.is_as_before:
             stale.mark_changes(self.tx)
             self.to_read_again = outdated | self._unpublished()
-        else:  # even then a row may have been suspended
+        else:  # no entry of a retry has changed, but a row that stays may have been suspended
             stale.mark_facts(self.tx, attempt.removal.suspended)
         self.catalogue.changes.clear()  # last, since the follow-up reads them
         return self.parking.is_whole
