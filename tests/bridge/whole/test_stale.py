@@ -6,10 +6,11 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import select
 
-from nsync.core.namespace import fields
+from nsync.core.namespace import fields, runs
 from nsync.core.namespace.keys import Attribute, fact_of
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
+from nsync.rucio_bridge.drain import new_files
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.sums.table import ChangedRanges
@@ -80,6 +81,8 @@ def assert_all_marked(found):
 
 
 def test_a_drain_marks_sheets_runs_and_single_facts(federation, monkeypatch):
+    monkeypatch.setattr(new_files, "FILES_MIN", 2)  # also for tests/planted
+    monkeypatch.setattr(runs, "STATEMENTS_MIN", 2)
     atlas, cms, _ = federation
     bulk.begin(federation, [SCOPE])
     atlas.add_did(SCOPE, "open")
