@@ -8,11 +8,12 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments, departures
+from nsync.core.charter import amendments, departures, requests
 from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.votes import Votes
 from nsync.errors import ConfigError, TransportError
 from nsync.federation import admission, proposals, revocations, stored
 from nsync.federation.key_rotation import await_peers
@@ -98,7 +99,7 @@ def _remaining_versions(
     if departures.has_voted(known, organisation) and not signing.sign_both:
         return []
     # This instance receives no logs any more, so it cannot check where those of others end.
-    earlier = departures.pending(known)
+    earlier = requests.departures_to_sign(known)
     own = earlier.pop(organisation, None) or amendments.leaving(known, organisation, {})
     made = departures.to_sign(known, own, list(earlier.values()))
     check_competing(known, made, organisation, signing, dialogue)
@@ -140,6 +141,9 @@ def _prepare(
         drafts = _versions(bridge, known, {})
         check_competing(known, drafts, me.organisation, signing, dialogue)
         _name_other_departures(known, drafts, me.organisation, dialogue)
+        # The operator is asked only once, before the ends of the logs are known.
+        for line in Votes(known.document(known.charter_chain()[-1]), drafts[-1]).in_words([me.organisation]):
+            dialogue.note(line)
         dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
     dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")
     dialogue.note("waiting until every peer answers")
@@ -164,7 +168,7 @@ def _versions(bridge: Bridge, known: KnownDocuments, ends: Ends) -> list[Documen
     A departure that `nsync approve` would refuse here is left to the other members."""
     earlier = []
     with bridge.engine.connect() as connection:
-        for entry in departures.pending(known).values():
+        for entry in requests.departures_to_sign(known).values():
             with suppress(ConfigError):
                 proposals.review(connection, known, amendments.charter_with(known, [entry]), Dialogue())
                 earlier.append(entry)
