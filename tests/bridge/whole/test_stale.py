@@ -50,7 +50,7 @@ def stated_in(ops):
 
 
 def watch_drains(monkeypatch):
-    """Returns a list that gets each result which a drain should have marked, with whether it has."""
+    """Returns a list that gets each result which a drain must mark, with whether it has."""
     drain, publish, wanted, found = Drain.drain, Publisher.publish, set(), []
 
     def watched_drain(self, named_by):
