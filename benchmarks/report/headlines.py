@@ -105,7 +105,7 @@ def joining(results: Results) -> Iterator[str]:
     if "age" not in results:
         yield f"The time to join is {NOT_MEASURED}."
         return
-    rows = _by_name(results)
+    rows = by_name(results)
     each_s = (rows["age_old_cpu_ms"].value + rows["age_round_trips"].value) / 1000  # a round trip takes 1 ms
     histories = (("ten years of 100 changes a day", 365_000), ("ten years of one change in 10 s", 31_500_000))
     lines = [(history, f"{count:,}", f"{_about(count * each_s / 3600)} hours") for history, count in histories]

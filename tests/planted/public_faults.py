@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nsync.rucio_bridge import waiting_states
-from nsync.store.backlog import Backlog
+from nsync.store.backlog import StoredBacklog
 from nsync.store.catalogue import net_changes
 from nsync.store.inheritance import Inheritance
 from tests.planted.faults import Fault, function, method
@@ -20,7 +20,7 @@ PUBLIC_FAULTS = [
     Fault("no state waits for a lagging log", function(waiting_states.hold_back, lambda *_: None), f"{HISTORIES}[0]"),
     Fault(
         "readers get the new links of a lagging log",
-        method(Backlog, "new_links", lambda *_: set()),
+        method(StoredBacklog, "new_links", lambda *_: set()),
         f"{BEHIND}test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a_lagging_log",
     ),
     Fault(

@@ -25,7 +25,7 @@ from nsync.rucio_bridge.tables import private_values, scope_names
 from nsync.rucio_bridge.tables.private_values import PrivateKeys
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.visibility import Audience, Visibility
-from nsync.store.backlog import Backlog
+from nsync.store.backlog import StoredBacklog
 from nsync.store.backlog import load as load_backlog
 from nsync.store.inheritance import AnyLink, Inheritance
 from nsync.store.peer_log import require_charter
@@ -73,7 +73,7 @@ class RucioTransaction(Transaction):
         self.merging: Optional[Merging] = None
 
     @cached_property
-    def backlog(self) -> Backlog:
+    def backlog(self) -> StoredBacklog:
         """Returns what the node has still to apply. While it applies, it sets this itself."""
         return load_backlog(self.connection)
 

@@ -30,7 +30,7 @@ class Lag(NamedTuple):
     target: int
 
 
-class Backlog(NamedTuple):
+class StoredBacklog(NamedTuple):
     """The logs that lag, and the scopes in which PUBLIC states wait."""
 
     lags: Mapping[bytes, Lag] = {}
@@ -108,18 +108,18 @@ def applied_seqs(branches: Branches) -> dict[bytes, int]:
     return applied
 
 
-def load(connection: Connection) -> Backlog:
+def load(connection: Connection) -> StoredBacklog:
     """Returns the stored backlog; an empty one if there is none."""
     stored = named_values.read(connection, _NAME)
     if stored is None:
-        return Backlog()
+        return StoredBacklog()
     lags, scopes, began_ms, began_ops = codec.load(stored)
-    return Backlog({author: Lag(*lag) for author, *lag in lags}, frozenset(scopes), began_ms, began_ops)
+    return StoredBacklog({author: Lag(*lag) for author, *lag in lags}, frozenset(scopes), began_ms, began_ops)
 
 
-def save(connection: Connection, backlog: Backlog) -> None:
+def save(connection: Connection, backlog: StoredBacklog) -> None:
     """Replaces the stored backlog. Call it under the write lock."""
-    if load(connection) == (Backlog() if backlog.is_empty else backlog):
+    if load(connection) == (StoredBacklog() if backlog.is_empty else backlog):
         return
     if backlog.is_empty:
         connection.execute(delete(schema.kept).where(schema.kept.c.name == _NAME))

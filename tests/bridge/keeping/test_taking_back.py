@@ -57,7 +57,8 @@ def test_a_file_leaves_with_its_last_shared_collection(either):
     assert causes(pair, D) == ["", ""] and cms.query("SELECT project FROM dids WHERE name = 'd.f0'") == [("later",)]
 
 
-def test_what_another_shared_collection_holds_stays_even_if_that_is_suspended(published):
+def test_only_a_shared_collection_of_the_home_keeps_a_file_shared_even_if_it_is_suspended(published):
+    """The row of the file in the collection of cms stays there, but is not shared (R5.9)."""
     atlas, cms = published
     publish(atlas, E, [F0])
     settle(published)
@@ -69,7 +70,8 @@ def test_what_another_shared_collection_holds_stays_even_if_that_is_suspended(pu
     settle(published)
     change(atlas, D, detach=[F0, F1, Did(SCOPE, "d.f2")])
     audited(published)
-    assert cms.names(SCOPE) == {"d", "e", "d.f0", "d.f1"} and cms.parked() == {}
+    assert cms.names(SCOPE) == {"d", "e", "d.f0", "d.f1"}
+    assert set(cms.parked()) == {F1, Attachment(Did("cms", "mine"), F1)}
 
 
 def test_a_file_that_moves_to_new_open_data_stays(published):

@@ -18,6 +18,7 @@ from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
 from nsync.peer_record import PeerRecord
 from nsync.preservation import unconfirmed
+from nsync.rucio_bridge import waiting_states
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.signing import verify
 from nsync.store import withdrawn
@@ -100,17 +101,22 @@ def test_a_restored_home_detaches_a_withdrawn_file_and_follows_an_undo(federatio
     assert again.children(*D.names) == {"d.f1", "d.f2"} and deleted(again) == set()
 
 
-def test_a_restored_home_suspends_what_an_earlier_release_has_withdrawn(federation, machines):
+@pytest.mark.parametrize("is_in_backup", [False, True])
+def test_a_restored_home_suspends_what_an_earlier_release_has_withdrawn(federation, machines, is_in_backup):
+    """A state that the backup lacks is never written (R7.21)."""
     atlas, cms, _ = federation
-    backup = machines.back_up(atlas)
+    backup = None if is_in_backup else machines.back_up(atlas)
     atlas.publish_dataset(*D.names)
     atlas.work()
+    backup = backup or machines.back_up(atlas)
     with atlas.bridge.database.writing() as tx:
         withdrawn.add(tx.connection, D, atlas.now_ms)
     audited([atlas, cms])
     again = machines.start(backup, atlas)
     settle([again, cms])
-    assert stated(cms) == {} and states(again) == {"d": "S"}
+    assert stated(cms) == {} and states(again) == ({"d": "S"} if is_in_backup else {})
+    with again.engine.connect() as connection:
+        assert waiting_states.count(connection) == 0
     withdraw(again, D, reason="said later")
     settle([again, cms])
     assert stated(cms) == {D: "said later"}

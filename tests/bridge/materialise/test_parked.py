@@ -194,7 +194,7 @@ def test_a_changeset_that_fails_here_stops_nobody_elses(
     run = Materialise.run
 
     def fails_for_atlas(self: Materialise, batch: str, now_ms: int) -> bool:
-        assert not batch.startswith("atlas"), "a bug"
+        assert not self.is_net and not batch.startswith("atlas"), "a bug"  # a net result has both
         return run(self, batch, now_ms)
 
     monkeypatch.setattr(Materialise, "run", fails_for_atlas)

@@ -17,7 +17,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
-from typing import NamedTuple, Optional, Union
+from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, delete, func, insert, select
 from sqlalchemy.orm import Session
@@ -27,6 +27,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
 from nsync.core.namespace.ops import Statement
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.store import schema
+from nsync.store.inheritance import ContentLink
 from nsync.store.sql import query_cache
 
 LEAVES = "withdrawn content leaves"
@@ -39,7 +40,6 @@ REASONS = (LEAVES, EMPTIED, RETURNS, PUBLIC_AGAIN)
 ROWS_PER_LINK = 8
 """For how many rows of an audit one link counts. Its file goes fact by fact, and not in a sheet."""
 
-ContentLink = Union[Attachment, Constituent]
 
 _MARK = schema.audit.c
 _KINDS: dict[int, type[ContentLink]] = {fields.ATTACHMENT: Attachment, fields.CONSTITUENT: Constituent}
