@@ -16,7 +16,6 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from functools import cache
-from itertools import islice
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, func, select, text
@@ -26,7 +25,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
 from nsync.crdt import Slot
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.lookup import Search, external, look_up_all, names_of
+from nsync.rucio_bridge.tables.content_links import CONTENT, INTO_OTHER_SCOPES, links_from
 from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store import schema
 from nsync.store.inheritance import ContentLink
@@ -35,20 +34,11 @@ from nsync.store.sql.queries import chunks, using_indexes
 
 CASES_MAX = 200
 """How many cases of each kind are stored."""
-PART_LINKS = 1000
-"""How many links are judged at once."""
 LOOK_S, REST_TIMES = 30.0, 100
 """How often the node looks whether the logs have grown, and how many times as long as a search took
 it rests."""
 
 _STORED = "exposed data"
-_PARENT = ("c.scope", "c.name")
-_LINK = "c.scope, c.name, c.child_scope, c.child_name"
-_INTO_OTHER_SCOPES = (  # two ranges of the index, between which most links lie
-    Search(_LINK, "(SELECT * FROM contents WHERE child_scope < scope) c", _PARENT),
-    Search(_LINK, "(SELECT * FROM contents WHERE child_scope > scope) c", _PARENT),
-)
-_CONTENT = (Search(_LINK, "contents c", _PARENT), Search(_LINK, "archive_contents c", _PARENT))
 
 
 class ExposedDid(NamedTuple):
@@ -80,7 +70,7 @@ def search(tx: RucioTransaction) -> ExposedData:
     with using_indexes(tx.connection):
         for some in chunks([did for did in collections if _is_own(tx, did)]):
             leaked.update(_leaked_through(tx, _stated_by_others(tx, some)))
-        for links in _links_from(tx, _INTO_OTHER_SCOPES, collections):
+        for links in links_from(tx.session, INTO_OTHER_SCOPES, collections):
             inheritance = tx.inheritance
             crossing = {link for link in links if inheritance.crosses(link.parent.scope, link.child.scope)}
             blocked = crossing - inheritance.passing(crossing)
@@ -117,7 +107,7 @@ def _leaked_through(tx: RucioTransaction, links: Iterable[ContentLink]) -> dict[
                 if attached is not None and any(reader.saw(decision, attached) for decision in decisions):
                     leaked.setdefault(did, did_of(link))
         below: dict[Did, set[ContentLink]] = defaultdict(set)
-        for inner_links in _links_from(tx, _CONTENT, plain - leaked.keys()):
+        for inner_links in links_from(tx.session, CONTENT, plain - leaked.keys()):
             for inner in inner_links:
                 if _is_own(tx, inner.child):
                     below[inner.child] |= level[inner.parent]
@@ -140,15 +130,6 @@ def _decisions(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tuple[Di
 def _first_assert(tx: RucioTransaction, link: ContentLink) -> Optional[Slot]:
     slots = (statement.slot for statement, _ in tx.catalogue.statements.history(link))
     return next((slot for slot in slots if not slot.retract), None)
-
-
-def _links_from(
-    tx: RucioTransaction, searches: tuple[Search, ...], parents: Collection[Did]
-) -> Iterator[list[Attachment]]:
-    """Yields the rows that `searches` find, in parts. Only their ends matter here."""
-    rows = look_up_all(tx.session, searches, list(map(names_of, parents)), many=True)
-    while part := list(islice(rows, PART_LINKS)):
-        yield [Attachment(Did(external(row[0]), row[1]), Did(external(row[2]), row[3])) for row in part]
 
 
 def _without_state(tx: RucioTransaction, dids: Iterable[Did]) -> set[Did]:

@@ -13,7 +13,7 @@ from typing import Optional, TypeVar
 from nsync.core.catalogue.entries import Entry
 from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
-from nsync.core.namespace.ops import ACKNOWLEDGE, encode_op
+from nsync.core.namespace.ops import ACKNOWLEDGE, Grant, decode_op, encode_op
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge import stale
@@ -34,6 +34,7 @@ from nsync.rucio_bridge.tables import private_values
 from nsync.store import withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
+from nsync.store.inheritance import PUBLISH
 from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied
 
@@ -116,6 +117,9 @@ class Publisher:
         """Publishes grants and revocations, which no row of Rucio stands for. Raises ConfigError if
         this instance may not sign."""
         self._require_may_sign()
+        grants = (op for raw in ops for op in decode_op(raw) if isinstance(op, Grant))
+        for scope in sorted({grant.scope for grant in grants if PUBLISH in grant.verbs}):
+            audit.request(tx.connection, audit.PUBLISH_GRANTED, scope)  # the grantee's links now pass PUBLIC on
         return self._publish(tx, ops, now_ms)[0]
 
     def withdraw(

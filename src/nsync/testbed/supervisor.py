@@ -165,6 +165,9 @@ class Supervisor:
         first = self._layout.instances[0]
         members = [i for i in self._layout.instances if i.joined or i is first]
         others = [i for i in self._layout.instances if i not in members]
+        await self._step(
+            "install", [i for i in members if i.joined], lambda _: [*federation.NSYNC, "bridge", "install"]
+        )
         await self._step("init", members, federation.init)
         if others:
             await self._start_service(first, "node")

@@ -25,6 +25,7 @@ from sqlalchemy import inspect, text
 from nsync.core.log import segment
 from nsync.core.log.heads import Head
 from nsync.rucio_bridge import worker
+from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.drain import new_files
 from nsync.store import migrations
@@ -113,6 +114,17 @@ def alone_in_the_database() -> Iterator[None]:
         yield
 
 
+APPLY_TOGETHER = Applier.apply_together
+
+
+@pytest.fixture(scope="module", autouse=True)
+def changesets_singly() -> Iterator[None]:
+    """A net result leaves other messages and history. Only `together` allows it."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Applier, "apply_together", lambda *_: [])
+        yield
+
+
 def test_each_crash_point_has_its_place() -> None:
     elsewhere = {"C9", "C13", "C14", "C15"}
     assert [name.split()[0] for name in CRASH_POINTS] == [f"C{number}" for number in range(1, 16)]
@@ -155,6 +167,13 @@ def all_in_one(instance: KillableInstance, job: Job, *arguments: Any) -> Any:
     """Does a job with one transaction for all changesets, so that it is known in which one the
     process dies."""
     return _with_hold_ms_max(math.inf, instance, job, *arguments)
+
+
+def together(instance: KillableInstance, job: Job, *arguments: Any) -> Any:
+    """Does a job with one net result of all changesets."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Applier, "apply_together", APPLY_TOGETHER)
+        return all_in_one(instance, job, *arguments)
 
 
 def _with_hold_ms_max(ms_max: float, instance: KillableInstance, job: Job, *arguments: Any) -> Any:
@@ -298,6 +317,24 @@ def test_a_receiver_killed_at(point: str, story: Publications, receivers: PairIn
     left = receivers.pair.check(receive_and_work, CRASH_POINTS[point][:: times(3, 1)], frames)
     wanted = {"C1": {0}, "C10": {4}}.get(point.split()[0], {1})
     assert set(left) == wanted, "nothing is stored, or the segments are, or everything has taken effect"
+
+
+def test_a_receiver_killed_amid_a_net_result(story: Publications, ground: DatabaseCopier) -> None:
+    """It also has a change of its own users to publish."""
+    source, frames = ground.instance("cms"), story.frames[: story.first]
+    source.join(["cms"])
+    source.add_scope("cms")
+    source.add_did("cms", "local")
+    source.now_ms = story.author.now_ms
+    twin = ground.instance("cms", source)
+    done: Observed = run(twin, together, observed, receive_and_work, frames)
+    assert done.passed["apply-state-moved"] == 1 and ("cms", "local") in twin.query("SELECT scope, name FROM nsync_did")
+    places = [failpoint(name, count) for name, count in done.passed.items()] + spread(done.statements)
+    for place in places[:: times(7, 1)]:
+        survivor = ground.instance("cms", source)
+        run_and_kill(survivor, place, together, receive_and_work, frames)
+        transactions_done(done, survivor, place)
+        finish(survivor, twin, together, receive_and_work, frames)
 
 
 FAULTS = (

@@ -155,9 +155,10 @@ def test_a_changeset_that_needs_the_rows_of_an_import_does_not_hold_up_its_log(s
     site.peer.work()
     with paused(site.home, lambda: both_ways(site)):
         run()
-    assert IMPORTING.text in site.home.parked().values() and not site.home.names(scope)
+    open_data = "SELECT name FROM dids_opendata WHERE scope = :scope"
+    assert IMPORTING.text in site.home.parked().values() and not site.home.query(open_data, scope=scope)
     site.home.bridge.retry_parked(site.home.now_ms)
-    assert not site.home.parked() and "list" in site.home.names(scope)
+    assert not site.home.parked() and site.home.query(open_data, scope=scope) == [("list",)]
     site.settle()
 
 

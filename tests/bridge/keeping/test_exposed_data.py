@@ -60,12 +60,13 @@ def test_the_outermost_leaked_dids_are_named_until_they_are_withdrawn(either, is
     monkeypatch.setattr(exposed_data, "CASES_MAX", 1)
     search(atlas)
     assert [problem.things for problem in problems(atlas, "leaked-data")] == [1, 1]
-    withdraw(atlas, secret)
+    assert withdraw(atlas, secret).open_here == ()
     search(atlas)
     assert [problem.command for problem in problems(atlas, "leaked-data")] == [f"nsync did withdraw {secret_set}"]
     withdraw(atlas, secret_set)
     settle(either)
     assert problems(atlas, "leaked-data") == [] and cms.names("atlas.private") == {"open", "public"}
+    assert problems(atlas, "withheld") == []
 
 
 def test_a_detached_file_that_a_foreign_dataset_has_kept_shared_is_named(federation):

@@ -157,6 +157,43 @@ def test_a_link_passes_while_its_maker_has_a_grant_to_publish_its_child(either):
             assert public_files(at, SKIM) == expected and counted(at) == {SKIM: len(expected)}
 
 
+@pytest.mark.parametrize("last", ["grant", "link", "state"])
+def test_private_content_is_shared_without_an_audit_whichever_step_comes_last(either, last):
+    atlas, cms, _ = either
+    content = files(atlas, "atlas", "shared") + files(atlas, "atlas.private", "private")
+    box = container(atlas, Did("atlas", "box"), [collection(atlas, WORK, content)])
+    cms.add_did(*MIX.names, DIDType.CONTAINER)
+    steps = {
+        "grant": lambda: grant(atlas, "cms", "atlas", ["publish"]),
+        "link": lambda: attach(cms, MIX, [box]),
+        "state": lambda: make_public(cms, MIX),
+    }
+    for name in sorted(steps, key=last.__eq__):
+        settle(either)
+        assert cms.names("atlas.private") == set()
+        if (name, last) == ("link", "link"):
+            cms.set_open(*MIX.names, True)
+        steps[name]()
+        if (name, last) == ("link", "link"):
+            cms.set_open(*MIX.names, False)
+    settle_and_compare(either)
+    assert [public_files(at, MIX) for at in either] == [set(content)] * 3
+
+
+def test_the_private_files_of_a_dataset_filled_together_are_shared_when_its_home_publishes_it(either):
+    atlas, cms, _ = either
+    grant(cms, "atlas", "cms", WRITE)
+    theirs, mine = files(cms, "cms", "theirs"), files(atlas, "atlas.private", "mine")
+    collection(cms, SKIM, theirs)
+    settle(either)
+    attach(atlas, SKIM, mine)
+    settle(either)
+    assert cms.names("atlas.private") == set()
+    make_public(cms, container(cms, MIX, [SKIM]))
+    settle_and_compare(either)
+    assert public_files(cms, MIX) == {*theirs, *mine}
+
+
 def test_an_attachment_to_a_foreign_collection_without_a_grant_shows_nothing(either):
     atlas, cms, _ = either
     public, (internal,) = files(atlas, "atlas.private", "p1", "p2"), files(atlas, "atlas", "internal")

@@ -22,6 +22,7 @@ from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import ProcessId
 from nsync.testbed.programs.proxy import Network, write_cut
 from nsync.testbed.site import rse_names
+from tests.support import released
 from tests.support.testbed_commands import directory, family, nsync, up
 from tests.support.testbeds import rucio
 from tests.support.waiting import WAIT_S_MAX, until
@@ -292,3 +293,12 @@ def test_the_demo_ends_well_and_leaves_a_stopped_testbed(directory: Path) -> Non
     ]
     assert (report["downloaded_files"], report["repaired_files"]) == (4, 2)
     assert not layout.load(directory).running
+
+
+@pytest.mark.long
+def test_a_testbed_of_a_release_with_older_tables_starts(directory: Path) -> None:
+    command = [sys.executable, "-m", "nsync", "testbed", "up", "--detach", "--dir", directory, "--instances", "1"]
+    subprocess.run(command, env=released.environment_of("f5adebe9"), check=True, capture_output=True)
+    control.down(layout.load(directory))
+    done = up(directory)
+    assert done.returncode == 0, done.stderr

@@ -65,7 +65,8 @@ PUBLISHED = "data became public"
 OTHER_RSES = "other RSEs are lent"
 MOVED = "the name or the paths of a lent RSE have changed"
 GRANTED = "the grants of replica have changed"
-ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, OTHER_RSES, MOVED, GRANTED))
+PUBLISH_GRANTED = "publish was granted"
+ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, OTHER_RSES, MOVED, GRANTED, PUBLISH_GRANTED))
 """Reasons that do not mean that a user's change was missed."""
 _TEXTS = {OTHER_RSES: "other RSEs are shared", MOVED: "the name or the paths of a shared RSE have changed"}
 """Words some reasons for operators. The reasons themselves are stored and compared, so they

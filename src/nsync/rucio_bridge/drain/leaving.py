@@ -29,6 +29,7 @@ from nsync.rucio_bridge.drain.sharing import Sharing, is_public, named_dids
 from nsync.rucio_bridge.tables.archives import ARCHIVES
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS
+from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.withheld import WITHDRAWN, Withheld
 
@@ -102,6 +103,11 @@ class Leaving:
         links = {fact: did_of(fact) for fact in rows if isinstance(fact, (Attachment, Constituent))}
         out = self.among(set(links.values()))
         lacking = [link for link, parent in links.items() if parent not in out and child_of(link) in gone]
+        private = {link for link in lacking if child_of(link).scope not in self._sharing.scopes}
+        if private:  # outside of open data, others would lack these anyway
+            parents = self._tx.visibility(Audience.GUEST).above_each({links[link] for link in private})
+            plain = {parent for parent, located in parents.items() if located.state is None}
+            lacking = [link for link in lacking if link not in private or links[link] not in plain]
         public = [did for did in gone if is_public(rows.get(did))]
         return [as_withdrawn(fact) for fact in (*public, *lacking)]
 

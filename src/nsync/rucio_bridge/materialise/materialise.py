@@ -23,7 +23,7 @@ from nsync.core.namespace.keys import Did, Fact, key_of
 from nsync.rucio_bridge import failures, stale
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTarget
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.materialise import row_locks
+from nsync.rucio_bridge.materialise import private_content, row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
@@ -98,6 +98,8 @@ class Materialise:
         if needs_follow_up and not self.parking.is_as_before:
             stale.mark_changes(self.tx)
             self.to_read_again = outdated | self._unpublished()
+            if not self.is_captured:
+                self.to_read_again |= private_content.links_to_read(self.tx)
         else:  # no entry of a retry has changed, but a row that stays may have been suspended
             stale.mark_facts(self.tx, attempt.removal.suspended)
         self.catalogue.changes.clear()  # last, since the follow-up reads them

@@ -24,6 +24,7 @@ from nsync.rucio_bridge.tables import opendata
 from nsync.rucio_bridge.tables.lookup import names_of
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
+from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retry_conflicts
@@ -227,7 +228,8 @@ def _result(tx: RucioTransaction, did: Did) -> Optional[Withdrawn]:
     """Returns how `did` is now; None while parts wait."""
     if withdrawal_parts.remaining(tx.connection):
         return None
-    above = tx.rows.read_states({did, *tx.rows.held_by([did])})
+    holders = children_by_parent(tx.inheritance.passing(tx.rows.links_above([did])))
+    above = tx.rows.read_states([holder for holder in (did, *holders) if did in reached_from([holder], holders)])
     return Withdrawn(
         shared=bool(tx.catalogue.entries([did])),
         open_here=tuple(sorted(did for did, row in above.items() if is_public(row))),

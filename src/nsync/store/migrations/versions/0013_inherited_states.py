@@ -1,5 +1,5 @@
-"""Lets the node fill the search index and count public data again, since fewer links pass a state
-on (R5.9). The sums get further values, which an earlier nsync cannot read.
+"""Lets the node fill the search index, and compare and count public data again, since fewer links
+pass a state on (R5.9). The sums get further values, which an earlier nsync cannot read.
 
 Revision ID: 0013
 Revises: 0012
@@ -19,3 +19,4 @@ def upgrade() -> None:
         " ON CONFLICT DO NOTHING"
     )
     op.execute("DELETE FROM nsync_kept WHERE name = 'basis of the counts'")
+    op.execute("UPDATE nsync_comparison SET due = due + 1")
