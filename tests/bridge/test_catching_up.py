@@ -13,6 +13,7 @@ from tests.support.bridge.backlogs import announce, lacking_frames, receive, sta
 from tests.support.bridge.curating import columns_of, set_meta, settle_and_compare, signed
 from tests.support.bridge.foreign_links import (
     WRITE,
+    attach,
     audit,
     collection,
     container,
@@ -26,6 +27,7 @@ from tests.support.bridge.foreign_links import (
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.instances import common_rows, settle
 from tests.support.fixed_keys import AUTHOR
+from tests.support.scenarios import daemons
 
 pytestmark = pytest.mark.usefixtures("untimed_turns")
 
@@ -235,3 +237,28 @@ def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a
     assert "cms is catching up" in read(cms, "record", TOP)["incomplete"]
     with cms.bridge.database.quick_read() as tx:
         assert rules.settled(tx, [GOOD, MISTAKE]) == [GOOD]
+
+
+def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either):
+    atlas, cms, _ = either
+    make_public(atlas, container(atlas, TOP, [collection(atlas, GOOD, files(atlas, SCOPE, "first"))]))
+    settle(either)
+    cms.add_rule(*TOP.names)
+    added = files(atlas, SCOPE, "mistake", "second")
+    attach(atlas, GOOD, added)
+    atlas.work()
+    atlas.detach(*GOOD.names, [added[0].names])
+    atlas.work()
+    announce(cms, atlas)
+    *pieces, last = lacking_frames(cms, atlas)
+
+    def locked():
+        cms.work()
+        daemons.run(cms, "judge-evaluator")
+        return {name for (name,) in cms.query("SELECT name FROM locks")}
+
+    assert locked() == {"first"}
+    receive(cms, pieces)
+    assert locked() == {"first"} and "mistake" in cms.children(*GOOD.names)
+    receive(cms, [last])
+    assert locked() == {"first", "second"} and stored_backlog(cms).is_empty

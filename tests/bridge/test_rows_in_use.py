@@ -384,6 +384,7 @@ def test_a_conflict_does_not_undo_the_changesets_before_it(members, monkeypatch)
         set_meta(atlas, file, {"project": "theirs"})
         send(atlas, cms)
     cms.now_ms = atlas.now_ms + 1000
+    monkeypatch.setattr(cms.bridge._applier, "apply_together", lambda *_: [])
     with at(cms.engine, failpoint("apply-state-moved", 2), lambda: set_meta(cms, FILES[1], {"project": "ours"})):
         assert len(cms.bridge.work(cms.now_ms).applied) == 1
     settle([cms, atlas])

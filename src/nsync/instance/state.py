@@ -46,7 +46,7 @@ class CatchUpStatus(NamedTuple):
 
     def __str__(self) -> str:
         left = "" if self.seconds_left is None else f"; about {_duration(self.seconds_left)} left"
-        waiting = f"; {counted(self.waiting_records, 'record')} will be PUBLIC here after that"
+        waiting = f"; {counted(self.waiting_records, 'record')} held back until then"
         return left + waiting if self.waiting_records else left
 
 
@@ -100,12 +100,13 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
     charter, records = settings.charter, peer_table.load(connection)
     log = Transaction(connection, charter)
     found, peer_heads = progress.status(connection), progress.believed_heads(records, charter)
-    logs, overall, audits = _logs(charter, found), progress.progress(connection, peer_heads), audit.pending(connection)
+    logs, audits, awaited = _logs(charter, found), audit.pending(connection), backlog.load(connection)
+    overall = progress.progress(connection, [*peer_heads, *awaited.targets])
     known_peers = [record for record in records if charter.by_name(record.name) is not None]
     nodes = running_nodes.load(connection)
     running = [node for node in nodes if node.runs(now_ms)]
     lacking = overall.known - min(overall.stored, overall.applied)
-    seconds_left = backlog.load(connection).seconds_left(overall.applied, overall.known, now_ms) if running else None
+    seconds_left = awaited.seconds_left(overall.applied, overall.known, now_ms) if running else None
     summary = InstanceSummary(
         runs=bool(running),
         seen_s=(now_ms - nodes[0].seen_ms) // 1000 if nodes else None,

@@ -30,6 +30,7 @@ from nsync.instance.config import PublicSettings, Settings
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.monitoring.checks import outputs
 from nsync.node.outage import OutageLog
+from nsync.store import backlog
 from nsync.store.logs import progress
 from nsync.store.peers import running_nodes
 from nsync.store.peers.running_nodes import NodeRecord, this_process
@@ -163,7 +164,7 @@ class Observing:
 
     def _progress(self, heads: Sequence[Head]) -> progress.Progress:
         with single_statements.connect(self._engine) as connection:
-            return progress.progress(connection, heads)
+            return progress.progress(connection, [*heads, *backlog.load(connection).targets])
 
     # ---- checks
 

@@ -13,8 +13,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Optional
 
 from nsync.core.log.heads import Head
-from nsync.rucio_bridge import waiting_states
+from nsync.rucio_bridge import waiting_rules, waiting_states
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.materialise.collections import evaluate_attached
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store import backlog
 from nsync.store.backlog import Lag, applied_seqs
@@ -115,6 +116,7 @@ class CatchingUp:
             if len(changes) == RELEASED_MAX:
                 break
             finished.add(scope)
+        evaluate_attached(tx.session, waiting_rules.release(tx.connection, finished))
         tx.backlog = tx.backlog._replace(waiting_scopes=tx.backlog.waiting_scopes - finished)
         backlog.save(tx.connection, tx.backlog)
         self._writer.write(tx, BATCH, now_ms)

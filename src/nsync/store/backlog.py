@@ -12,6 +12,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, delete
 
+from nsync.core.log.heads import Head
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did, did_of
 from nsync.store import schema
@@ -46,6 +47,12 @@ class StoredBacklog(NamedTuple):
         """Tells whether nothing lags or waits."""
         return not self.lags and not self.waiting_scopes
 
+    @property
+    def targets(self) -> list[Head]:
+        """Returns the heads for which the node waits, without their hashes. The peer that has
+        announced them may have failed since."""
+        return [Head(author, lag.target, b"") for author, lag in self.lags.items()]
+
     def lagging(self, branches: Branches) -> dict[bytes, Lag]:
         """Returns the logs that have not reached their targets."""
         applied = applied_seqs(branches) if self.lags else {}
@@ -73,6 +80,13 @@ class StoredBacklog(NamedTuple):
             if any(_is_new(lagging, dot.author, dot.seq) for dot in dots):
                 found.add(did)
         return found
+
+    def has_changed(self, catalogue: Catalogue, did: Did) -> bool:
+        """Tells whether a lagging log has said anything about a DID since it lags."""
+        lagging = self.lagging(catalogue.branches)
+        abouts = catalogue.about([did]).values() if lagging else ()
+        dots = (slot.dot for about in abouts for slots in about.slots.values() for slot in slots)
+        return any(_is_new(lagging, dot.author, dot.seq) for dot in dots)
 
     def new_links(self, catalogue: Catalogue, links: Collection[AnyLink]) -> set[AnyLink]:
         """Returns those of `links` that only lagging logs have stated, since they lag."""

@@ -16,8 +16,10 @@ from nsync.records.tombstones import tombstone_of
 from nsync.rucio_bridge.operations import withdrawing
 from tests.bridge.whole.conftest import pair, prepared_pair  # noqa: F401 - fixtures
 from tests.support import cli, released
+from tests.support.bridge.backlogs import announce, lacking_frames, receive
 from tests.support.bridge.curating import set_open_data
 from tests.support.bridge.kept_copies import mirror
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import ROOT, settle
 from tests.support.web.guest_server import listening, serving
 
@@ -149,3 +151,17 @@ def test_one_request_describes_a_private_file(pair):  # noqa: F811
         record = server.get(f"/nsync/lookup?{NAMED}", headers={"X-Rucio-Auth-Token": "root-1"}).json["record"]
     shapes.check({"record": record}, shapes.ANSWERS["lookup"])
     assert record["home"] is None and record["files"][0]["replicas"][0]["rse"] == "DISK"
+
+
+def test_a_member_that_catches_up_shows_no_tombstone_of_what_is_withdrawn_later(pair):  # noqa: F811
+    atlas, cms = pair
+    atlas.publish_dataset(RUN.scope, RUN.name, files=1, doi=DOI)
+    atlas.work()
+    set_open_data(atlas, RUN, meta=DOCUMENT, state=OpenDataDIDState.SUSPENDED)
+    atlas.work()
+    withdraw(atlas, RUN)
+    announce(cms, atlas)
+    for frame in lacking_frames(cms, atlas):
+        receive(cms, [frame])
+        cms.work()
+        assert statuses([cms]) == {404}

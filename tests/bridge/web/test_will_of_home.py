@@ -194,6 +194,18 @@ def test_the_private_files_of_a_dataset_filled_together_are_shared_when_its_home
     assert public_files(cms, MIX) == {*theirs, *mine}
 
 
+def test_a_suspended_part_is_hidden_also_where_its_link_passes(either):
+    atlas, cms, _ = either
+    grant(atlas, "cms", "atlas", ["publish"])
+    part = make_public(atlas, collection(atlas, WORK, files(atlas, "atlas", "f")))
+    make_public(atlas, container(atlas, TOP, [part]))
+    settle(either)
+    make_public(cms, container(cms, MIX, [part]))
+    suspend(atlas, part)
+    settle_and_compare(either)
+    assert [public_files(at, did) for at in (atlas, cms) for did in (TOP, MIX)] == [set()] * 4
+
+
 def test_an_attachment_to_a_foreign_collection_without_a_grant_shows_nothing(either):
     atlas, cms, _ = either
     public, (internal,) = files(atlas, "atlas.private", "p1", "p2"), files(atlas, "atlas", "internal")

@@ -52,6 +52,7 @@ def test_status_tells_what_waits(template_database, tmp_path):
         cms.bridge.peer_log.receive(atlas.frames()[:-1], "atlas")
         cms.work()
         assert json.loads(nsync(cms, "status", "--json").stdout)["catching_up"]["waiting_records"] == 5
-        assert "5 records will be PUBLIC here after that" in nsync(cms, "status").stdout
+        assert "applied (100.0 %)" not in nsync(cms, "status").stdout, "also if no peer answers now"
+        assert "5 records held back until then" in nsync(cms, "status").stdout
     finally:
         federation.close()

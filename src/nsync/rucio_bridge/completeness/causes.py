@@ -11,7 +11,7 @@ from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Replica
 from nsync.core.namespace.storage import DOWN
-from nsync.rucio_bridge import changed_fields, parked
+from nsync.rucio_bridge import changed_fields, parked, waiting_states
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.rucio_bridge.sums.values import CauseCount
@@ -168,8 +168,9 @@ class Troubles:
         if reason := self._unwritten.get(did, {}).get(fields.RECORD):
             causes.add(codes.TAKEN, reason)
             wrong = [field for field in wrong if field != fields.RECORD]
-        if self._unwritten.get(did, {}).get(fields.OPENDATA):
-            causes.add(codes.PARKED, f"{did} waits: {self._unwritten[did][fields.OPENDATA]}")
+        if reason := self._unwritten.get(did, {}).get(fields.OPENDATA):
+            fix = "nothing; this ends when the node has caught up" if reason == waiting_states.REASON else ""
+            causes.add(codes.PARKED, f"{did} waits: {reason}", fix)
             wrong = [field for field in wrong if field not in self._unwritten[did]]
         if lacks_json and any(map(is_json, wrong)):
             causes.add(codes.NO_JSON, f"this Rucio cannot store the JSON of {did}")

@@ -23,7 +23,7 @@ from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import failures, waiting_states
+from nsync.rucio_bridge import failures, waiting_rules, waiting_states
 from nsync.rucio_bridge.changed_fields import RowTargets
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.keeper import Keeper
@@ -332,6 +332,7 @@ class Attempt:
             self.collections.set_open(opening, True)
             self.collections.set_open(closing, False)
         if not self.parking.reasons:
+            waiting_rules.hold_back(self.tx, self.collections.stage)
             self.collections.recount()
 
     def _closed_by_me(self, dids: Collection[Did]) -> set[Fact]:

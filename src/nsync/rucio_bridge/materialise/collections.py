@@ -70,11 +70,13 @@ class CollectionWriter:
         sizes = [(*row[:2], *map(int, row[2:])) for row in counted]
         _RESIZE.run(connection, [row[:-1] for row in sizes])
         _RESIZE_LOCKS.run(connection, [row[:-1] for row in sizes if row[-1]])
-        self._queue_rule_evaluation()
+        _EVALUATE.run(connection, sorted(self.stage.reevaluated))
         self.stage.resized, self.stage.reevaluated = set(), set()
 
-    def _queue_rule_evaluation(self) -> None:
-        _EVALUATE.run(self.session.connection(), sorted(self.stage.reevaluated))
+
+def evaluate_attached(session: Session, collections: Collection[Did]) -> None:
+    """Lets Rucio's judge apply the rules to what was attached to `collections`."""
+    _EVALUATE.run(session.connection(), sorted((*names_of(did), DIDReEvaluation.ATTACH.value) for did in collections))
 
 
 _DID = ("scope", "name")

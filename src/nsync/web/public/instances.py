@@ -11,7 +11,7 @@ from sqlalchemy import Connection, func, select
 
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
-from nsync.store import schema
+from nsync.store import backlog, schema
 from nsync.store.logs import progress
 from nsync.store.peers import peer_table, running_nodes
 from nsync.web.public.view import PublicView
@@ -63,6 +63,7 @@ def _behind(connection: Connection, charter: Charter, now_ms: int) -> set[str]:
     applied = {author: seq for author, _, seq in logs}
     ends = [(author, last) for author, last, _ in logs]
     ends += [(head.author, head.seq) for head in progress.believed_heads(peer_table.load(connection), charter)]
+    ends += [(head.author, head.seq) for head in backlog.load(connection).targets]
     authors = {author for author, seq in ends if seq > applied.get(author, 0)}
     return {
         instance.name

@@ -16,6 +16,7 @@ from sqlalchemy import inspect
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import Session
 
+from nsync.core.namespace.fields import SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
@@ -71,7 +72,10 @@ def _shown_files(session: Session, answer: dict[str, Any]) -> list[dict[str, Any
         if not tx.visibility(Audience.GUEST).above(root.scope, [root.name]):
             return files
         dids = list(map(_did, files))
-        passing = tx.passing_for_readers(tx.rows.links_above(dids))
+        links = tx.passing_for_readers(tx.rows.links_above(dids))
+        states = tx.rows.read_states({link.child for link in links})
+        suspended = {did for did, state in states.items() if state.opendata == SUSPENDED}
+        passing = [link for link in links if link.child not in suspended]
         readers = tx.visibility(Audience.READER)
         # A local user may have set the state of a foreign DID.
         roots = readers.public_among([root]) if tx.inheritance.is_foreign(root.scope) else {root}

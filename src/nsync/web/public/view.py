@@ -109,6 +109,8 @@ class PublicView:
         found = self._tx.visibility(Audience.GUEST).above(did.scope, [did.name]).get(did)
         if found is None or not found.is_record or found.state != SUSPENDED:
             return None
+        if self._tx.backlog.has_changed(self.catalogue, did):  # a withdrawal may follow (R7.21)
+            return None
         entry = self.catalogue.entries([did])[did]
         assert isinstance(entry, DidEntry), "what is shared has an entry"
         said = {"doi": entry.doi, "document": document_of(entry), "metadata": metadata_of(entry)}
