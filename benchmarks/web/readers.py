@@ -163,6 +163,7 @@ def add_records(instance: Any, documents: Iterable[tuple[str, dict[str, Any]]]) 
     from nsync.core.namespace.fields import Identity
     from nsync.core.namespace.keys import Did
     from nsync.store.records import index
+    from nsync.store.transaction import Transaction
 
     def entry(document: dict[str, Any]) -> DidEntry:
         return DidEntry(Identity("D"), "atlas", True, "PUBLIC", None, opendata_meta=json.dumps(document))
@@ -170,8 +171,9 @@ def add_records(instance: Any, documents: Iterable[tuple[str, dict[str, Any]]]) 
     instance.add_scope(SCOPE)
     began, remaining = time.perf_counter(), iter(documents)
     with instance.engine.begin() as connection:
+        catalogue = Transaction(connection, instance.bridge.charter).catalogue
         while part := list(islice(remaining, 1000)):
-            index.update(connection, {Did(SCOPE, name): entry(document) for name, document in part}, {})
+            index.update(catalogue, {Did(SCOPE, name): entry(document) for name, document in part}, {})
         for sql in _ROWS:
             connection.exec_driver_sql(sql)
     say(f"the records were indexed in {time.perf_counter() - began:.0f} s")

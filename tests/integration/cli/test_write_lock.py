@@ -77,7 +77,7 @@ def test_it_runs_while_another_holds_the_write_lock(sites: list[PostgresSite], c
     monkeypatch.setattr(transactions, "IDLE_TRANSACTION_S_MAX", 3600)
     with writing(sites[0].engine):
         done = nsync(sites[0], *arguments(sites[0], command, 1))
-    is_unhealthy = command in ("status", "doctor", "diff", "copies") and done.stdout  # no node runs
+    is_unhealthy = command in ("status", "doctor", "diff", "copies", "peer list") and done.stdout  # no node runs
     assert (done.returncode == 0 or is_unhealthy) and "lock timeout" not in done.stdout + done.stderr, done
 
 

@@ -18,6 +18,8 @@ from nsync.store import schema
 from nsync.store.records import counts, index, ranking
 from nsync.store.records.rows import document_keys, index_key
 from nsync.store.sql.stand_alone import create_tables
+from nsync.store.transaction import Transaction
+from tests.support.fixed_keys import CHARTER
 from tests.support.plugins.repetitions import times
 
 DID = Did("cms.open", "record-1")
@@ -47,6 +49,10 @@ def connection(store_url):
     engine.dispose()
 
 
+def catalogue(connection):
+    return Transaction(connection, CHARTER).catalogue
+
+
 def entry(document):
     return DidEntry(Identity("D"), "cms", True, "PUBLIC", None, opendata_meta=written(document))
 
@@ -57,7 +63,7 @@ def search(connection, text):
 
 
 def test_a_record_is_found_by_its_words_and_their_parts_in_any_letter_case(connection):
-    index.update(connection, {DID: entry(DOCUMENT)}, {})
+    index.update(catalogue(connection), {DID: entry(DOCUMENT)}, {})
     assert [text for text in FOUND.split(", ") if not search(connection, text)] == []
     assert [text for text in ("doub", "201", "hidden", "amp", "double electron") if search(connection, text)] == []
 
@@ -90,7 +96,7 @@ TYPED = {
 
 def test_what_physicists_type_finds_the_right_records_and_no_others(connection):
     names = list(SAMPLES)
-    index.update(connection, {Did("x", str(names.index(name))): entry(SAMPLES[name]) for name in names}, {})
+    index.update(catalogue(connection), {Did("x", str(names.index(name))): entry(SAMPLES[name]) for name in names}, {})
     assert {text: " ".join(sorted(names[int(hit)] for hit in search(connection, text))) for text in TYPED} == TYPED
 
 
@@ -108,7 +114,7 @@ def test_each_count_of_a_facet_is_the_number_of_hits_with_its_value(connection, 
         {"experiment": "CMS", "energy": "8 TeV", "date_created": ["2011-03-01", "2012"], "format": "CSV"},
         {"title": "CMS", "type": {"primary": "Dataset", "secondary": ["Derived"]}},
     ]
-    index.update(connection, {Did("x", str(n)): entry(document) for n, document in enumerate(documents)}, {})
+    index.update(catalogue(connection), {Did("x", str(n)): entry(document) for n, document in enumerate(documents)}, {})
     query = select(schema.record)
     whole = counts.count(connection, query, true(), 4)
     counted = {(facet["name"], value["value"]): value["hits"] for facet in whole["facets"] for value in facet["values"]}
@@ -127,23 +133,23 @@ def test_each_count_of_a_facet_is_the_number_of_hits_with_its_value(connection, 
 
 def test_a_record_is_found_only_by_its_present_words(connection):
     first, second = entry({"title": "muons"}), entry({"title": "electrons"})
-    index.update(connection, {DID: first}, {})
-    index.update(connection, {DID: second}, {DID: first})
+    index.update(catalogue(connection), {DID: first}, {})
+    index.update(catalogue(connection), {DID: second}, {DID: first})
     assert (search(connection, "muon"), search(connection, "electron")) == ([], [DID.name])
-    index.update(connection, {DID: None}, {DID: second})
+    index.update(catalogue(connection), {DID: None}, {DID: second})
     assert search(connection, "electron") == []
 
 
 def test_the_largest_texts_are_indexed_by_their_beginnings(connection):
     long = " ".join(f"{'я' * 70}{n} {n}{'ю' * 70}" for n in range(8000))
-    index.update(connection, {DID: entry({"title": "x" * 100_000, "abstract": f"muon {long}"})}, {})
+    index.update(catalogue(connection), {DID: entry({"title": "x" * 100_000, "abstract": f"muon {long}"})}, {})
     assert search(connection, f"muon {'x' * 100}") == [DID.name]
 
 
 @settings(max_examples=times(60, 2000), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(document=st.dictionaries(st.sampled_from(KEYS) | TEXT, JSON, max_size=4), text=TEXT | OPERATORS)
 def test_no_document_stops_a_log_and_no_text_a_search(connection, document, text):
-    index.update(connection, {DID: entry(document)}, {})
+    index.update(catalogue(connection), {DID: entry(document)}, {})
     assert counts.count(connection, select(schema.record), true(), 10)["hits"] == 1
     assert set(search(connection, text)) <= {DID.name}
     assert search(connection, "record") == [DID.name]
