@@ -39,7 +39,7 @@ def test_an_odd_request_to_join_or_an_odd_document_is_no_failure(template_databa
             with closing(HTTPConnection(LOOPBACK, federation.ports["atlas"], 20, source)) as connection:
                 connection.request("POST", messages.PATH + path, body)
                 statuses.append(connection.getresponse().status)
-            return statuses[-1] != 429
+            return statuses[-1] not in (429, 503)  # both say "try again"
 
         for number in range(len(asked)):
             wait_until(lambda number=number: is_answered(number), node.said)
