@@ -75,17 +75,21 @@ def bare_rows(directory: Path, rows: list[tuple[str, int, str]]) -> None:
 
 def feed_percent(directory: Path) -> float:
     """Returns the feed's share of the CPU for the smallest changesets, where it is greatest."""
-    add_changes, in_feed = feed.add_changes, []
+    in_feed = []
 
-    def measured(*arguments: Any) -> None:
-        in_feed.append(timed(partial(add_changes, *arguments)).cpu_s)
+    def measured(function: Any, *arguments: Any) -> Any:
+        results = []
+        in_feed.append(timed(lambda: results.append(function(*arguments))).cpu_s)
+        return results[0]
+
+    writers = {name: partial(measured, getattr(feed, name)) for name in ("row_of_changes", "append")}
 
     def work() -> None:
         for index in range(SMALL_CHANGESETS):
             here.publish(dataset(f"{DATASET}{index}"))
             there.pull(here)
 
-    with opened(directory) as here, opened(directory) as there, patch.object(feed, "add_changes", measured):
+    with opened(directory) as here, opened(directory) as there, patch.multiple(feed, **writers):
         total_s = timed(work).cpu_s
     return 100 * sum(in_feed) / total_s
 

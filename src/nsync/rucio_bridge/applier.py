@@ -81,7 +81,8 @@ class Applier:
             return ops <= SMALL_OPS_MAX and tx.charter.name_of(author) != tx.me.name
 
         net = NetChanges(tx.catalogue)
-        with using_indexes(tx.connection):  # once for all, which saves three statements for each
+        # Once for all, which saves three statements for each.
+        with using_indexes(tx.connection), tx.applying_several():
             while (applied := tx.apply_next(now_ms, self._skipped(now_ms), is_small_and_foreign)) is not None:
                 merged.append(applied)
                 net.take()

@@ -91,8 +91,21 @@ class FeedRecord(NamedTuple):
 # ---- writing, under the write lock
 
 
+class FeedRow(NamedTuple):
+    """A record in its stored form."""
+
+    size: int
+    token: bytes
+    body: bytes
+
+
 def add_changes(catalogue: Catalogue, name: str, instance: Optional[str] = None) -> None:
     """Adds a record with all that is in `catalogue.changes`."""
+    append(catalogue.connection, [row_of_changes(catalogue, name, instance)])
+
+
+def row_of_changes(catalogue: Catalogue, name: str, instance: Optional[str]) -> FeedRow:
+    """Returns that record for `append`."""
     changes = catalogue.changes
     record = FeedRecord(
         name,
@@ -102,32 +115,39 @@ def add_changes(catalogue: Catalogue, name: str, instance: Optional[str] = None)
         run_positions=[position for run in changes.runs for position in run.positions],
     )
     heads = sorted(branch.head for branch in catalogue.branches.by_id.values() if branch.head is not None)
-    _append(catalogue.connection, record, codec.pack((catalogue.charter.hash, heads)))
+    return _row(record, codec.pack((catalogue.charter.hash, heads)))
 
 
 def add_facts(connection: Connection, name: str, facts: Collection[Fact]) -> None:
     """Adds a record about facts that have changed in this database alone."""
     record = FeedRecord(name, listed=_compressed([sorted(map(key_bytes, facts))]))
-    _append(connection, record, newest(connection).token)
+    append(connection, [_row(record, newest(connection).token)])
 
 
 def add_read_all(connection: Connection, reason: str) -> None:
     """Adds a record which says that anything may have changed."""
-    _append(connection, FeedRecord(reason, read_all=True), newest(connection).token)
+    append(connection, [_row(FeedRecord(reason, read_all=True), newest(connection).token)])
 
 
 def _compressed(parts: Iterable[list[bytes]]) -> list[bytes]:
     return [zstandard.compress(codec.pack(part), 1) for part in parts]
 
 
-def _append(connection: Connection, record: FeedRecord, state: bytes) -> None:
+def _row(record: FeedRecord, state: bytes) -> FeedRow:
     body = codec.pack(record)
     if len(body) > RECORD_BYTES_MAX:
         body = codec.pack(FeedRecord(record.name, record.instance, read_all=True))
-    size, token = ROW_BYTES + len(body), blake2b(state + body, digest_size=TOKEN_BYTES).digest()
-    direct.run(connection, _APPEND, {"size": size, "token": token, "body": body})
+    return FeedRow(ROW_BYTES + len(body), blake2b(state + body, digest_size=TOKEN_BYTES).digest(), body)
+
+
+def append(connection: Connection, rows: Sequence[FeedRow]) -> None:
+    """Adds records in their order, with one round trip."""
+    if len(rows) == 1:
+        direct.run(connection, _APPEND, rows[0]._asdict())
+    elif rows:
+        connection.execute(direct.prepared(_APPEND), [row._asdict() for row in rows])
     # The token serves as a random number, so that no statement is needed to decide this.
-    if int.from_bytes(token, "big") % PRUNE_EVERY_BYTES < size:
+    if any(int.from_bytes(row.token, "big") % PRUNE_EVERY_BYTES < row.size for row in rows):
         oldest = select(func.max(_FEED.ends_at) - FEED_BYTES_MAX).scalar_subquery()
         connection.execute(delete(schema.feed).where(_FEED.ends_at < oldest))
 

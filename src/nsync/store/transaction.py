@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import chain
 from typing import NamedTuple, Optional
 
@@ -73,6 +74,8 @@ class Transaction:
         self.branches = Branches(connection, charter)
         self._waiting = WaitingChangesets(connection, self.branches)
         self._catalogue: Optional[Catalogue] = None
+        self._ops_ahead: Optional[read.OpsAhead] = None
+        self._feed_rows: Optional[list[feed.FeedRow]] = None
         self.applying: Optional[bytes] = None
         """The author of the changeset that is being applied, for the caller to use after an
         error."""
@@ -192,12 +195,28 @@ class Transaction:
 
     def _apply(self, changeset: StoredChangeset, deps: Sequence[list[LogPosition]], catalogue: bool = True) -> Applied:
         self.catalogue.changes.clear()
-        void = Updater(self.catalogue).apply(changeset, deps, catalogue)
+        void = Updater(self.catalogue, self._ops_ahead).apply(changeset, deps, catalogue)
         failpoint("log-catalogue-shown")
         first, last = _span(changeset)
         applied = Applied(AuthorId(changeset.branch.author), first, last, len(self.catalogue.changes), void)
-        feed.add_changes(self.catalogue, self.name_of(applied), self.charter.name_of(applied.author))
+        row = feed.row_of_changes(self.catalogue, self.name_of(applied), self.charter.name_of(applied.author))
+        if self._feed_rows is None:
+            feed.append(self.connection, [row])
+        else:
+            self._feed_rows.append(row)
         return applied
+
+    @contextmanager
+    def applying_several(self) -> Iterator[None]:
+        """Saves round trips for small changesets: reads their ops ahead, and writes the heads and
+        the feed at the end of the block. After an error, the caller must roll back."""
+        self._ops_ahead, self._feed_rows = read.OpsAhead(self.connection), []
+        try:
+            with self.branches.saving_at_end():
+                yield
+            feed.append(self.connection, self._feed_rows)
+        finally:
+            self._ops_ahead = self._feed_rows = None
 
     def name_of(self, applied: Applied) -> str:
         """Returns the name of a changeset in texts and in the parked table."""

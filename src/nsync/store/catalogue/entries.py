@@ -162,7 +162,7 @@ class CatalogueTables:
             (key, whole, fact.tag, fact[1] if fact.tag == fields.SCOPE else None, codec.pack(entry))
             for key, whole, fact, entry in entries
         ]
-        bulk_insert(self.connection, schema.entry.name, ("key", "whole", "kind", "scope", "entry"), rows)
+        bulk_insert(self.connection, schema.entry.name, ("key", "whole", "kind", "scope", "entry"), rows, is_plain=True)
 
     def _write_names(self, derived: Derived, before: Mapping[Fact, Entry]) -> None:
         """Records which DIDs are shown, and which others these facts name."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import cached_property, partial
 from typing import Any, NamedTuple, Optional, Union
 
@@ -107,6 +108,8 @@ class Branches:
         """Holds, in order, the steps that were read of what one branch saw of another: up to which
         seq, after which one, and where. So all ops of a changeset share one query."""
         self._given: dict[str, HomeGrants] = {}
+        self._unsaved: Optional[dict[int, dict[str, Any]]] = None
+        """The changed columns of each branch, within `saving_at_end`."""
 
     def forget(self) -> None:
         """Forgets what was read, so that it is read again."""
@@ -121,14 +124,30 @@ class Branches:
     @cached_property
     def by_id(self) -> dict[int, BranchRow]:
         """Returns every branch of every log."""
-        return {row[0]: BranchRow(*row) for row in sorted(direct.tuples(self._connection, _ALL))}
+        stored, unsaved = sorted(direct.tuples(self._connection, _ALL)), self._unsaved or {}
+        return {row[0]: BranchRow(*row)._replace(**unsaved.get(row[0], {})) for row in stored}
 
     def change(self, branch: int, **columns: Any) -> None:
         """Writes columns of a stored branch, and forgets what followed from them."""
         rows = self.by_id
-        direct.run(self._connection, _CHANGE, {"at": branch, **columns})
+        if self._unsaved is None:
+            direct.run(self._connection, _CHANGE, {"at": branch, **columns})
+        else:
+            self._unsaved.setdefault(branch, {}).update(columns)
         self.forget()
         self.by_id = {**rows, branch: rows[branch]._replace(**columns)}
+
+    @contextmanager
+    def saving_at_end(self) -> Iterator[None]:
+        """Writes each branch that changes in this block once, at its end. Only `by_id` has the
+        changes until then. After an error, the caller must roll back."""
+        unsaved = self._unsaved = {}
+        try:
+            yield
+        finally:
+            self._unsaved = None
+        for branch, columns in unsaved.items():
+            direct.run(self._connection, _CHANGE, {"at": branch, **columns})
 
     @cached_property
     def _by_author(self) -> dict[bytes, list[BranchRow]]:

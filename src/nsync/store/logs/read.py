@@ -157,6 +157,26 @@ def signed_ops(connection: Connection, branch: int, header: Header) -> tuple[byt
     return ops
 
 
+class OpsAhead:
+    """Reads the ops of several small segments with one statement, within one transaction."""
+
+    OPS_AHEAD = 64
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._read: dict[int, tuple[int, tuple[bytes, ...]]] = {}
+        """For each branch a seq, and the ops from there on."""
+
+    def signed_ops(self, branch: int, header: Header) -> tuple[bytes, ...]:
+        """Does what the function `signed_ops` does."""
+        first, ops = self._read.get(branch, (header.first, ()))
+        if not first <= header.first <= header.last < first + len(ops):
+            first, ops = header.first, ops_of(self._connection, branch, header.first, header.last + self.OPS_AHEAD)
+            self._read[branch] = first, ops
+        found = ops[header.first - first : header.last - first + 1]
+        return found if body_hash(found) == header.body else signed_ops(self._connection, branch, header)
+
+
 def _segments(
     connection: Connection, branches: Branches, author: bytes, places: Sequence[Place]
 ) -> Iterator[SegmentRow]:

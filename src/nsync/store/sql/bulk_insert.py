@@ -26,17 +26,27 @@ UNSTAGED_ROWS_MAX = 300
 """Up to this number of rows, PostgreSQL is faster with one statement for each row than with a
 temporary table, which takes 4 ms to create."""
 
+UNCOPIED_ROWS_MAX = 8
+"""Each number of rows is another prepared statement."""
+
 _UUID = 2950
 """The number of PostgreSQL's type uuid."""
 
 
 def bulk_insert(
-    connection: Connection, table: str, columns: Sequence[str], rows: Sequence[RowValues], *, skip_known: bool = False
+    connection: Connection,
+    table: str,
+    columns: Sequence[str],
+    rows: Sequence[RowValues],
+    *,
+    skip_known: bool = False,
+    is_plain: bool = False,
 ) -> int:
     """Inserts `rows` and returns how many were inserted.
 
     With `skip_known`, rows that would break a unique key are left out. Otherwise they raise
-    IntegrityError.
+    IntegrityError. `is_plain` says that all values are bytes, text or integers, in columns of these
+    types. A few such rows need no COPY, which takes two round trips.
 
     SQLite inserts several rows with one statement. This is 1.3 to 2 times as fast as one statement
     for each row: 750 000 rows/s instead of 360 000, measured with 32 768 rows of two integers and
@@ -47,6 +57,9 @@ def bulk_insert(
         return 0
     if connection.dialect.name == "sqlite":
         return _insert_many(connection, table, columns, rows, skip_known)
+    if is_plain and len(rows) <= UNCOPIED_ROWS_MAX:
+        values = ", ".join([f"({_placeholders('%s', columns)})"] * len(rows))
+        return connection.exec_driver_sql(_insert(table, columns, values, skip_known), tuple(chain(*rows))).rowcount
     if not skip_known:
         return _copy(connection, table, columns, rows)
     if len(rows) <= UNSTAGED_ROWS_MAX:

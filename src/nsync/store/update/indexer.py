@@ -72,7 +72,7 @@ class Indexer:
                 grants.append((branch.id, seq))
             elif wire[0] == REVOKE_KIND:
                 revocations.append((branch.id, seq, wire[1], wire[2]))
-        bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows))
+        bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows), is_plain=True)
         bulk_insert(self.connection, schema.decider.name, ("home", "branch", "seq"), decided)
         bulk_insert(self.connection, schema.grant.name, ("branch", "seq"), grants)
         bulk_insert(
@@ -112,7 +112,7 @@ class Indexer:
             index_rows = IndexRows(self.statements.hashes, others[0].branch)
             for position, op in self.statements.ops(others):
                 self._add(position, op, index_rows, may_be_void=True)
-            bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows))
+            bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows), is_plain=True)
 
     def _pack(self, branch: int, sheets: Mapping[int, Sheet], instance: str) -> set[int]:
         """Packs the files of the sheets of one segment. Returns the numbers of the ops that are

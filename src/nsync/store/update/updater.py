@@ -7,6 +7,8 @@ older statements that it affects. Then the entries of these keys are derived.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Optional
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Header, encode_header, header_hash
@@ -29,7 +31,8 @@ So only these are in memory at once."""
 class Updater:
     """Makes one change of the catalogue. The facts whose entries change come to its `changes`."""
 
-    def __init__(self, catalogue: Catalogue) -> None:
+    def __init__(self, catalogue: Catalogue, ahead: Optional[read.OpsAhead] = None) -> None:
+        self._signed_ops = partial(read.signed_ops, catalogue.connection) if ahead is None else ahead.signed_ops
         self.catalogue, self.connection, self.branches = catalogue, catalogue.connection, catalogue.branches
         self.deriver = Deriver(catalogue)
         self._affected = AffectedKeys(self.deriver)
@@ -41,7 +44,7 @@ class Updater:
         void, before, indexer = 0, counted_logs(self.branches), Indexer(self.catalogue, deriver)
         for (branch, header), positions in zip(changeset.segments, deps):
             self._affected.add_seen(branch, self.branches.extend_past(branch.id, header.first, positions))
-            ops = read.signed_ops(self.connection, branch.id, header)
+            ops = self._signed_ops(branch.id, header)
             with collector_paused():
                 indexer.index_segment(branch, header, ops)
             if ends_part := header.commit or indexer.statement_count >= PART_STATEMENTS:
