@@ -24,7 +24,7 @@ from sqlalchemy import inspect, text
 
 from nsync.core.log import segment
 from nsync.core.log.heads import Head
-from nsync.rucio_bridge import worker
+from nsync.rucio_bridge import catching_up, worker
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.drain import new_files
@@ -114,17 +114,6 @@ def alone_in_the_database() -> Iterator[None]:
         yield
 
 
-APPLY_TOGETHER = Applier.apply_together
-
-
-@pytest.fixture(scope="module", autouse=True)
-def changesets_singly() -> Iterator[None]:
-    """A net result leaves other messages and history. Only `together` allows it."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Applier, "apply_together", lambda *_: [])
-        yield
-
-
 def test_each_crash_point_has_its_place() -> None:
     elsewhere = {"C9", "C13", "C14", "C15"}
     assert [name.split()[0] for name in CRASH_POINTS] == [f"C{number}" for number in range(1, 16)]
@@ -172,13 +161,16 @@ def all_in_one(instance: KillableInstance, job: Job, *arguments: Any) -> Any:
 def together(instance: KillableInstance, job: Job, *arguments: Any) -> Any:
     """Does a job with one net result of all changesets."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Applier, "apply_together", APPLY_TOGETHER)
-        return all_in_one(instance, job, *arguments)
+        patch.setattr(worker, "HOLD_MS_MAX", math.inf)
+        return job(instance, *arguments)
 
 
 def _with_hold_ms_max(ms_max: float, instance: KillableInstance, job: Job, *arguments: Any) -> Any:
+    """Net results and waiting states are left out, since they depend on where transactions end."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(worker, "HOLD_MS_MAX", ms_max)
+        patch.setattr(Applier, "apply_together", lambda *_: [])
+        patch.setattr(catching_up, "_known_seqs", lambda *_: {})
         return job(instance, *arguments)
 
 
@@ -209,7 +201,7 @@ class Pair:
             place = failpoint(name, 1 if name.startswith("work-") else twin.passed[name])
             run_and_kill(self.survivor, place, all_in_one, job, *arguments)
             left.append(transactions_done(twin, self.survivor, place))
-        finish(self.survivor, self.twin, job, *arguments)
+        finish(self.survivor, self.twin, all_in_one, job, *arguments)
         return left
 
 
@@ -237,7 +229,7 @@ def statement_by_statement(ground: DatabaseCopier, source: KillableInstance, job
         run_and_kill(survivor, place, one_by_one, job, *arguments)
         left.append(transactions_done(done, survivor, place))
         if left[-1] or place == places[-1]:
-            finish(survivor, twin, job, *arguments)
+            finish(survivor, twin, all_in_one, job, *arguments)
             survivor = ground.instance(source.name, source) if place != places[-1] else survivor
     return left
 
@@ -367,7 +359,7 @@ def test_the_check_sees_what_is_lost_or_done_twice(story: Publications, ground: 
     survivor, twin = ground.instance("cms", source), ground.instance("cms", source)
     done: Observed = run(twin, one_by_one, observed, receive_and_work, frames)
     with beside_another_transaction(survivor):
-        run(survivor, receive_and_work, frames)
+        run(survivor, all_in_one, receive_and_work, frames)
     last = failpoint("the end")
     assert transactions_done(done, survivor, last) == len(done.states) - 1
     for fault in FAULTS:
