@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from sqlalchemy import event
 
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
@@ -262,3 +263,24 @@ def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either):
     assert locked() == {"first"} and "mistake" in cms.children(*GOOD.names)
     receive(cms, [last])
     assert locked() == {"first", "second"} and stored_backlog(cms).is_empty
+
+
+def test_a_small_changeset_of_a_net_result_takes_few_statements(either):
+    atlas, cms, _ = either
+    (file,) = files(atlas, "atlas", "f")
+    settle(either)
+    for number in range(40):
+        set_meta(atlas, file, {"run_number": number})
+        atlas.work()
+    cms.fetch(atlas)
+    cms.now_ms, sent = atlas.now_ms, []
+
+    def note(_connection, _cursor, statement, *_):
+        sent.append(statement)
+
+    event.listen(cms.engine, "before_cursor_execute", note)
+    try:
+        assert len(cms.bridge.work(cms.now_ms).applied) == 40
+    finally:
+        event.remove(cms.engine, "before_cursor_execute", note)
+    assert len(sent) <= 6 * 40 and columns_of(cms, file)["run_number"] == 39

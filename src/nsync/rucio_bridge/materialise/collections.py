@@ -70,8 +70,11 @@ class CollectionWriter:
         sizes = [(*row[:2], *map(int, row[2:])) for row in counted]
         _RESIZE.run(connection, [row[:-1] for row in sizes])
         _RESIZE_LOCKS.run(connection, [row[:-1] for row in sizes if row[-1]])
-        _EVALUATE.run(connection, sorted(self.stage.reevaluated))
+        self._queue_rule_evaluation()
         self.stage.resized, self.stage.reevaluated = set(), set()
+
+    def _queue_rule_evaluation(self) -> None:
+        _EVALUATE.run(self.session.connection(), sorted(self.stage.reevaluated))
 
 
 def evaluate_attached(session: Session, collections: Collection[Did]) -> None:
