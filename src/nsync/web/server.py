@@ -7,10 +7,8 @@ import logging
 from flask import Blueprint, Response, request
 from rucio.common.config import config_get
 from rucio.common.constants import DEFAULT_VO
-from rucio.db.sqla.session import get_engine
 from rucio.web.rest.flaskapi.v1.common import response_headers
 
-from nsync.store.sql import pooler
 from nsync.web import did_paths, listing_cache, malformed
 from nsync.web.guests import login, permission, request_filter
 from nsync.web.limits import turns
@@ -43,7 +41,6 @@ def blueprint() -> Blueprint:
     and for readers without an account. It also checks each request of the server.
     """
     _set_log_level()
-    pooler.allow_for(get_engine())
     permission.guard(DEFAULT_VO)
     did_paths.tell_rucio()
     malformed.watch_databases()

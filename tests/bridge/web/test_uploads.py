@@ -26,7 +26,6 @@ from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.rucio_bridge.tables import left_uploads
 from nsync.store import schema
 from nsync.store.transaction import Transaction
-from nsync.web.guests import accounts
 from nsync.web.uploads import reservations
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import FILES_MAX, PARTS_MAX, Upload
@@ -106,7 +105,6 @@ def test_a_server_that_is_killed_before_the_commit_has_registered_nothing(atlas:
     if (child := os.fork()) == 0:
         try:
             instance.engine.dispose(close=False)  # its connections belong to the parent
-            accounts._own_pool(instance.engine.url).dispose(close=False)
             failpoints._WANTED = "upload-rows"
             send(atlas, "PUT", files("cut.1", "cut.2"))
         finally:

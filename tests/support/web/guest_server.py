@@ -19,12 +19,13 @@ from werkzeug.serving import make_server
 from werkzeug.test import TestResponse
 
 from nsync.instance.server_limits import NUMBER_MAX, ServerLimits
+from nsync.rucio_bridge.host.engine import server_engine
 from nsync.signing import SigningKey
 from nsync.store import documents, token_key
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import writing
 from nsync.store.token_key import LIFETIME_S, TokenKey
-from nsync.web.guests import accounts, tokens
+from nsync.web.guests import tokens
 from nsync.web.limits import turns
 from nsync.web.limits.shares import ThreadShares
 from tests.support.databases.instances import Instance
@@ -60,7 +61,7 @@ def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[Fl
     finally:
         turns.shares = shares
         config_remove_option("nsync", "public")
-        accounts._own_pool(instance.engine.url).dispose()
+        server_engine().dispose()
         rucio_session._ENGINE, rucio_session._MAKER = before
 
 

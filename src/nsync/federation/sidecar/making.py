@@ -14,7 +14,7 @@ import secrets
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from sqlalchemy import URL, NullPool, create_engine
+from sqlalchemy import URL, NullPool, make_url
 from sqlalchemy.exc import DBAPIError
 
 from nsync import files
@@ -23,6 +23,7 @@ from nsync.failpoints import failpoint
 from nsync.federation import instance_files
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.host import server_file, sidecar
+from nsync.store.sql import engines
 
 _TEXT = """\
 # The configuration of a sidecar, written by nsync. It holds the password of the database.
@@ -135,7 +136,7 @@ def make(url: str, dialogue: Dialogue) -> None:
 
 def _look_at(url: str) -> OfferedDatabase:
     try:
-        with create_engine(url, poolclass=NullPool, client_encoding="utf8").connect() as connection:
+        with engines.create(make_url(url), poolclass=NullPool, client_encoding="utf8").connect() as connection:
             name, role, encoding, may_create = connection.exec_driver_sql(_ABOUT).one()
             relations = list(connection.exec_driver_sql(_RELATIONS).scalars())
             try:

@@ -1,8 +1,11 @@
-"""Provides Rucio's own engine: the database in rucio.cfg, with the connection pool that its
-operator configured.
+"""Provides nsync's engines for the database in rucio.cfg.
 
-`get_engine` returns it only if nsync can work with it. So no command and no node starts on an
-unsuitable database.
+They have the URL and the options of Rucio's engine, and connections of their own. nsync runs inside
+Rucio's daemons and servers, and must change no setting, pool or listener there. So a function of
+Rucio's core is always called with a session of one of these engines.
+
+`get_engine` returns its engine only if nsync can work with it. So no command and no node starts on
+an unsuitable database.
 
 On PostgreSQL, Rucio writes the schema of its tables ([database] schema) before each table name.
 nsync writes table names alone and searches that schema first. Its own tables are in the same
@@ -11,33 +14,46 @@ schema.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from configparser import NoOptionError, NoSectionError
-from contextlib import contextmanager
-from typing import Optional
+from contextlib import contextmanager, suppress
+from typing import Any, Optional
 
-from rucio.common.config import config_get_bool, get_config
-from rucio.common.exception import RucioException
+from rucio.common.config import config_get, config_get_bool
 from rucio.db.sqla import session
-from sqlalchemy import Connection, Engine, QueuePool, event, text
+from sqlalchemy import URL, Connection, Engine, QueuePool, event, text
 from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
 
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.host.server_file import not_set
-from nsync.store.sql import pooler, single_statements
+from nsync.store.sql import engines, single_statements
 
 OLDEST = 14
 """The oldest PostgreSQL that the tests run with."""
 
-NODE_POOL_SIZE, NODE_POOL_OVERFLOW = 12, 3
-"""The pool of a node, with a connection for each thread that can be at work. SQLAlchemy's default
-allows 15 too, but keeps only 5: it opens and closes the others for single statements."""
+NODE_POOL = {"pool_size": 12, "max_overflow": 3}
+"""The pool of a node, unless the operator has configured one. It has a connection for each thread
+that can be at work. SQLAlchemy's default allows 15 too, but keeps only 5: it opens and closes the
+others for single statements. A command or a program opens only those that it needs."""
+
+SERVER_CONNECTIONS_MAX = 4
+"""How many connections nsync's pool has in each process of Rucio's server."""
+
+OPTIONS: dict[str, Callable[[str], Any]] = {
+    **dict.fromkeys(("pool_size", "max_overflow", "pool_timeout", "pool_recycle", "echo"), int),
+    **dict.fromkeys(("echo_pool", "pool_reset_on_return"), str),
+    "poolclass": lambda name: session.SQLA_CONFIG_POOLCLASS_MAPPING[name.lower()],
+}
+"""The options of [database] that Rucio gives to SQLAlchemy, and how it reads them."""
 
 _SIDECAR = "A sidecar can publish its data (docs/operator/sidecar.md)"
 
+_MADE: dict[tuple[Callable[[URL], Engine], URL], Engine] = {}
+
 
 def get_engine() -> Engine:
-    """Returns the engine. Raises ConfigError if nsync cannot share its database with Rucio."""
+    """Returns the engine of the node, the commands and the library. Raises ConfigError if nsync
+    cannot share its database with Rucio."""
     engine = any_engine()
     problem = engine_problem(engine)
     if problem is not None:
@@ -46,41 +62,90 @@ def get_engine() -> Engine:
 
 
 def use_node_pool(engine: Engine) -> None:
-    """Gives `engine` the pool of a node on PostgreSQL, unless the operator has configured one."""
-    options = ("pool_size", "max_overflow", "poolclass")
-    is_configured = any(get_config().has_option("database", option) for option in options)
-    if is_configured or engine.dialect.name != "postgresql" or not isinstance(engine.pool, QueuePool):
-        return
-    # Rucio makes its engine while it is imported, and SQLAlchemy has no call that resizes a pool.
-    engine.pool._pool.maxsize = NODE_POOL_SIZE
-    engine.pool._max_overflow = NODE_POOL_OVERFLOW
-    engine.dispose()  # makes a new pool with these sizes
+    """Does nothing: `get_engine` has the pool of a node. Delete it with its call in node.py."""
 
 
 def any_engine() -> Engine:
-    """Returns the engine, whatever its dialect, after it has opened the database once. Raises
+    """Returns the same engine, whatever its dialect, after it has opened the database once. Raises
     ConfigError."""
     try:
-        engine: Engine = session.get_engine()
+        engine = _made_once(_for_work)
     except (NoSectionError, NoOptionError) as error:
         raise not_set("[database] default") from error
     except ModuleNotFoundError as error:
         raise ConfigError(_wrong_driver(str(error.name))) from error
     except (ArgumentError, NoSuchModuleError) as error:
         raise ConfigError(f"[database] default is not a database URL: {error}") from error
-    search_schema(engine)
-    pooler.allow_for(engine)
-    if engine.dialect.name == "postgresql" and not event.contains(engine, "begin", _lift_time_limit):
-        event.listen(engine, "begin", _lift_time_limit)
+    if engine.dialect.name == "postgresql" and engine.dialect.driver != "psycopg":  # Rucio knows no other
+        raise ConfigError(_wrong_driver(engine.dialect.driver))
     try:
         engine.connect().close()
-    except RucioException as error:  # Rucio prepares each connection to PostgreSQL, and knows only one driver
-        raise ConfigError(_wrong_driver(engine.dialect.driver)) from error
     except DBAPIError as error:
         reason = " ".join(str(error.orig).split())
         raise ConfigError(
             f"[database] default: the database cannot be opened: {reason}; is it running there, and is the URL right?"
         ) from error
+    return engine
+
+
+def server_engine() -> Engine:
+    """Returns the engine for requests to Rucio's server. The time limits of the role apply to it.
+
+    A stream of Rucio keeps its connection until the end, and a filter needs another one meanwhile.
+    With this pool, guests and readers never take that from Rucio's own users.
+    """
+    return _made_once(_for_server)
+
+
+def _made_once(make: Callable[[URL], Engine]) -> Engine:
+    """Returns this process's engine of one kind. It takes no lock, which a fork could inherit: of
+    two engines that are made at once, one is dropped before it has connected."""
+    key = (make, session.get_engine().url)
+    return _MADE.get(key) or _MADE.setdefault(key, make(key[1]))
+
+
+def _for_work(url: URL) -> Engine:
+    options = _configured_options()
+    if url.get_backend_name() != "postgresql":
+        return _like_rucios(url, "nsync", options)
+    if not options.keys() & {"pool_size", "max_overflow", "poolclass"}:
+        options.update(NODE_POOL)
+    engine = _like_rucios(url, "nsync", options)
+    event.listen(engine, "begin", _lift_time_limit)
+    return engine
+
+
+def _for_server(url: URL) -> Engine:
+    options = _configured_options()
+    if options.get("poolclass", QueuePool) is QueuePool:
+        # For SQLAlchemy a size of 0 and an overflow of -1 mean no limit.
+        size = min(options.get("pool_size") or SERVER_CONNECTIONS_MAX, SERVER_CONNECTIONS_MAX)
+        overflow = SERVER_CONNECTIONS_MAX - size
+        if 0 <= options.get("max_overflow", -1) < overflow:
+            overflow = options["max_overflow"]
+        options.update(pool_size=size, max_overflow=overflow)
+    # A node repeats what has failed. A request would fail for good.
+    return _like_rucios(url, "nsync-server", {**options, "pool_pre_ping": True})
+
+
+def _configured_options() -> dict[str, Any]:
+    """Returns the `OPTIONS` that are set. As in Rucio, one that cannot be read is left out, and a
+    daemon may have a section of its own, such as [conveyor-database]."""
+    options = {}
+    for name, read in OPTIONS.items():
+        with suppress(NoSectionError, NoOptionError, KeyError, ValueError):
+            options[name] = read(config_get(session.DATABASE_SECTION, name, check_config_table=False))
+    return options
+
+
+def _like_rucios(url: URL, name: str, options: dict[str, Any]) -> Engine:
+    """Returns a new engine that prepares its connections as Rucio's does."""
+    engine = engines.create(url.difference_update_query(["application_name"]), name, **options)
+    if engine.dialect.name == "postgresql":
+        event.listen(engine, "connect", session.psql_convert_decimal_to_float)
+        search_schema(engine)
+    elif engine.dialect.name == "sqlite":
+        event.listen(engine, "connect", lambda driver, _: driver.execute("PRAGMA foreign_keys=ON"))
     return engine
 
 
@@ -102,11 +167,7 @@ def _wrong_driver(name: str) -> str:
 
 def search_schema(engine: Engine) -> None:
     """Lets each transaction find the tables in [database] schema by their names alone."""
-    if (
-        session.DEFAULT_SCHEMA_NAME
-        and engine.dialect.name == "postgresql"
-        and not event.contains(engine, "begin", _search)
-    ):
+    if session.DEFAULT_SCHEMA_NAME and engine.dialect.name == "postgresql":
         event.listen(engine, "begin", _search)
         engine.update_execution_options(**{single_statements.SCHEMA: session.DEFAULT_SCHEMA_NAME})
 

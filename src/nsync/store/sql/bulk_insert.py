@@ -11,9 +11,8 @@ from itertools import chain
 from typing import Any
 
 from sqlalchemy import Connection
-from sqlalchemy.exc import DBAPIError
 
-from nsync.store.sql import watch
+from nsync.store.sql import engines, watch
 
 RowValues = tuple[Any, ...]
 """Stands for the values of one row, in the order of its columns."""
@@ -129,6 +128,6 @@ def _copy(
                 copy.write_row(row)
         return int(cursor.rowcount)
     except driver.Error as error:
-        raise DBAPIError.instance(statement, None, error, driver.Error, dialect=connection.dialect) from error
+        raise engines.wrapped_error(connection, statement, error) from error
     finally:
         cursor.close()

@@ -12,15 +12,13 @@ from __future__ import annotations
 
 from collections import namedtuple
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import lru_cache, partial
 from types import MappingProxyType
 from typing import Any, NamedTuple, Optional, TypeVar, Union
 
 from sqlalchemy import Connection, Dialect, Executable, TextClause, text
-from sqlalchemy.exc import DBAPIError
 
-from nsync.store.sql import watch
+from nsync.store.sql import engines, watch
 
 SqlStatement = Union[str, Executable]
 """Stands for a statement of SQLAlchemy, or for a text with `:name` for each value."""
@@ -111,11 +109,7 @@ def _send(connection: Connection, statement: SqlStatement, values: SqlValues, re
         with driver.cursor() as cursor:
             return read(cursor.execute(sql, {**constants, **values}))
     except driver.Error as error:
-        if driver.closed:
-            with suppress(DBAPIError):
-                connection.exec_driver_sql("")  # by this SQLAlchemy finds it too, and renews its pool
-        is_lost = connection.invalidated
-        raise DBAPIError.instance(sql, None, error, driver.Error, False, is_lost, connection.dialect) from error
+        raise engines.wrapped_error(connection, sql, error) from error
 
 
 def _plain_rows(cursor: Any) -> Sequence[Any]:

@@ -17,9 +17,8 @@ _IS_POOLED = "nsync is pooled"
 
 
 def allow_for(engine: Engine) -> None:
-    """Lets those connections of `engine` that lead to a pooler prepare no statements."""
-    if engine.dialect.driver == "psycopg" and not event.contains(engine, "checkout", _look):
-        event.listen(engine, "checkout", _look)  # not "connect": the pool may have connections already
+    """Lets those connections of a new engine that lead to a pooler prepare no statements."""
+    event.listen(engine, "connect", _look)
 
 
 def is_pooled(connection: Connection) -> bool:
@@ -28,11 +27,10 @@ def is_pooled(connection: Connection) -> bool:
     return bool(connection.info.get(_IS_POOLED))
 
 
-def _look(driver: Any, entry: ConnectionPoolEntry, _: object) -> None:
+def _look(driver: Any, entry: ConnectionPoolEntry) -> None:
     """Finds a pooler by the process number that it makes up when a client connects."""
-    if _IS_POOLED not in entry.info:
-        (session,) = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchone()
-        driver.rollback()
-        entry.info[_IS_POOLED] = session != driver.info.backend_pid
-        if entry.info[_IS_POOLED]:
-            driver.prepare_threshold = None
+    (session,) = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchone()
+    driver.rollback()
+    entry.info[_IS_POOLED] = session != driver.info.backend_pid
+    if entry.info[_IS_POOLED]:
+        driver.prepare_threshold = None

@@ -14,19 +14,13 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, ClassVar, Optional
 from weakref import WeakValueDictionary
 
-from sqlalchemy import (
-    URL,
-    Connection,
-    Engine,
-    create_engine,
-    make_url,
-)
+from sqlalchemy import URL, Connection, Engine, make_url
 from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
 from sqlalchemy.pool import QueuePool
 
 from nsync.errors import ConfigError
 from nsync.store import schema
-from nsync.store.sql import pooler
+from nsync.store.sql import engines
 
 WRITE_LOCK_WAIT_S_MAX = 30.0
 """How long a transaction waits for the write lock. This is longer than any write takes, and
@@ -42,8 +36,7 @@ of 2 MiB, a million entries take a tenth more CPU time, because pages are read a
 
 
 def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
-    """Opens a stand-alone database. Beside Rucio, nsync uses Rucio's own engine
-    (rucio_bridge.host.engine).
+    """Opens a stand-alone database. Rucio's is opened by rucio_bridge.host.engine.
 
     `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. What is
     committed to a SQLite file survives a power cut. With `only_writer`, no second process may open
@@ -59,8 +52,7 @@ def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
             f"the URL of the database begins with {parsed.drivername!r}; nsync works on sqlite and postgresql+psycopg"
         )
     try:
-        engine = create_engine(parsed, **_options(parsed, only_writer))
-        pooler.allow_for(engine)
+        engine = engines.create(parsed, **_options(parsed, only_writer))
         engine.connect().close()
     except (ImportError, NoSuchModuleError) as error:
         raise ConfigError(f"the driver of {parsed.drivername} is not installed: {error}") from error
@@ -72,7 +64,7 @@ def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
 def _options(url: URL, only_writer: bool) -> dict[str, Any]:
     if url.get_backend_name() != "sqlite":
         return {}
-    if url.database in (None, "", ":memory:"):
+    if engines.is_in_memory(url):
         # Its only connection is the database. Threads wait in the pool for their turn.
         one_at_a_time = {"poolclass": QueuePool, "pool_size": 1, "max_overflow": 0, "pool_timeout": None}
         return {**one_at_a_time, "connect_args": {"check_same_thread": False}}

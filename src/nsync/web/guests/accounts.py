@@ -25,16 +25,16 @@ from rucio.common.types import InternalAccount
 from rucio.core.account import add_account, add_account_attribute
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import AccountStatus, AccountType, DatabaseOperationType
-from rucio.db.sqla.session import db_session, get_engine
+from rucio.db.sqla.session import db_session
 from rucio.gateway.authentication import validate_auth_token
-from sqlalchemy import URL, Connection, Engine, create_engine, delete, exists, select
+from sqlalchemy import Connection, delete, exists, select
 from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError, NotAuthorised
-from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.rucio_bridge.host.engine import server_engine
 from nsync.store import documents, migrations, token_key
-from nsync.store.sql import named_values, pooler
+from nsync.store.sql import named_values
 from nsync.store.token_key import TokenKey
 from nsync.web.guests import tokens
 from nsync.web.guests.tokens import Visitor
@@ -46,9 +46,6 @@ LOG = logging.getLogger(__name__)
 ATTRIBUTE = "nsync_guest"
 """Marks the accounts that only users of other instances act as. The value of this attribute is the
 name of their instance."""
-
-CONNECTIONS_MAX = 4
-"""How many connections to the database the checks of guests use, in each server process."""
 
 TOKENS_MAX = 10_000
 """How many stored tokens a server process remembers. It looks up all others in the
@@ -138,19 +135,10 @@ def logged_in(token: str) -> tuple[str, Optional[Guest]]:
         raise CannotAuthenticate("Cannot authenticate with given credentials") from error
 
 
-@lru_cache(maxsize=4)
-def _own_pool(url: URL) -> Engine:
-    """Returns an engine with connections of its own. A stream of Rucio keeps its connection until
-    the end, and a filter needs another one meanwhile. So guests never take those of own users."""
-    engine = create_engine(url, pool_size=CONNECTIONS_MAX, max_overflow=0, pool_pre_ping=True)
-    pooler.allow_for(engine)
-    return engine
-
-
 @contextmanager
 def reading() -> Iterator[Session]:
     """Begins a transaction that only reads. Rucio can have another one in the same thread."""
-    with Session(_own_pool(get_engine().url)) as session, searching_schema(session.connection()):
+    with Session(server_engine()) as session:
         if session.connection().dialect.name == "postgresql":
             session.connection().exec_driver_sql(SETTINGS)
         yield session

@@ -1,0 +1,150 @@
+"""Makes every engine of nsync, so that none waits for a connection that is useless, or keeps one.
+
+These accidents are handled:
+
+    accident                     how it is noticed       what follows
+    packets vanish               TCP's time-outs         the statement fails after about 30 s
+    an unused session was ended  its socket can be read  the pool opens another connection
+    a session in use was ended   the driver's error      the pool replaces all connections
+    the server is read-only      SQLSTATE 25006          the same: there may be a new primary
+    the process was forked       a hook of Python        the child opens its own connections
+"""
+
+from __future__ import annotations
+
+import os
+import select
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from weakref import WeakSet
+
+from sqlalchemy import URL, Connection, Engine, create_engine, event
+from sqlalchemy.engine import ExceptionContext
+from sqlalchemy.exc import DBAPIError, DisconnectionError
+from sqlalchemy.pool import ConnectionPoolEntry, Pool
+
+from nsync.store.sql import pooler
+
+TIME_OUTS = {
+    "connect_timeout": 10,  # s; the driver waits for two minutes
+    "tcp_user_timeout": 30_000,  # ms, for data that was sent; Linux repeats it for 16 minutes
+    "keepalives_idle": 10,  # s, while an answer is awaited or nothing happens; Linux begins after two hours
+    "keepalives_interval": 5,  # s
+    "keepalives_count": 4,
+}
+"""The options of libpq that apply unless the URL has them. A long query is not ended, because the
+server's kernel answers the probes."""
+
+_READ_ONLY = "25006"
+_OPENED_BY = "nsync opened by"
+"""The key under which a connection has the id of its process."""
+
+_ENGINES: WeakSet[Engine] = WeakSet()
+_DRIVERS: WeakSet[Any] = WeakSet()
+"""The connections to PostgreSQL, also those in use."""
+_POOLS_OF_PARENT: list[Pool] = []
+"""The pools that this process has inherited. The garbage collector must not close their files."""
+
+
+def create(url: URL, name: str = "nsync", **options: Any) -> Engine:
+    """Returns a new engine with these options of SQLAlchemy. `name` is the application_name of its
+    sessions in PostgreSQL, unless the URL has one."""
+    if url.drivername == "postgresql+psycopg":
+        engine = create_engine(url, connect_args=_connect_arguments(url, name), **options)
+        event.listen(engine, "connect", _note_process)
+        event.listen(engine, "checkout", _require_usable)
+        event.listen(engine, "handle_error", _discard_read_only)
+        pooler.allow_for(engine)
+    else:
+        engine = create_engine(url, **options)
+    if not is_in_memory(url):  # a child has its own copy of such a database
+        _ENGINES.add(engine)
+    return engine
+
+
+def is_in_memory(url: URL) -> bool:
+    """Tells whether the database of `url` exists only within its one connection."""
+    return url.get_backend_name() == "sqlite" and url.database in (None, "", ":memory:")
+
+
+def _connect_arguments(url: URL, name: str) -> dict[str, Any]:
+    given = set(url.query)
+    if "PGCONNECT_TIMEOUT" in os.environ:  # the others have no variable
+        given.add("connect_timeout")
+    defaults = {**TIME_OUTS, "application_name": name}
+    return {option: value for option, value in defaults.items() if option not in given}
+
+
+# ---- useless connections
+
+
+def _require_usable(driver: Any, entry: ConnectionPoolEntry, _: object) -> None:
+    """Lets the pool replace a connection that has ended while it was unused. This needs no round
+    trip: PostgreSQL sends nothing to an idle client, except why it ends the session."""
+    if entry.info[_OPENED_BY] != os.getpid():  # a fork in C, as uWSGI's, runs no hook of Python
+        _cut_off(driver)
+        raise DisconnectionError("the connection belongs to the parent process")
+    if driver.closed or _can_be_read(driver.fileno()):
+        raise DisconnectionError("the session has ended")
+
+
+def _can_be_read(socket: int) -> bool:
+    if not hasattr(select, "poll"):  # Windows
+        return bool(select.select([socket], [], [], 0)[0])
+    unread = select.poll()  # `select` fails in a process with many open files
+    unread.register(socket, select.POLLIN)
+    return bool(unread.poll(0))
+
+
+def _discard_read_only(context: ExceptionContext) -> None:
+    if _is_read_only(context.original_exception):
+        context.is_disconnect = True  # type: ignore[misc]  # SQLAlchemy documents this assignment
+
+
+def _is_read_only(error: BaseException) -> bool:
+    return getattr(error, "sqlstate", None) == _READ_ONLY
+
+
+def wrapped_error(connection: Connection, sql: str, error: Exception) -> Exception:
+    """Returns SQLAlchemy's error for one of psycopg, from a statement that was sent past
+    SQLAlchemy. If the connection has become useless, the pool replaces all."""
+    driver: Any = connection.connection.dbapi_connection
+    if _is_read_only(error):
+        driver.close()
+    if driver.closed:
+        with suppress(DBAPIError):
+            connection.exec_driver_sql("")  # by this SQLAlchemy finds it too
+    return DBAPIError.instance(sql, None, error, driver.Error, False, connection.invalidated, connection.dialect)
+
+
+# ---- forks
+
+
+def _note_process(driver: Any, entry: ConnectionPoolEntry) -> None:
+    entry.info[_OPENED_BY] = os.getpid()
+    _DRIVERS.add(driver)
+
+
+def _leave_connections_to_parent() -> None:
+    """Gives each engine an empty pool, in a process that was just forked."""
+    for driver in list(_DRIVERS):
+        _cut_off(driver)
+    for engine in list(_ENGINES):
+        _POOLS_OF_PARENT.append(engine.pool)
+        engine.dispose(close=False)
+
+
+def _cut_off(driver: Any) -> None:
+    """Replaces the socket of an inherited connection by /dev/null.
+
+    The parent may be in a transaction, which the child would roll back when it leaves a `with` or
+    ends. Also, a socket that stays open in the child would keep the locks of a dead parent.
+    """
+    if not driver.closed:
+        with Path(os.devnull).open("r+b") as nothing:
+            os.dup2(nothing.fileno(), driver.fileno(), inheritable=False)
+
+
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(after_in_child=_leave_connections_to_parent)
