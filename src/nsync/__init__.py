@@ -17,12 +17,26 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from nsync import crdt, daemon
     from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
-    from nsync.core.catalogue.explain import Explanation
-    from nsync.core.charter.charter import Charter
+    from nsync.core.catalogue.explain import Explanation, StatementLine
+    from nsync.core.charter.charter import AuthorId, Charter, FederationId, Instance, InstanceKey, Organisation, Place
+    from nsync.core.charter.documents import KeyHolder
     from nsync.core.charter.known_documents import trial_charter
-    from nsync.core.log.heads import Head, Receipt, StoredSegment
-    from nsync.core.namespace.keys import Did, Identity, Key, Rse
-    from nsync.core.namespace.ops import Assert, Grant, Retract
+    from nsync.core.log.heads import Head, Receipt, Refusal, RefusalCode, StoredSegment
+    from nsync.core.namespace.fields import Inventory
+    from nsync.core.namespace.keys import (
+        Attachment,
+        Attribute,
+        Constituent,
+        Did,
+        Fact,
+        Identity,
+        Key,
+        Replica,
+        Rse,
+        Scope,
+    )
+    from nsync.core.namespace.ops import Assert, Grant, Retract, Revoke, Statement
+    from nsync.core.namespace.storage import StorageProtocol
     from nsync.errors import (
         CharterChanged,
         ConfigError,
@@ -35,10 +49,13 @@ if TYPE_CHECKING:
         RejectedSegment,
         TransportError,
     )
-    from nsync.library.changes import Change
+    from nsync.library.arguments import Name
+    from nsync.library.changes import Change, ChangeStream
     from nsync.library.gossiping import Gossiping
     from nsync.library.reading import FileReplica
     from nsync.library.statements import (
+        Deferred,
+        Said,
         attach,
         close,
         container,
@@ -67,12 +84,34 @@ __version__ = "0.5.0.dev0"
 
 _NAMES_IN = {
     "nsync.core.catalogue.entries": ("Conflict", "DidEntry", "RseEntry"),
-    "nsync.core.catalogue.explain": ("Explanation",),
-    "nsync.core.charter.charter": ("Charter",),
+    "nsync.core.catalogue.explain": ("Explanation", "StatementLine"),
+    "nsync.core.charter.charter": (
+        "AuthorId",
+        "Charter",
+        "FederationId",
+        "Instance",
+        "InstanceKey",
+        "Organisation",
+        "Place",
+    ),
+    "nsync.core.charter.documents": ("KeyHolder",),
     "nsync.core.charter.known_documents": ("trial_charter",),
-    "nsync.core.log.heads": ("Head", "Receipt", "StoredSegment"),
-    "nsync.core.namespace.keys": ("Did", "Identity", "Key", "Rse"),
-    "nsync.core.namespace.ops": ("Assert", "Grant", "Retract"),
+    "nsync.core.log.heads": ("Head", "Receipt", "Refusal", "RefusalCode", "StoredSegment"),
+    "nsync.core.namespace.fields": ("Inventory",),
+    "nsync.core.namespace.keys": (
+        "Attachment",
+        "Attribute",
+        "Constituent",
+        "Did",
+        "Fact",
+        "Identity",
+        "Key",
+        "Replica",
+        "Rse",
+        "Scope",
+    ),
+    "nsync.core.namespace.ops": ("Assert", "Grant", "Retract", "Revoke", "Statement"),
+    "nsync.core.namespace.storage": ("StorageProtocol",),
     "nsync.errors": (
         "CharterChanged",
         "ConfigError",
@@ -85,10 +124,13 @@ _NAMES_IN = {
         "RejectedSegment",
         "TransportError",
     ),
-    "nsync.library.changes": ("Change",),
+    "nsync.library.arguments": ("Name",),
+    "nsync.library.changes": ("Change", "ChangeStream"),
     "nsync.library.gossiping": ("Gossiping",),
     "nsync.library.reading": ("FileReplica",),
     "nsync.library.statements": (
+        "Deferred",
+        "Said",
         "attach",
         "close",
         "container",
@@ -117,35 +159,59 @@ _MODULE_OF = {name: module for module, names in _NAMES_IN.items() for name in na
 
 __all__ = [
     "Assert",
+    "Attachment",
+    "Attribute",
+    "AuthorId",
     "Change",
+    "ChangeStream",
     "Charter",
     "CharterChanged",
     "ConfigError",
     "Conflict",
+    "Constituent",
     "DamagedSegment",
+    "Deferred",
     "Did",
     "DidEntry",
     "Explanation",
+    "Fact",
+    "FederationId",
     "FileReplica",
     "Gossiping",
     "Grant",
     "Head",
     "Identity",
+    "Instance",
+    "InstanceKey",
+    "Inventory",
     "Key",
+    "KeyHolder",
+    "Name",
     "Namespace",
     "NoEffect",
     "NoEffectWarning",
     "NotAuthorised",
     "NsyncError",
+    "Organisation",
     "PeerLog",
+    "Place",
     "Progress",
     "ProtocolError",
     "Receipt",
+    "Refusal",
+    "RefusalCode",
     "RejectedSegment",
+    "Replica",
     "Retract",
+    "Revoke",
     "Rse",
     "RseEntry",
+    "Said",
+    "Scope",
     "SigningKey",
+    "Statement",
+    "StatementLine",
+    "StorageProtocol",
     "StoredSegment",
     "TransportError",
     "__version__",
@@ -173,13 +239,15 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
-    """Loads a name of `__all__` (PEP 562)."""
-    if name in ("crdt", "daemon"):
-        return import_module(f"nsync.{name}")
-    if name not in _MODULE_OF:
-        raise AttributeError(f"module 'nsync' has no attribute {name!r}")
-    return getattr(import_module(_MODULE_OF[name]), name)
+if not TYPE_CHECKING:  # a type checker would take any name for valid
+
+    def __getattr__(name: str) -> Any:
+        """Loads a name of `__all__` (PEP 562)."""
+        if name in ("crdt", "daemon"):
+            return import_module(f"nsync.{name}")
+        if name not in _MODULE_OF:
+            raise AttributeError(f"module 'nsync' has no attribute {name!r}")
+        return getattr(import_module(_MODULE_OF[name]), name)
 
 
 def __dir__() -> list[str]:

@@ -31,13 +31,33 @@ from nsync.errors import CharterChanged, ConfigError, NsyncError
 from nsync.signing import KEY_CHECK_S
 
 if TYPE_CHECKING:
-    from nsync.instance.config import Settings
+    from nsync.instance.config import ReadersPort, Settings
+    from nsync.net import EgressProxy
     from nsync.node.node import Node
+    from nsync.rucio_bridge.capture.polling import PollingSettings
+    from nsync.rucio_bridge.storage.settings import StorageSettings
     from nsync.transport.gossip import SyncReport
 
-__all__ = ["Settings", "SyncReport", "run", "settings", "stop"]
+__all__ = [
+    "EgressProxy",
+    "PollingSettings",
+    "ReadersPort",
+    "Settings",
+    "StorageSettings",
+    "SyncReport",
+    "run",
+    "settings",
+    "stop",
+]
 
-_MODULE_OF = {"Settings": "nsync.instance.config", "SyncReport": "nsync.transport.gossip"}
+_MODULE_OF = {
+    "EgressProxy": "nsync.net",
+    "PollingSettings": "nsync.rucio_bridge.capture.polling",
+    "ReadersPort": "nsync.instance.config",
+    "Settings": "nsync.instance.config",
+    "StorageSettings": "nsync.rucio_bridge.storage.settings",
+    "SyncReport": "nsync.transport.gossip",
+}
 
 LOG = logging.getLogger(__name__)
 
@@ -70,11 +90,13 @@ def settings(**given: Any) -> Settings:
     return replace(config.read(), **{name: value for name, value in given.items() if value is not None})
 
 
-def __getattr__(name: str) -> Any:
-    """Loads a type of `__all__` when it is used first (PEP 562). `Settings` imports Rucio."""
-    if name not in _MODULE_OF:
-        raise AttributeError(f"module 'nsync.daemon' has no attribute {name!r}")
-    return getattr(import_module(_MODULE_OF[name]), name)
+if not TYPE_CHECKING:  # a type checker would take any name for valid
+
+    def __getattr__(name: str) -> Any:
+        """Loads a type of `__all__` when it is used first (PEP 562). `Settings` imports Rucio."""
+        if name not in _MODULE_OF:
+            raise AttributeError(f"module 'nsync.daemon' has no attribute {name!r}")
+        return getattr(import_module(_MODULE_OF[name]), name)
 
 
 _RUNNING: set[_Daemon] = set()

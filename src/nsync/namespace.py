@@ -10,12 +10,13 @@ from __future__ import annotations
 import math
 import warnings
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Optional, Union
+from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union, overload
 
 from sqlalchemy import Engine
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
 from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
@@ -28,9 +29,10 @@ from nsync.core.namespace.fields import JSON_PREFIX
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
-from nsync.library import arguments, duties, packing, reading
+from nsync.library import arguments, duties, guards, packing, reading
 from nsync.library.arguments import Name
-from nsync.library.changes import Change, follow
+from nsync.library.changes import ChangeStream
+from nsync.library.content import Listing, Page, pages
 from nsync.library.database import LibraryDatabase
 from nsync.library.publishing import Publication
 from nsync.library.reading import FileReplica
@@ -41,10 +43,10 @@ from nsync.signing import SigningKey, verify
 from nsync.store import feed, migrations, schema
 from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
+from nsync.store.logs.progress import Progress
 from nsync.store.peer_log import PeerLog
 from nsync.store.peers import peer_table
 from nsync.store.sql import transactions
-from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.stand_alone import open_store
 from nsync.store.transaction import Transaction
 
@@ -57,9 +59,12 @@ __all__ = ["Namespace", "attach", "container", "dataset", "detach", "file", "gra
 PULL_BYTES = 8 << 20
 """How many bytes one step of `pull` copies at most."""
 
+T = TypeVar("T")
+
 
 class Namespace:
-    """Reads the shared namespace from one database, and publishes in it. Any thread may use it."""
+    """Reads the shared namespace from one database, and publishes in it. Any thread may use it. Get
+    it from `open`, `join` or `of_rucio`."""
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey] = None, moment: Optional[Transaction] = None) -> None:
         self.log = log
@@ -75,10 +80,13 @@ class Namespace:
         those of an older release.
 
         `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. `key` is the
-        key of the instance that publishes here. Raises ConfigError.
+        key of the instance that publishes here. Raises ConfigError, also for a key on the
+        database of a Rucio that has nsync installed.
         """
+        if not isinstance(charter, Charter) or not isinstance(key, (SigningKey, type(None))):
+            raise TypeError("open() needs a Charter, and to publish a SigningKey, such as SigningKey.load(path)")
         with ExitStack() as stack:
-            opened = cls(PeerLog(_engine(url, stack), charter, verify), key)
+            opened = cls(PeerLog(_engine(url, stack, signs=key is not None), charter, verify), key)
             opened._database.upgrade()
             opened._opened = stack.pop_all()
         return opened
@@ -113,8 +121,9 @@ class Namespace:
         invited, me = Invitation.read(invitation), joining.Applicant(name, url, scopes, dois, own_tls)
         files = joining.files_in(Path(directory).resolve())
         with ExitStack() as stack:
-            engine = _engine(database or f"sqlite:///{files.directory / 'nsync.db'}", stack)
-            charter = joining.join(engine, files, invited, me, EgressProxy(proxy), wait)
+            engine = _engine(database or f"sqlite:///{files.directory / 'nsync.db'}", stack, signs=True)
+            with guards.public_errors(engine):
+                charter = joining.join(engine, files, invited, me, EgressProxy(proxy), wait)
             opened = cls(PeerLog(engine, charter, verify), SigningKey.load(files.key))
             opened._database.upgrade()
             opened._database.adopt_documents(organisation_of(name))
@@ -129,7 +138,7 @@ class Namespace:
         from nsync.rucio_bridge.host.engine import get_engine
 
         settings, engine = config.read_public(), get_engine()
-        with ExitStack() as stack:
+        with guards.public_errors(engine), ExitStack() as stack:
             moment = None if live else Transaction(stack.enter_context(transactions.reading(engine)), settings.charter)
             opened = cls(PeerLog(engine, settings.charter, verify), moment=moment)
             opened._database.rucio_instance = settings.me.name
@@ -139,10 +148,14 @@ class Namespace:
 
     def close(self) -> None:
         """Ends the gossip and each wait for changes, and closes the database."""
-        with self._opened:
-            self._database.closed.set()
-            if self._database.gossip is not None:
-                self._database.gossip.__exit__(None, None, None)
+        self._database.notice_fork()
+        # A snapshot whose connection is lost cannot be rolled back, and need not be.
+        with suppress(SQLAlchemyError), self._opened:
+            try:
+                if self._database.gossip is not None:
+                    self._database.gossip.__exit__(None, None, None)  # its last exchange needs the database
+            finally:
+                self._database.closed.set()
 
     def __enter__(self) -> Namespace:
         return self
@@ -161,6 +174,8 @@ class Namespace:
         """Signs the statements in `said`, and in the lists and streams among them, as one
         changeset. Returns its name. Every instance applies a changeset as a whole, or not at all.
 
+        Each statement sees those before it. It is safe to repeat a call, also with `strict`.
+
         Statements without effect cause a NoEffectWarning. With `strict` they raise NoEffect, and
         nothing is signed. Also raises ConfigError, and RejectedSegment if no peer would accept one.
         """
@@ -173,8 +188,8 @@ class Namespace:
             publication = Publication(tx, me, wall_ms())
             name = publication.run(packed, key.sign, strict)
         self._database.wake_gossip()
-        if publication.count:
-            warnings.warn(NoEffectWarning(f"{name} is published", publication.reasons, publication.count), stacklevel=2)
+        if (told := publication.without_effect).count:
+            warnings.warn(NoEffectWarning(f"{name} is published", told.reasons, told.count), stacklevel=2)
         return name
 
     def pull(self, other: Namespace) -> int:
@@ -270,16 +285,19 @@ class Namespace:
 
     # ---- follow changes
 
-    def changes(self, since: Optional[str] = None, wait: float = 0) -> Iterator[Change]:
+    def changes(self, since: Optional[str] = None, wait: float = 0) -> ChangeStream:
         """Yields each change after the cursor `since`, and ends when none has come for `wait`
-        seconds. Without a cursor, the first change has all that is shown."""
+        seconds. Without a cursor, the first change has all that is shown.
+
+        Use it with `for` or `async for`. It also waits that long for a database that fails, and
+        then raises TransportError.
+        """
         if isinstance(wait, bool) or not isinstance(wait, (int, float)) or not wait >= 0:
             raise ValueError(f"wait={wait!r} is not a number of seconds; math.inf waits until the namespace is closed")
-        if self._database.closed.is_set():
-            raise ValueError("the namespace is closed")
         if wait and self._database.moment is not None:
             raise ValueError("wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)")
-        return follow(self._database, None if since is None else FeedCursor.read(since), wait)
+        with self._database.guard(writes=False):
+            return ChangeStream(self._database, None if since is None else FeedCursor.read(since), wait)
 
     def cursor(self) -> str:
         """Returns the cursor after all changes so far."""
@@ -293,16 +311,22 @@ class Namespace:
         with self._database.reading() as tx:
             return _shown(tx, did)[1]
 
-    def get(self, did: Name, default: Any = None) -> Any:
+    @overload
+    def get(self, did: Name) -> Optional[DidEntry]: ...
+
+    @overload
+    def get(self, did: Name, default: T) -> Union[DidEntry, T]: ...
+
+    def get(self, did: Name, default: Optional[T] = None) -> Union[DidEntry, T, None]:
         """Returns the `DidEntry` of a DID, or `default` if the namespace does not show it."""
-        ((_, entry),) = reading.entries(self._database, [[arguments.did(did)]])
+        ((_, entry),) = reading.entries(self._database.read, [[arguments.did(did)]])
         return default if entry is None else entry
 
     def __contains__(self, did: Name) -> bool:
         return self.get(did) is not None
 
     def __iter__(self) -> Iterator[Did]:
-        return (did for part in reading.names(self._database, None, "*", arguments.did_types("all")) for did in part)
+        return chain.from_iterable(reading.names(self._database.read, None, "*", arguments.did_types("all")))
 
     def dids(
         self, scope: Optional[str] = None, opendata: Optional[str] = None, name: str = "*", did_type: str = ""
@@ -315,37 +339,39 @@ class Namespace:
         types, name = arguments.did_types(did_type), arguments.text(name, "name")
         scope = None if scope is None else arguments.scope_name(scope)
         state = None if opendata is None else arguments.choice(opendata, "opendata", (fields.PUBLIC, fields.SUSPENDED))
-        found = reading.shown(self._database, reading.names(self._database, scope, name, types, state))
+        found = reading.shown(self._database.read, reading.names(self._database.read, scope, name, types, state))
         return (
             (did, entry) for did, entry in found if entry.identity.type in types and state in (None, entry.opendata)
         )
 
     def content(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
         """Reads what is directly in a collection or an archive. Raises KeyError."""
-        with self._database.reading() as tx:
-            holder, _ = _shown(tx, did)
-            found = FactSet(link.child for link, _ in reading.children(tx.catalogue, [holder]))
-        return reading.shown(self._database, found.parts())
+        return chain.from_iterable(self._pages(did, files=False))
 
     def files(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
         """Reads each file in a collection once, at any depth; of a file, itself. Raises
         KeyError."""
+        return chain.from_iterable(self._pages(did, files=True))
+
+    def _pages(self, did: Name, files: bool) -> Iterator[Page]:
         with self._database.reading() as tx:
-            found = reading.files(tx.catalogue, *_shown(tx, did))
-        return reading.shown(self._database, found.parts())
+            root, entry = _shown(tx, did)
+            if files and entry.identity.type == fields.FILE:
+                return iter([[(root, entry)]])
+            listing = Listing(tx.catalogue, root, files)
+            return pages(self._database, listing, listing.next_page(tx.catalogue))
 
     def parents(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
         """Reads the collections and archives that hold a DID directly. Raises KeyError."""
         with self._database.reading() as tx:
             child, _ = _shown(tx, did)
             found = sorted(reading.parents(tx.catalogue, [child]))
-        return reading.shown(self._database, [found])
+        return reading.shown(self._database.read, [found])
 
     def replicas(self, did: Name) -> Iterator[FileReplica]:
         """Reads the replicas of all `files` of a DID, in any state. Raises KeyError."""
-        with self._database.reading() as tx:
-            found = reading.files(tx.catalogue, *_shown(tx, did))
-        return (replica for part in found.parts() for replica in self._replicas(part))
+        found = self._pages(did, files=True)
+        return (replica for page in found for replica in self._replicas([name for name, _ in page]))
 
     def _replicas(self, files: Sequence[Did]) -> list[FileReplica]:
         with self._database.reading() as tx:
@@ -394,7 +420,7 @@ class Namespace:
         wanted = unique_name(field, value)
         with self._database.reading() as tx:
             claimants = list(tx.catalogue.claimants([wanted]))
-        for did, entry in reading.shown(self._database, [claimants]):
+        for did, entry in reading.shown(self._database.read, [claimants]):
             if (shown := getattr(entry, field)) is not None and unique_name(field, shown) == wanted:
                 return did
         raise KeyError(f"the namespace shows no DID with the {field} {value}")
@@ -425,18 +451,21 @@ class Namespace:
         with self._database.reading() as tx:
             return progress.conflicts(tx.connection)
 
-    def progress(self) -> progress.Progress:
+    def progress(self) -> Progress:
         """Returns how much this database has of all that this instance and its peers have."""
         with self._database.reading() as tx:
             theirs = progress.believed_heads(peer_table.load(tx.connection), self.log.charter)
             return progress.progress(tx.connection, theirs)
 
 
-def _engine(url: str, stack: ExitStack) -> Engine:
+def _engine(url: str, stack: ExitStack, signs: bool) -> Engine:
     """Opens a database without a Rucio until the end of `stack`, with current tables."""
     engine = open_store(url)
     stack.callback(engine.dispose)
     try:
+        if signs:
+            with engine.connect() as connection:
+                guards.refuse_bridge(connection, in_any_schema=migrations.current(connection) is None)
         migrations.upgrade_stand_alone(engine)
     except DBAPIError as error:
         raise ConfigError(

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import Union
 
 from nacl import signing
 from nacl.exceptions import BadSignatureError
@@ -36,9 +37,10 @@ class SigningKey:
         return cls(bytes(signing.SigningKey.generate()))
 
     @classmethod
-    def load(cls, path: Path) -> SigningKey:
+    def load(cls, path: Union[str, Path]) -> SigningKey:
         """Reads the key from the file at `path`. Raises ConfigError if the file is missing or
         malformed, or if other users can read it."""
+        path = Path(path)
         try:
             mode = path.stat().st_mode
             seed = bytes.fromhex(decoded(path.read_bytes()).strip())
@@ -58,7 +60,7 @@ class SigningKey:
             )
         return cls(seed)
 
-    def save(self, path: Path) -> None:
+    def save(self, path: Union[str, Path]) -> None:
         """Writes the key to a new file at `path` with mode 600. Raises ConfigError if the file
         exists: a key is never overwritten."""
         try:

@@ -1,9 +1,9 @@
-"""Plays random histories through the public names of the library alone."""
+"""Plays random histories through the public names of the library."""
 
 from __future__ import annotations
 
 import warnings
-from itertools import permutations
+from itertools import chain, permutations
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -11,6 +11,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 import nsync
 from nsync import Namespace, NoEffect, NoEffectWarning, SigningKey
+from nsync.library import duties, inventories
+from tests.property.plain_namespace import PlainNamespace
 from tests.support.plugins.repetitions import times
 
 KEYS = {name: SigningKey(bytes([number]) * 32) for number, name in enumerate(("atlas", "cms", "dune"), 1)}
@@ -54,6 +56,7 @@ statements = st.one_of(
     plain,
     st.builds(lambda did, pair: nsync.set_metadata(did, *pair), dids, values),
     st.builds(nsync.opendata, dids, st.sampled_from(["public", "suspended"]), doi=st.sampled_from([None, "10.5072/a"])),
+    st.builds(nsync.opendata, dids, doi=st.sampled_from(["10.5072/a", "10.5072/b"])),
     st.builds(nsync.remove, dids, recursive=st.booleans()),
     st.builds(nsync.remove_replica, files, st.just("DISK")),
     st.builds(nsync.replica_state, files, st.just("DISK"), st.sampled_from(["bad", "available"])),
@@ -78,6 +81,25 @@ def publish(namespace, *said, strict=False):
         namespace.publish(said, strict=strict)
 
 
+def facts(namespace):
+    found = set()
+    for did, entry in namespace.dids():
+        found.add(did)
+        found.update((did, child) for child, _ in namespace.content(did))
+        found.update((did, field) for field in entry.stated() if field != "closed")
+        found.update((did, replica.rse) for replica in namespace.replicas(did) if entry.did_type == "FILE")
+    return found
+
+
+def check_inventories(namespace):
+    """Does what the gossip does, and compares each own inventory with a sum of all."""
+    duties.answer_grantees(namespace._database)
+    duties.describe_own_data(namespace._database)
+    for did, entry in namespace.dids(f"{namespace.instance}.o", "PUBLIC", did_type="collection"):
+        with namespace._database.reading() as tx:
+            assert entry.inventory == inventories.sum_of(tx.catalogue, did, entry)
+
+
 class Histories(RuleBasedStateMachine):
     """Namespaces are cut off from each other, except while one pulls."""
 
@@ -98,15 +120,37 @@ class Histories(RuleBasedStateMachine):
         name=st.sampled_from(["atlas", "cms"]) | who,
         said=st.lists(statements, min_size=1, max_size=4),
         strict=st.booleans(),
+        repeated=st.booleans(),
     )
-    def say(self, name, said, strict):
+    def say(self, name, said, strict, repeated):
         namespace = self.namespaces[name]
         before = namespace.log.heads(), namespace.cursor()
         try:
             publish(namespace, said, strict=strict)
         except NoEffect:
             assert (namespace.log.heads(), namespace.cursor()) == before
-            publish(namespace, said)
+            publish(namespace, said, strict=(strict := False))
+        if repeated:
+            once = shown(namespace), namespace.grants()
+            publish(namespace, said, strict=strict)
+            assert (shown(namespace), namespace.grants()) == once
+        self.follow(name)
+
+    @rule(name=st.sampled_from(["atlas", "cms"]), statement=statements)
+    def say_what_may_have_no_effect(self, name, statement):
+        namespace = self.namespaces[name]
+        duties.answer_grantees(namespace._database)  # any changeset would acknowledge their removals
+        before = facts(namespace)
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            namespace.publish(statement)
+        if caught and isinstance(statement, nsync.Assert):
+            assert before <= facts(namespace)
+        self.follow(name)
+
+    @rule(name=st.sampled_from(["atlas", "cms"]))
+    def state_inventories(self, name):
+        check_inventories(self.namespaces[name])
         self.follow(name)
 
     @rule(name=who, other=who)
@@ -136,6 +180,115 @@ class Histories(RuleBasedStateMachine):
 
 TestHistories = Histories.TestCase
 TestHistories.settings = settings(max_examples=times(5, 100), stateful_step_count=times(10, 25))
+
+
+# ---- one home, beside a plain model
+
+F, D, C = ([f"atlas.o:{letter}{number}" for number in range(2)] for letter in "fdc")
+LARGE = "x" * 2000
+
+
+def one_of_each(function, *choices):
+    return st.tuples(st.just(function), *map(st.sampled_from, choices)).map(lambda statement: [statement])
+
+
+def release(dataset, names):
+    about_files = [[("file", name), ("attach", dataset, name), ("replica", name, "a")] for name in names]
+    return [("rse",), ("dataset", dataset), *chain(*about_files), ("opendata", dataset, "PUBLIC")]
+
+
+steps = st.one_of(
+    st.builds(release, st.sampled_from(D), st.sampled_from([F, F[:1], FILES])),
+    one_of_each("file", F),
+    one_of_each("dataset", D),
+    one_of_each("container", C),
+    one_of_each("attach", D, F),
+    one_of_each("attach", C, D + C),
+    one_of_each("detach", D, F),
+    one_of_each("detach", C, D + C),
+    one_of_each("close", D + C),
+    one_of_each("reopen", D + C),
+    one_of_each("opendata", D + C, ["PUBLIC", "SUSPENDED"]),
+    one_of_each("doi", D + C),
+    one_of_each("set_metadata", F + D, ["a"], [1, 2, LARGE]),
+    one_of_each("delete_metadata", F + D, ["a"]),
+    one_of_each("remove", F + D + C, [False, True]),
+    one_of_each("replica", F, ["a", "b"]),
+    one_of_each("replica_state", F, ["BAD", "AVAILABLE"]),
+    one_of_each("remove_replica", F),
+    st.sampled_from([[("rse",)], [("remove_rse",)]]),
+    one_of_each("grant", ["cms"], ["atlas.o"], ["meta", "attach"]),
+    one_of_each("revoke", ["cms"], ["atlas.o"]),
+)
+SPELLED = {
+    "file": lambda did: nsync.file(did, 1),
+    "doi": lambda did: nsync.opendata(did, doi="10.5072/a"),
+    "remove": lambda did, recursive: nsync.remove(did, recursive=recursive),
+    "rse": lambda: DISK,
+    "remove_rse": lambda: nsync.remove_rse("DISK"),
+    "replica": lambda did, path: nsync.replica(did, "DISK", path),
+    "replica_state": lambda did, state: nsync.replica_state(did, "DISK", state),
+    "remove_replica": lambda did: nsync.remove_replica(did, "DISK"),
+}
+
+
+def as_in_the_model(namespace):
+    dids = {
+        str(did): {
+            "closed": entry.closed,
+            "state": entry.opendata,
+            "has DOI": entry.doi is not None,
+            "metadata": entry.metadata,
+            "content": {str(child) for child, _ in namespace.content(did)},
+            "replicas": [(at.path, at.state == "BAD") for at in namespace.replicas(did) if at.did == did],
+        }
+        for did, entry in namespace.dids()
+    }
+    return dids, {(grant.to, grant.scope, *grant.verbs) for grant in namespace.grants()}
+
+
+class OneHome(RuleBasedStateMachine):
+    """However the statements are grouped into calls, they mean what they mean one by one."""
+
+    def __init__(self):
+        super().__init__()
+        self.namespace, self.model, self.last = (
+            Namespace.open("sqlite://", CHARTER, KEYS["atlas"]),
+            PlainNamespace(),
+            [],
+        )
+
+    @initialize(tree=st.booleans())
+    def begin(self, tree):
+        self.call([("rse",), *zip(["file"] * 2 + ["dataset"] * 2 + ["container"] * 2, F + D + C)])
+        if tree:
+            self.call([("attach", D[0], F[0]), ("attach", C[1], D[0]), ("attach", C[0], C[1])])
+            self.call([("opendata", C[0], "PUBLIC")])
+            self.state_inventories()
+
+    def call(self, said):
+        publish(self.namespace, [(SPELLED.get(name) or getattr(nsync, name))(*given) for name, *given in said])
+        (self.model.say_again if said == self.last else self.model.say)(said)
+        self.last = said
+        assert as_in_the_model(self.namespace) == self.model.shown()
+
+    @rule(some=st.lists(steps, min_size=1, max_size=5), how=st.sampled_from(["joined", "repeated", "doubled", "split"]))
+    def say(self, some, how):
+        said = list(chain(*some))
+        for part in {"joined": [said], "repeated": [said, said], "doubled": [said + said], "split": some}[how]:
+            self.call(part)
+
+    @rule()
+    def state_inventories(self):
+        check_inventories(self.namespace)
+
+    def teardown(self):
+        self.state_inventories()
+        self.namespace.close()
+
+
+TestOneHome = OneHome.TestCase
+TestOneHome.settings = settings(max_examples=times(8, 200), stateful_step_count=times(8, 15))
 
 
 @given(st.lists(plain, max_size=3), st.lists(plain, max_size=6))

@@ -4,8 +4,11 @@ heavy library."""
 from __future__ import annotations
 
 import ast
+import builtins
+import re
 import subprocess
 import sys
+import typing
 from pathlib import Path
 
 import pytest
@@ -39,9 +42,45 @@ def test_all_is_sorted_complete_and_there() -> None:
     assert names == sorted(set(names)) and dir(nsync) == names
     assert [name for name in names if not hasattr(nsync, name)] == []
     module = ast.parse(Path(nsync.__file__).read_text(encoding="utf-8"))
-    (known,) = [node for node in module.body if isinstance(node, ast.If)]
+    known = next(node for node in module.body if isinstance(node, ast.If))
     declared = {alias.name for node in known.body if isinstance(node, ast.ImportFrom) for alias in node.names}
     assert declared | {"__version__"} == set(names), "type checkers see exactly the exported names"
+
+
+@pytest.mark.quick
+def test_every_type_in_a_public_signature_is_in_the_reference() -> None:
+    page = (SOURCE.parents[1] / "docs/reference/api.md").read_text(encoding="utf-8")
+    signatures = re.findall(r"```python\n(.*?)```", page, re.DOTALL) + re.findall(r"^\| `\w+` \| `(.*?)`", page, re.M)
+    without_values = re.sub(r"'[^']*'|= [A-Z_]+\b", "", "\n".join(signatures))
+    used = set(re.findall(r"\b_?[A-Z]\w+", without_values))
+    described = set(re.findall(r"^### `(\w+)`", page, re.M))
+    of_others = {"Path", "PathLike", "SSLContext", "Session", *dir(builtins), *dir(typing)}
+    assert len(used) > 60 and used - described - of_others == set()
+
+
+PROGRAM = """
+import nsync, nsync.client
+namespace: nsync.Namespace
+said: list[nsync.Said] = [nsync.dataset("a:b"), nsync.remove("a:c"), nsync.opendata("a:b", "PUBLIC")]
+namespace.publish(said)
+nsync.SigningKey.load("lab.key").save("copy.key")
+async def follow() -> None:
+    async for change in namespace.changes():
+        change.curser  # wrong
+nsync.datset("a:b")  # wrong
+nsync.daemon.runn()  # wrong
+nsync.client.Raeder  # wrong
+namespace.get("a:b").size  # wrong
+"""
+
+
+@pytest.mark.system
+def test_mypy_finds_the_mistakes_of_a_program(tmp_path: Path) -> None:
+    (tmp_path / "program.py").write_text(PROGRAM)
+    command = [sys.executable, "-m", "mypy", "--follow-imports=silent", str(tmp_path / "program.py")]
+    found = subprocess.run(command, cwd=SOURCE.parents[1], capture_output=True, text=True, check=False).stdout
+    wrong = [number for number, line in enumerate(PROGRAM.split("\n"), 1) if line.endswith("# wrong")]
+    assert [int(number) for number in re.findall(r"program.py:(\d+): error", found)] == wrong, found
 
 
 def test_every_module_says_what_it_is_for() -> None:

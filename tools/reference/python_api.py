@@ -9,8 +9,9 @@ import ast
 import inspect
 import sys
 from collections.abc import Iterator
+from enum import Enum
 from importlib import import_module
-from typing import Any, Optional, Union, get_args, get_origin
+from typing import Any, Optional, Union, get_origin
 
 from tools.reference import source
 from tools.reference.markdown import fenced, inline, paragraphs, table, wrapped
@@ -18,6 +19,8 @@ from tools.reference.markdown import fenced, inline, paragraphs, table, wrapped
 MODULES = ("nsync", "nsync.client", "nsync.daemon", "nsync.crdt")
 SIGNATURE_COLUMNS_MAX = 84
 """Longer signatures get one parameter per line, so that they fit the page."""
+HANDED_OUT = "Get it from"
+"""Marks the docstring of a class whose constructor is not for programs."""
 
 Function = Union[ast.FunctionDef, ast.AsyncFunctionDef]
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -30,19 +33,35 @@ def reference() -> str:
         for name in module.__all__:
             value = getattr(module, name)
             if not inspect.ismodule(value):
-                blocks += [f"### `{name}`", *_describe(name, value)]
+                blocks += [f"### `{name}`", *_describe(module.__name__, name, value)]
     return "\n\n".join(blocks)
 
 
-def _describe(name: str, value: object) -> Iterator[str]:
+def _describe(module: str, name: str, value: object) -> Iterator[str]:
     if name == "__version__":
         yield "The release of nsync, as a string."
-    elif get_origin(value) is Union:
-        yield wrapped("One of " + ", ".join(f"`{kind.__name__}`" for kind in get_args(value)) + ".")
+    elif get_origin(value) is not None or hasattr(value, "__supertype__"):
+        yield from _alias(module, name)
     elif inspect.isclass(value):
         yield from _class(value)
     else:
         yield from _function(_definition(value))
+
+
+def _alias(module: str, name: str) -> Iterator[str]:
+    """Describes another name for a type, from the module in which it is assigned."""
+    body = source.statements(module)
+    for node in body:
+        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == name:
+            if name not in (meanings := source.attribute_docstrings(body)):
+                sys.exit(f"{name} is public, so it needs a docstring")
+            yield fenced(ast.unparse(node), "python")
+            yield from paragraphs(inspect.cleandoc(meanings[name]))
+            return
+    for node in (inner for outer in body for inner in ast.walk(outer)):
+        if isinstance(node, ast.ImportFrom) and any(imported.name == name for imported in node.names):
+            yield from _alias(str(node.module), name)
+            return
 
 
 def _definition(value: Any) -> Any:
@@ -63,12 +82,15 @@ def _class(kind: type) -> Iterator[str]:
     methods = {node.name: node for node in body if isinstance(node, _FUNCTIONS) and not _is_setter(node)}
     constructor = methods.get("__init__") or methods.get("__new__")
     if issubclass(kind, Exception):
-        yield fenced(f"class {kind.__name__}({', '.join(base.__name__ for base in kind.__bases__)})", "python")
-    elif constructor:
+        bases = [base.__name__ for base in kind.__bases__ if not base.__name__.startswith("_")]
+        yield fenced(f"class {kind.__name__}({', '.join(bases)})", "python")
+    elif constructor and HANDED_OUT not in " ".join(inspect.getdoc(kind).split()):
         yield fenced(_call(kind.__name__, constructor), "python")
     yield from _docstring(_definition(kind))
     if attributes := [*_fields(body), *_instance_attributes(constructor), *_properties(methods)]:
         yield table(["attribute", "type", "meaning"], attributes)
+    if issubclass(kind, Enum):
+        yield wrapped("One of " + ", ".join(f"`{member.name}`" for member in kind) + ".")
     for name, method in methods.items():
         if not name.startswith("_") and not _is_property(method):
             yield f"#### `{kind.__name__}.{name}`"

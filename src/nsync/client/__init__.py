@@ -20,21 +20,38 @@ from typing import TYPE_CHECKING, Any
 from nsync.client.citing import cite
 from nsync.client.download import Download, FileResult, FilesMissing, download_files
 from nsync.client.reader import DataNotFound, Reader, WrongRequest
+from nsync.client.reader.shapes import Json
+from nsync.records.authors import Creator
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
 
 if TYPE_CHECKING:
     from nsync.client.client import Found, NsyncClient
+    from nsync.client.upload import OnStored, OnUploadStep
+    from nsync.client.upload_files import OnSkipped
+
+_MODULE_OF = {
+    "Found": "client",
+    "NsyncClient": "client",
+    "OnSkipped": "upload_files",
+    "OnStored": "upload",
+    "OnUploadStep": "upload",
+}
 
 __all__ = [
     "Citation",
+    "Creator",
     "DataNotFound",
     "Download",
     "FileResult",
     "FilesMissing",
     "Found",
+    "Json",
     "NsyncClient",
+    "OnSkipped",
+    "OnStored",
+    "OnUploadStep",
     "Reader",
     "WrongRequest",
     "as_bibtex",
@@ -45,11 +62,13 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
-    """Loads a name that needs Rucio's client (PEP 562)."""
-    if name not in __all__:
-        raise AttributeError(f"module 'nsync.client' has no attribute {name!r}")
-    return getattr(import_module("nsync.client.client"), name)
+if not TYPE_CHECKING:  # a type checker would take any name for valid
+
+    def __getattr__(name: str) -> Any:
+        """Loads a name that needs Rucio's client (PEP 562)."""
+        if name not in _MODULE_OF:
+            raise AttributeError(f"module 'nsync.client' has no attribute {name!r}")
+        return getattr(import_module(f"nsync.client.{_MODULE_OF[name]}"), name)
 
 
 def __dir__() -> list[str]:

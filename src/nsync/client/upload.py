@@ -34,7 +34,9 @@ PART = 10
 
 File = Mapping[str, Any]
 OnStored = Callable[[int], object]
+"""A function that gets the number of files that were just stored."""
 OnUploadStep = Callable[[str, int, int], object]
+"""A function that gets the step of an upload, how many files are through it, and their total."""
 
 
 class UploadTarget(NamedTuple):

@@ -28,6 +28,7 @@ READ_BYTES = 1 << 20
 """How much of a file is in memory at a time."""
 
 OnSkipped = Callable[[str, str], object]
+"""A function that gets the path and the kind of what an upload leaves out."""
 
 
 class UploadRefused(NsyncError, InvalidObject):  # type: ignore[misc]  # Rucio has no types

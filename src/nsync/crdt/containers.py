@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 import threading
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping, MutableSet
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, MutableSet, Sequence
 from typing import Any, Callable, ClassVar, Generic, Optional, TypeVar, Union
 
 from nsync.crdt.clock import STAMP_MAX, ZERO, Stamp, next_stamp
@@ -52,6 +52,14 @@ class WriteIndex:
         """Adds the next statement of an author."""
         dot = write.slot.dot
         self._by_author.setdefault(dot.author, {})[dot.seq] = write
+
+    def reset(self, version: Mapping[bytes, int], deleted: Iterable[KeyWrite]) -> None:
+        """Takes back the statements after `version`, and adds the `deleted` ones again."""
+        writes = [*(write for of_author in self._by_author.values() for write in of_author.values()), *deleted]
+        self._by_author = {}
+        for write in sorted(writes, key=lambda write: write.slot.dot):
+            if write.slot.dot.seq <= version.get(write.slot.dot.author, 0):
+                self.append(write)
 
     def after(self, author: bytes, base: int) -> list[KeyWrite]:
         """Returns the statements of `author` after number `base`, without visiting earlier ones."""
@@ -122,25 +130,19 @@ class Mergeable(Generic[K]):
                 logs.append(LogPart(author, base, last, self._writes.after(author, base)))
         return Delta(self._KIND, logs)
 
-    def merge(self, other: Union[Mergeable[K], Delta, bytes]) -> set[K]:
+    def merge(self, other: Union[ORSet[K], LWWMap[K, Any], Delta, bytes]) -> set[K]:
         """Merges another copy, a delta, or its bytes. Returns the keys that show differently now.
 
         Raises MissingChanges for a delta that comes too early, ProtocolError for malformed bytes,
-        and TypeError if a set meets a map. Nothing has changed then.
+        and TypeError if a set meets a map. Nothing has changed then, nor after an interruption.
         """
         delta = self._as_delta(other)
         with self._lock:
             for log in delta._logs:
                 self._check_continues(log)
-            written = []
-            for log in delta._logs:
-                known = self._version.get(log.author, 0)
-                for write in log.writes:
-                    if write.slot.dot.seq > known:
-                        self._store(write)
-                        written.append(write.key)
-                self._version[log.author] = max(known, log.last)
-            return {key for key in written if self._refresh(key)}
+            known = {log.author: self._version.get(log.author, 0) for log in delta._logs}
+            writes = [write for log in delta._logs for write in log.writes if write.slot.dot.seq > known[log.author]]
+            return self._apply(writes, {log.author: max(known[log.author], log.last) for log in delta._logs})
 
     def _as_delta(self, other: object) -> Delta:
         if isinstance(other, Mergeable):
@@ -201,9 +203,7 @@ class Mergeable(Generic[K]):
         slot = Slot(dot, self._next_stamp(), value is None, value)
         seen = self._seen_about(key)
         seen.pop(author, None)
-        self._store(KeyWrite(key, slot, seen))
-        self._version[author] = dot.seq
-        self._refresh(key)
+        self._apply([KeyWrite(key, slot, seen)], {author: dot.seq})
 
     def _seen_about(self, key: K) -> dict[bytes, int]:
         """Returns the number of each author's last statement about `key`, replaced or not."""
@@ -231,21 +231,51 @@ class Mergeable(Generic[K]):
 
     # ---- the state
 
-    def _store(self, write: KeyWrite) -> None:
+    def _apply(self, writes: Sequence[KeyWrite], version: Mapping[bytes, int]) -> set[K]:
+        """Adds all of `writes` and advances to `version`, or changes nothing. Returns the keys that
+        show differently. Ctrl-C or a time limit may end it at any line."""
+        slots_before = {write.key: self._table.slots_by_key.get(write.key) for write in writes}
+        version_before = {author: self._version.get(author) for author in version}
+        stamp_before = self._stamp
+        deleted: list[KeyWrite] = []
+        try:
+            for write in writes:
+                self._store(write, deleted)
+            self._version.update(version)
+            return {key for key in slots_before if self._refresh(key)}
+        except BaseException:
+            self._stamp = stamp_before
+            _restore(self._version, version_before)
+            _restore(self._table.slots_by_key, slots_before)
+            self._writes.reset(self._version, deleted)
+            for key in slots_before:
+                self._refresh(key)
+            raise
+
+    def _store(self, write: KeyWrite, deleted: list[KeyWrite]) -> None:
         self._writes.append(write)  # first, because the table asks for its past
         for replaced in self._table.add(write.key, write.slot):
+            deleted.append(self._writes[replaced.dot])
             del self._writes[replaced.dot]
         self._stamp = max(self._stamp, write.slot.stamp)
 
     def _refresh(self, key: K) -> bool:
         """Reads the slots of a key again, and tells whether it shows differently."""
         before = self._shown.get(key)
-        winner = newest(standing(self._table.slots_by_key[key], self._writes), self._writes)
+        winner = newest(standing(self._table.slots_by_key.get(key, ()), self._writes), self._writes)
         if winner is None:
             self._shown.pop(key, None)
         else:
             self._shown[key] = winner.value
         return self._shown.get(key) != before
+
+
+def _restore(target: dict[K, V], before: Mapping[K, Optional[V]]) -> None:
+    for key, value in before.items():
+        if value is None:
+            target.pop(key, None)
+        else:
+            target[key] = value
 
 
 def _is_version(version: object) -> bool:

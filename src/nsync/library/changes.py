@@ -2,32 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterator
+from functools import partial
+from itertools import islice
 from typing import Optional
-
-from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Rse, ends_of
+from nsync.core.namespace.keys import Did, Fact, Rse, ends_of
+from nsync.errors import TransportError
 from nsync.library import arguments, reading
-from nsync.library.database import LibraryDatabase
+from nsync.library.database import POLL_S, LibraryDatabase, NamespaceClosed
 from nsync.store import feed
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.feed import FeedCursor, FeedRecord
 from nsync.store.sql.fact_set import FactSet
-
-POLL_S = 0.2
-"""How often a waiting reader asks for the next record. Another process may write it."""
+from nsync.store.transaction import Transaction
 
 
 class Change:
     """Names what one changeset, or another event, may have changed. Get it from
     `Namespace.changes`."""
 
-    def __init__(self, database: LibraryDatabase, cursor: FeedCursor, record: FeedRecord) -> None:
-        self._database, self._record = database, record
+    def __init__(self, read: reading.Read, cursor: FeedCursor, record: FeedRecord) -> None:
+        self._read, self._record = read, record
         self.cursor = str(cursor)
         """A string. Store it after this change is handled, and give it as `since` to resume."""
         self.name = record.name
@@ -45,48 +45,115 @@ class Change:
         """Yields each DID whose entry, content, parents or replicas may differ, with the entry that
         it has now. A DID that is not shown comes with None, whatever `did_type` is."""
         types = arguments.did_types(did_type)
-        if self.read_all:
-            parts = reading.names(self._database, None, "*", types)
-        else:
-            with self._database.reading() as tx:
-                parts = FactSet(changed_dids(tx.catalogue, self._record, fields.FILE in types)).parts()
-        found = reading.entries(self._database, parts)
+        parts = reading.names(self._read, None, "*", types) if self.read_all else self._parts(fields.FILE in types)
+        found = reading.entries(self._read, parts)
         return ((did, entry) for did, entry in found if entry is None or entry.identity.type in types)
+
+    def _parts(self, new_files_too: bool) -> Iterator[list[Did]]:
+        """Yields each changed DID once, and reads no more than the next part needs."""
+        seen = FactSet()
+        for dids in self._pieces(new_files_too):
+            while some := list(islice(dids, reading.PAGE_DIDS)):
+                yield seen.add_new(some)
+
+    def _pieces(self, new_files_too: bool) -> Iterator[Iterator[Did]]:
+        def in_ops(piece: FeedRecord, tx: Transaction) -> list[Did]:
+            return list(changed_dids(tx.catalogue, piece, new_files_too))
+
+        yield (did for fact in self._record.listed_facts() for did in _dids_of(fact))
+        for piece in self._record.ops_in_pieces():
+            yield iter(self._read(partial(in_ops, piece)))
 
     def rses(self) -> list[Rse]:
         """Returns the RSEs whose protocols or attributes may differ."""
-        with self._database.reading() as tx:
-            if self.read_all:
-                return list(reading.rses(tx.catalogue))
-            return sorted({fact for fact in self._record.facts(tx.catalogue) if isinstance(fact, Rse)})
+        if self.read_all:
+            return self._read(lambda tx: list(reading.rses(tx.catalogue)))
+        return sorted({fact for fact in self._record.listed_facts() if isinstance(fact, Rse)})
 
 
 def changed_dids(catalogue: Catalogue, record: FeedRecord, new_files_too: bool) -> Iterator[Did]:
     """Yields the DIDs that a record concerns, some of them several times."""
     for fact in record.facts(catalogue):
-        yield from (did for did in (fact, *ends_of(fact)) if isinstance(did, Did))
+        yield from _dids_of(fact)
     for sheet in record.sheets(catalogue):
         yield from (holder.did for holder in sheet.holders)
         if new_files_too:
             yield from (Did(sheet.scope, name) for name in sheet.names)
 
 
-def follow(database: LibraryDatabase, cursor: Optional[FeedCursor], wait_s: float) -> Iterator[Change]:
-    """Yields the changes after `cursor`, until none has come for `wait_s`."""
-    end_s = time.monotonic() + wait_s
-    while not database.closed.is_set():
+def _dids_of(fact: Fact) -> list[Did]:
+    return [did for did in (fact, *ends_of(fact)) if isinstance(did, Did)]
+
+
+class ChangeStream:
+    """Yields each `Change`, in a `for` or an `async for` loop. Get it from `Namespace.changes`.
+
+    A change counts as read only when the caller has it. So after a time-out, a cancellation or an
+    error, the next step goes on with the same change.
+    """
+
+    def __init__(self, database: LibraryDatabase, cursor: Optional[FeedCursor], wait_s: float) -> None:
+        self._database, self._cursor, self._wait_s = database, cursor, wait_s
+        self._end_s: Optional[float] = None
+        """When the present wait ends."""
+        self._has_ended = False
+
+    def __iter__(self) -> ChangeStream:
+        return self
+
+    def __next__(self) -> Change:
+        while not self._is_over():
+            left_s = self._left_s()
+            if (change := self._after(self._look(left_s), left_s)) is not None:
+                return change
+            self._database.closed.wait(min(left_s, POLL_S))
+        raise StopIteration
+
+    def __aiter__(self) -> ChangeStream:
+        return self
+
+    async def __anext__(self) -> Change:
+        while not self._is_over():
+            left_s = self._left_s()
+            if (change := self._after(await asyncio.to_thread(self._look, left_s), left_s)) is not None:
+                return change
+            await asyncio.sleep(min(left_s, POLL_S))
+        raise StopAsyncIteration
+
+    def close(self) -> None:
+        """Ends the iteration, from any thread."""
+        self._has_ended = True
+
+    def _is_over(self) -> bool:
+        return self._has_ended or self._database.closed.is_set()
+
+    def _left_s(self) -> float:
+        if self._end_s is None:
+            self._end_s = time.monotonic() + self._wait_s
+        return max(0.0, self._end_s - time.monotonic())
+
+    def _look(self, left_s: float) -> Optional[tuple[FeedCursor, FeedRecord]]:
+        """Returns the next record, if there is one. It changes nothing, since the thread of a
+        cancelled call may still run it."""
         try:
-            with database.reading() as tx:
-                found = feed.next_after(tx.connection, cursor)
-        except SQLAlchemyError:
-            if database.closed.is_set():  # by another thread, just now
-                return
-            raise
+            with self._database.reading() as tx:
+                return feed.next_after(tx.connection, self._cursor)
+        except NamespaceClosed:  # by another thread, just now
+            return None
+        except TransportError as error:
+            if not left_s:  # to end in silence would say that nothing has changed
+                raise
+            self._database.tell_waiting(error)
+            return None
+
+    def _after(self, found: Optional[tuple[FeedCursor, FeedRecord]], left_s: float) -> Optional[Change]:
+        """Moves past what `_look` has found, and returns it."""
         if found is not None:
             cursor, record = found
-            yield Change(database, cursor, record)
-            end_s = time.monotonic() + wait_s
-        elif database.gossip_failure is not None:  # nothing more can come
-            raise database.gossip_failure
-        elif (left_s := end_s - time.monotonic()) <= 0 or database.closed.wait(min(left_s, POLL_S)):
-            return
+            self._cursor, self._end_s = cursor, None
+            return Change(partial(self._database.read, wait_s=self._wait_s), cursor, record)
+        if self._database.gossip_failure is not None and not self._is_over():  # nothing more can come
+            raise self._database.gossip_failure
+        if not left_s:
+            self._has_ended = True
+        return None

@@ -1,18 +1,26 @@
-"""Begins the transactions of a `Namespace`, from any thread, by the charter that is in effect."""
+"""Begins the transactions of a `Namespace`, from any thread, by the charter that is in effect.
+
+Each one passes `guard`. So no call uses a database that is closed or belongs to another process,
+and none lets an error of the database out.
+"""
 
 from __future__ import annotations
 
 import logging
+import math
+import os
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import Optional
+from typing import Optional, TypeVar
 
 from sqlalchemy import Connection
 
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Instance, author_id
-from nsync.errors import ConfigError, DamagedSegment
+from nsync.errors import ConfigError, DamagedSegment, TransportError
+from nsync.library import guards
 from nsync.signing import SigningKey
 from nsync.store import documents
 from nsync.store.catalogue import rules_version
@@ -26,16 +34,30 @@ LOG = logging.getLogger(__name__)
 APPLY_MS_MAX = 500
 """After how long a transaction begins no further changeset, so that others get the write lock."""
 
+POLL_S = 0.2
+"""How often a waiting reader asks again. Another process may write the database."""
+TELL_EVERY_S = 60.0
+"""How often the log says that a reader waits for its database."""
+
+T = TypeVar("T")
+
 _GIVEN = "given charter"
 """Names the stored federation and hash of the charter that a program has given last."""
+
+
+class NamespaceClosed(ValueError):
+    """Reports a call after `close`, as a closed file does."""
 
 
 class LibraryDatabase:
     """Holds the database of one `Namespace`, and the key with which it signs there."""
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey], moment: Optional[Transaction]) -> None:
-        self.log = log
+        self.log, log.guard = log, self.guard
         self.key = key
+        self._process = os.getpid()
+        self._fork_problems = guards.ForkProblems()
+        self._told_s = -math.inf
         self.moment = moment
         """The one snapshot that answers all questions, if there is one."""
         self._moment_lock = threading.RLock()
@@ -50,6 +72,51 @@ class LibraryDatabase:
         """What has ended it before the end of its block."""
         self.on_published: Optional[Callable[[], object]] = None
 
+    @contextmanager
+    def guard(self, writes: bool) -> Iterator[None]:
+        """Surrounds each use of the database. Raises only the errors that the manual lists."""
+        self.notice_fork()
+        if self.closed.is_set():
+            raise NamespaceClosed("the namespace is closed")
+        if (problem := self._fork_problems.writing if writes else self._fork_problems.reading) is not None:
+            raise ConfigError(problem)
+        try:
+            with guards.public_errors(self.log.engine, is_snapshot=self.moment is not None):
+                yield
+        except (TransportError, ConfigError):
+            if self.closed.is_set():  # by another thread, just now
+                raise NamespaceClosed("the namespace is closed") from None
+            raise
+
+    def notice_fork(self) -> None:
+        """Lets go of what belongs to the parent, if this process was forked since the last call."""
+        if self._process != os.getpid():
+            self._process = os.getpid()
+            self._fork_problems = guards.after_fork(self.log.engine, is_snapshot=self.moment is not None)
+            was_closed, self.closed = self.closed.is_set(), threading.Event()  # a thread may have held its lock
+            if was_closed:
+                self.closed.set()
+            self.gossip = self.gossip_failure = self.on_published = None
+
+    def read(self, function: Callable[[Transaction], T], /, wait_s: float = 0) -> T:
+        """Calls `function` within `reading`. While the database fails, it tries for `wait_s`."""
+        end_s = time.monotonic() + wait_s
+        while True:
+            try:
+                with self.reading() as tx:
+                    return function(tx)
+            except TransportError as error:
+                if time.monotonic() >= end_s:
+                    raise
+                self.tell_waiting(error)
+                self.closed.wait(POLL_S)
+
+    def tell_waiting(self, error: TransportError) -> None:
+        """Logs that a reader waits for the database."""
+        if time.monotonic() - self._told_s >= TELL_EVERY_S:
+            self._told_s = time.monotonic()
+            LOG.warning("waiting for the database: %s", error)
+
     def wake_gossip(self) -> None:
         """Lets a running gossip send what was just published."""
         if (wake := self.on_published) is not None:
@@ -61,19 +128,21 @@ class LibraryDatabase:
         """Begins a transaction that sees one moment. Never yield to a caller within it: a database
         in memory has only one connection."""
         if self.moment is not None:
-            with self._moment_lock:
+            with self.guard(writes=False), self._moment_lock:
                 yield self.moment
         else:
-            with transactions.reading(self.log.engine) as connection:
+            with self.guard(writes=False), transactions.reading(self.log.engine) as connection:
                 yield self._transaction(connection)
 
     @contextmanager
     def writing(self) -> Iterator[Transaction]:
         """Begins a transaction with the write lock. Raises ConfigError beside a Rucio."""
         if self.rucio_instance is not None:
-            raise ConfigError("beside a Rucio, only its node writes the namespace")
-        with transactions.writing(self.log.engine) as connection:
+            raise ConfigError(guards.BESIDE_RUCIO)
+        with self.guard(writes=True), transactions.writing(self.log.engine) as connection:
+            guards.refuse_bridge(connection)  # it may have been installed since
             tx = self._transaction(connection)
+            tx.notes_before = self.key is not None
             if documents.hash_in_effect(connection) is None:
                 self._note_given_charter(tx)
             yield tx
@@ -92,10 +161,13 @@ class LibraryDatabase:
     def signer(self) -> tuple[Instance, SigningKey]:
         """Returns the instance that publishes here, with its key. Raises ConfigError."""
         me = self.log.charter.by_author(author_id(self.key.public)) if self.key is not None else None
+        if self.rucio_instance is not None:
+            raise ConfigError(guards.BESIDE_RUCIO)
         if self.key is None or me is None:
+            with self.reading() as tx:
+                guards.refuse_bridge(tx.connection)
             raise ConfigError(
-                "nothing can be published here: open the database with the key of an instance of the charter. Beside a"
-                " Rucio, only its node publishes"
+                "nothing can be published here: open the database with the key of an instance of the charter"
             )
         me = me.with_key(self.key.public)
         if me is None or me.is_closed:

@@ -13,15 +13,12 @@ from typing import Optional
 from sqlalchemy import func, select
 
 from nsync.clocks import wall_ms
-from nsync.core.catalogue.entries import DidEntry
-from nsync.core.catalogue.inventory import InventorySum, compared_values, is_compared, keeper_of
 from nsync.core.charter.charter import Instance
 from nsync.core.log.heads import PeerWord, heads_digest
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Scope
+from nsync.core.namespace.keys import Scope
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, encode_op
-from nsync.library import reading
-from nsync.library.changes import changed_dids
+from nsync.library import inventories
 from nsync.library.database import LibraryDatabase
 from nsync.store import feed, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
@@ -29,8 +26,6 @@ from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
 from nsync.store.peers import peer_table
 from nsync.store.sql import named_values
-from nsync.store.sql.fact_set import FactSet
-from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 
 _CURSOR = "duties cursor"
@@ -62,8 +57,10 @@ def describe_own_data(database: LibraryDatabase) -> None:
             return
         used = tx.catalogue.names.scopes(schema.did.c.type.is_not(None))
         scopes = [scope for scope in used if tx.charter.is_home(me, scope)]
-        statements = [*_changed_scopes(tx, me, scopes), *_inventories(tx, me, _concerned(tx, scopes, before))]
+        statements = [*_changed_scopes(tx, me, scopes), *inventories.outdated(tx, me, scopes, before)]
     with database.writing() as tx:
+        if _cursor(tx) != before:  # another process was faster, and its sums belong to its cursor
+            return
         is_unchanged = feed.newest(tx.connection) == cursor and not _owed(tx, me)
         list(tx.publish_all((encode_op([statement]) for statement in statements), me.author, key.sign, wall_ms()))
         if is_unchanged:  # these statements need no new sums
@@ -86,42 +83,6 @@ def _changed_scopes(tx: Transaction, me: Instance, used: list[str]) -> Iterator[
     for key, slots in tx.catalogue.slots(unused).items():
         if all(tx.charter.name_of(slot.dot.author) == me.name for slot in slots):
             yield Retract(key)
-
-
-def _concerned(tx: Transaction, scopes: list[str], cursor: Optional[FeedCursor]) -> set[Did]:
-    """Returns at least the PUBLIC collections of `scopes` in which something has changed after
-    `cursor`."""
-    public = select(_RECORD.scope, _RECORD.name).where(_RECORD.scope.in_(scopes), _RECORD.state == fields.PUBLIC)
-    if tx.connection.execute(public.limit(1)).first() is None:
-        return set()
-    changed = FactSet()
-    while (found := feed.next_after(tx.connection, cursor)) is not None:
-        cursor, record = found
-        if record.read_all:
-            return {Did(*row) for row in tx.connection.execute(public)}
-        changed.update(changed_dids(tx.catalogue, record, new_files_too=False))
-    concerned: set[Did] = set()
-    for level in changed.parts():
-        entries = tx.catalogue.tables.entries(level)  # a packed file is no collection
-        concerned.update(did for did in level if is_compared(entries.get(did)))
-        while level:
-            level = list(reading.parents(tx.catalogue, level) - concerned)
-            concerned.update(level)
-    return concerned
-
-
-def _inventories(tx: Transaction, me: Instance, dids: set[Did]) -> Iterator[Assert]:
-    for some in chunks(sorted(dids)):
-        for did, entry in tx.catalogue.entries(some).items():
-            assert isinstance(did, Did) and isinstance(entry, DidEntry)
-            if not is_compared(entry) or keeper_of(tx.charter, did, entry) != me.name:
-                continue
-            total = InventorySum()
-            total.add(None, did, entry.identity, compared_values(entry))
-            for link, child in reading.below(tx.catalogue, did, into_archives=True):
-                total.add(link, link.child, child.identity, compared_values(child))
-            if total.inventory() != entry.inventory:
-                yield Assert(Attribute(did, fields.INVENTORY), total.inventory())
 
 
 def word(tx: Transaction) -> PeerWord:

@@ -8,21 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import random
 import ssl
 import threading
-from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, InvalidStateError, ThreadPoolExecutor, wait
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import NamedTuple, Optional
+from typing import NamedTuple, Optional, TypeVar
 from urllib.parse import urlsplit
-
-from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.clocks import wait_for_event
 from nsync.errors import CharterChanged, ConfigError, NsyncError
-from nsync.library import duties
+from nsync.library import duties, guards
 from nsync.library.database import LibraryDatabase
 from nsync.net import EgressProxy
 from nsync.signing import verify
@@ -50,6 +49,8 @@ CLOSE_S = 0.05
 LAST_SYNC_S_MAX = 10.0
 """How long the end waits for the peers to take what was published."""
 
+T = TypeVar("T")
+
 
 class GossipOptions(NamedTuple):
     """The arguments of `Namespace.gossip`."""
@@ -61,7 +62,7 @@ class GossipOptions(NamedTuple):
 
 
 class Gossiping:
-    """Gossips during a `with` or an `async with` block."""
+    """Gossips during a `with` or an `async with` block. Get it from `Namespace.gossip`."""
 
     def __init__(self, database: LibraryDatabase, options: GossipOptions) -> None:
         self._database, self._options = database, options
@@ -73,28 +74,78 @@ class Gossiping:
         self._current: list[Optional[Future[list[SyncReport]]]] = []
         """The request that is being served. It outlives a session."""
         self._ended: Future[list[SyncReport]] = Future()
+        self._given_up: Future[None] = Future()
+        """Done when the caller no longer waits for the start or the end."""
+        self._process = os.getpid()
 
     def __enter__(self) -> Gossiping:
         """Listens, and tries each peer once. Raises ConfigError."""
-        self._thread.start()
-        self._started.result()
+        self._start()
+        with self._ending_on_error():
+            self._started.result()
         self._database.gossip = self
         return self
 
     def __exit__(self, *_: object) -> None:
         """Hands the peers what they lack, and stops. Raises what has ended the gossip before."""
-        self._request(None)
+        if self._request(None):
+            with self._ending_on_error():
+                self._ended.result()
+            self._finish()
+
+    async def __aenter__(self) -> Gossiping:
+        self._start()
+        async with self._ending_on_cancellation():
+            await _outcome_of(self._started)
+        self._database.gossip = self
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._request(None):
+            async with self._ending_on_cancellation():
+                await _outcome_of(self._ended)
+            self._finish()
+
+    def _start(self) -> None:
+        with self._database.guard(writes=True):
+            if self._thread.ident is not None:
+                raise ConfigError("this gossip has run already; call namespace.gossip() again")
+            self._process = os.getpid()
+            self._thread.start()
+
+    @contextmanager
+    def _ending_on_error(self) -> Iterator[None]:
+        """Stops at once after an error or Ctrl-C, and returns only when the port is free."""
+        try:
+            yield
+        except BaseException:
+            self._give_up()
+            self._ended.result()
+            raise
+
+    @asynccontextmanager
+    async def _ending_on_cancellation(self) -> AsyncIterator[None]:
+        """Does the same without blocking the caller's event loop."""
+        try:
+            yield
+        except BaseException:
+            self._give_up()
+            await _outcome_of(self._ended)
+            raise
+
+    def _give_up(self) -> None:
+        if self._database.gossip is self:
+            self._database.gossip = None
+            LOG.warning("the gossip was stopped before its last exchange, so peers may lack what was published here")
+        with suppress(InvalidStateError):
+            self._given_up.set_result(None)
+
+    def _finish(self) -> None:
         self._thread.join()
         failure = self._database.gossip_failure
         self._database.gossip = self._database.gossip_failure = None
         if failure is not None:
             raise failure
-
-    async def __aenter__(self) -> Gossiping:
-        return await asyncio.to_thread(self.__enter__)
-
-    async def __aexit__(self, *_: object) -> None:
-        await asyncio.to_thread(self.__exit__)
 
     def sync(self) -> list[SyncReport]:
         """Exchanges with every peer now, and applies what came. Returns a report for each peer,
@@ -113,16 +164,19 @@ class Gossiping:
         return await asyncio.to_thread(self.sync)
 
     def _request(self, answer: Optional[Future[list[SyncReport]]]) -> bool:
-        if self._loop is not None:
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._requests.put_nowait, answer)
-        return self._loop is not None
+        """Tells whether the gossip was started in this process. A fork copies no thread."""
+        if self._loop is None or self._process != os.getpid():
+            return False
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._requests.put_nowait, answer)
+        return True
 
     # ---- in its own thread
 
     def _run(self) -> None:
         try:
-            asyncio.run(self._run_sessions())
+            with guards.public_errors(self._database.log.engine):
+                asyncio.run(self._run_until_given_up())
         except Exception as error:
             if self._started.done():
                 LOG.error("the gossip has ended: %s", error, exc_info=not isinstance(error, NsyncError))
@@ -130,8 +184,16 @@ class Gossiping:
             else:
                 self._started.set_exception(error)
         finally:
-            self._database.held_back = None
+            if self._database.gossip in (None, self):  # else it could not start beside another one
+                self._database.held_back = None
             self._ended.set_result([])
+
+    async def _run_until_given_up(self) -> None:
+        sessions = asyncio.ensure_future(self._run_sessions())
+        await asyncio.wait([sessions, asyncio.ensure_future(_outcome_of(self._given_up))], return_when=FIRST_COMPLETED)
+        sessions.cancel()
+        with suppress(asyncio.CancelledError):
+            await sessions
 
     async def _run_sessions(self) -> None:
         self._requests = asyncio.Queue()  # on Python 3.9, it must be made in its loop
@@ -150,12 +212,26 @@ class Gossiping:
             if answer is None:
                 return await session.sync_at_end()
             try:
-                answer.set_result(await session.sync())
+                with guards.public_errors(self._database.log.engine):
+                    answer.set_result(await session.sync())
             except CharterChanged:
                 raise
-            except (NsyncError, SQLAlchemyError) as error:
+            except NsyncError as error:
                 answer.set_exception(error)
             self._current = []
+
+
+async def _outcome_of(future: Future[T]) -> T:
+    """Waits for the future of another thread. To cancel this does not cancel the future."""
+    loop, done = asyncio.get_running_loop(), asyncio.Event()
+
+    def wake(_: object) -> None:
+        with suppress(RuntimeError):  # nobody waits any more, and the loop is closed
+            loop.call_soon_threadsafe(done.set)
+
+    future.add_done_callback(wake)
+    await done.wait()
+    return future.result()
 
 
 class _GivenCharterLog(PeerLog):
@@ -234,6 +310,9 @@ class _Session:
             raise ConfigError(
                 f"cannot listen on {host}:{port}: {error.strerror}; is this namespace gossiping already?"
             ) from error
+        except asyncio.CancelledError:
+            await listener.stop()
+            raise
         return listener
 
     # ---- steps
@@ -247,7 +326,7 @@ class _Session:
                 logged = ""
             except CharterChanged:
                 raise
-            except (NsyncError, SQLAlchemyError) as error:
+            except NsyncError as error:
                 self._gossip.word = self._told = None
                 if str(error) != logged:
                     LOG.error("nothing is applied; retrying until it succeeds: %s", logged := str(error))

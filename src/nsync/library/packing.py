@@ -8,14 +8,26 @@ all about files which the stretch itself states, is rearranged. Any other statem
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Optional, Union
 
 from nsync.core.namespace import fields, sheets
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Replica, Wire
-from nsync.core.namespace.ops import Assert, Grant, OpContent, Retract, Revoke, encode_grant, encode_op, encode_revoke
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Key, Replica, Wire, key_of
+from nsync.core.namespace.ops import (
+    STATEMENTS_KIND,
+    Assert,
+    Grant,
+    OpContent,
+    Retract,
+    Revoke,
+    decode_op,
+    encode_grant,
+    encode_op,
+    encode_revoke,
+    stored_op,
+)
 from nsync.errors import RejectedSegment
-from nsync.library.statements import Deferred, Said, at_own_rse
+from nsync.library.statements import OWN, Recipe, Said, at_own_rse
 from nsync.store.sql.queries import chunks
 
 STRETCH_FILES_MAX = 16 * sheets.FILES_MAX
@@ -23,7 +35,7 @@ STRETCH_FILES_MAX = 16 * sheets.FILES_MAX
 STRETCH_FILES_MIN = 8
 """Fewer files gain little from a sheet, and keep one op for each statement."""
 
-Packed = Union[bytes, Deferred]
+Packed = Union[bytes, Recipe]
 _File = dict[Wire, Assert]
 """The statements about one file, by their keys without the file's name."""
 _ITSELF: Wire = (fields.DID,)
@@ -43,7 +55,7 @@ def pack(said: Iterable[Said], instance: str) -> list[Packed]:
         ops += stretch.ops()
         stretch = _Stretch()
         if not (isinstance(item, Assert) and stretch.take(item)):
-            ops.append(item if isinstance(item, Deferred) else encode(item))
+            ops.append(item if isinstance(item, Recipe) else encode(item))
     ops += stretch.ops()
     return ops
 
@@ -60,9 +72,30 @@ def encode(content: OpContent) -> bytes:
         raise RejectedSegment(f"nothing is published, because of {fields.show(str(content.key))}: {error}") from None
 
 
-def _flattened(said: Iterable[Said]) -> Iterator[Union[OpContent, Deferred]]:
+def stated_in(op: bytes) -> list[tuple[Key, Any]]:
+    """Returns the keys of an op or a sheet, each with its value; None if it is retracted."""
+    wire = stored_op(op)
+    if wire[0] == sheets.SHEET_KIND:
+        sheet = sheets.read_sheet(wire)
+        pairs = (pair for index in range(len(sheet.names)) for pair in sheet.statements(index).items())
+        return [(key_of(key), value) for key, value in pairs]
+    if wire[0] == STATEMENTS_KIND:
+        return [(key_of(key), value[0] if value else None) for key, *value in wire[1:]]
+    return []
+
+
+def without(op: bytes, is_left_out: Callable[[Key], bool]) -> list[bytes]:
+    """Returns the ops that say the same as an op or a sheet, without the Asserts of some keys."""
+    contents = decode_op(op)
+    others = [content for content in contents if not (isinstance(content, Assert) and is_left_out(content.key))]
+    if len(others) == len(contents):
+        return [op]
+    return [item for item in pack(others, OWN) if isinstance(item, bytes)]
+
+
+def _flattened(said: Iterable[Said]) -> Iterator[Union[OpContent, Recipe]]:
     for item in said:
-        if isinstance(item, (Assert, Retract, Grant, Revoke, Deferred)):
+        if isinstance(item, (Assert, Retract, Grant, Revoke, Recipe)):
             yield item
         elif isinstance(item, Iterable) and not isinstance(item, (str, bytes, Mapping, Did)):
             yield from _flattened(item)

@@ -1,36 +1,46 @@
-"""Publishes one changeset of a program, and finds what of it has no effect.
+"""Publishes one changeset of a program, so that it means what its statements mean in order.
 
-No rule is repeated here. The changeset is applied like any other, and the catalogue is then
-compared with what was stated. For a strict caller this is first done without signatures, and
-undone.
+Some statements depend on what the namespace holds, such as a removal. If an earlier statement
+concerns one of them, all up to there is *rehearsed*: applied without signatures, in a savepoint
+that is rolled back. So each sees those before it, and yet all are signed as one changeset.
+
+A statement that a rule overrules has taken the place of its author's earlier one. If its key showed
+a value before, the changeset is applied again without it. So what has no effect takes nothing away.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from hashlib import sha256
-from itertools import islice
-from typing import Optional
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import NamedTuple, Optional
 
-from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
+from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Instance
-from nsync.core.charter.permissions import VOID, WAITING, Ruling
-from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import SIGNATURE_BYTES, Sign
-from nsync.core.namespace import fields, large_values
-from nsync.core.namespace.keys import Attribute, Did, Fact, Key, Replica, ends_of, fact_of, key_of
-from nsync.core.namespace.ops import ACKNOWLEDGE, GRANT_KIND, STATEMENTS_KIND, Grant, count_ops, is_sheet, stored_op
-from nsync.core.namespace.sheets import SHEET_KIND, read_sheet
-from nsync.crdt import Slot
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attribute, Did, Key, ends_of, fact_of
+from nsync.core.namespace.ops import ACKNOWLEDGE, GRANT_KIND, Grant, is_sheet, stored_op
+from nsync.core.namespace.sheets import read_sheet
 from nsync.errors import NoEffect
-from nsync.library.packing import Packed, encode
-from nsync.library.statements import NothingToState, large_values_again
+from nsync.library import packing, repeats
+from nsync.library.effects import EffectCheck, Overruled, WithoutEffect, has_value, same_register, shows
+from nsync.library.packing import Packed, encode, stated_in
+from nsync.library.statements import NothingToState, Recipe, Revocation, large_values_again
 from nsync.store.catalogue import rules_version
-from nsync.store.sql.queries import CHUNK, chunks
 from nsync.store.transaction import Applied, Transaction
 
-REASONS_MAX = 100
-"""For how many statements the reason is kept. The others are counted."""
+
+class _Settled(NamedTuple):
+    """Describes ops that are applied, and of which none takes something away without effect."""
+
+    ops: Sequence[bytes]
+    applied: Applied
+    without_effect: WithoutEffect
+
+
+def _unsigned(*_: object) -> bytes:
+    return bytes(SIGNATURE_BYTES)
 
 
 class Publication:
@@ -38,49 +48,105 @@ class Publication:
 
     def __init__(self, tx: Transaction, me: Instance, now_ms: int) -> None:
         self._tx, self._me, self._now_ms = tx, me, now_ms
-        self.reasons: list[str] = []
-        self.count = 0
-        """How many statements have no effect, or none yet."""
-        self._waiting = 0
-        self._unstated: set[Key] = set()
-        """The retracted keys that had no value before the changeset."""
+        self._is_retry = False
+        self.without_effect = WithoutEffect()
+        """Until the end of `run`, this has only the statements that are left out."""
 
     def run(self, packed: Sequence[Packed], sign: Sign, strict: bool) -> str:
         """Publishes, and returns the name of the changeset. Raises NoEffect and ValueError."""
-        ops = self._keeping_large_values(list(self._resolved(packed)))
-        self._read_before(ops)
-        if strict:
-            with self._tx.connection.begin_nested() as rehearsal:
-                self._check(ops, self._apply(ops, lambda *_: bytes(SIGNATURE_BYTES)))
-                rehearsal.rollback()
-            self._tx.forget()
-            if self.count > self._waiting:
-                raise NoEffect("nothing is published", self.reasons, self.count)
-        applied = self._apply(ops, sign)
-        if not strict:
-            self._check(ops, applied)
+        if not packed:
+            raise ValueError("there is nothing to publish; publish from one to a million statements at once")
+        fingerprint = repeats.fingerprint(self._tx, self._me, packed)
+        first_outcome = repeats.last_outcome(self._tx, fingerprint)
+        self._is_retry = first_outcome is not None
+        if first_outcome is not None:
+            ops = self._retried(packed)
+            self.without_effect = first_outcome
+            applied = self._sign(ops, sign, strict)
+        elif strict:
+            ops = self._in_order(packed)
+            with self._rehearsal():
+                settled = self._settle(ops, _unsigned)
+            self.without_effect.add(settled.without_effect)
+            applied = self._sign(settled.ops, sign, strict)
+        else:
+            settled = self._settle(self._in_order(packed), sign)
+            self.without_effect.add(settled.without_effect)
+            applied = settled.applied
+        repeats.note_outcome(self._tx, fingerprint, self.without_effect)
         return self._tx.name_of(applied)
 
+    def _sign(self, ops: Sequence[bytes], sign: Sign, strict: bool) -> Applied:
+        outcome = self.without_effect
+        if strict and outcome.count > outcome.waiting:
+            raise NoEffect("nothing is published", outcome.reasons, outcome.count)
+        return self._apply(ops, sign)
+
+    def _retried(self, packed: Sequence[Packed]) -> Sequence[bytes]:
+        """Returns the ops of a call that repeats the last one. There are none if its first
+        statements would now act on what its last ones did, as in `close` and then `attach`."""
+        try:
+            ops = self._in_order(packed)
+        except ValueError:  # it could be published the first time
+            return []
+        with self._rehearsal():
+            settled = self._settle(ops, _unsigned)
+            return [] if settled.applied.changed else settled.ops
+
     def _apply(self, ops: Sequence[bytes], sign: Sign) -> Applied:
-        return self._tx.publish(ops, self._me.author, sign, self._now_ms)
+        # A changeset cannot be empty.
+        return self._tx.publish(ops or [ACKNOWLEDGE], self._me.author, sign, self._now_ms)
 
-    def _tell(self, reason: str) -> None:
-        self.count += 1
-        if len(self.reasons) < REASONS_MAX:
-            self.reasons.append(reason)
+    @contextmanager
+    def _rehearsal(self) -> Iterator[None]:
+        """Undoes all that is applied within it."""
+        with self._tx.connection.begin_nested() as savepoint:
+            yield
+            savepoint.rollback()
+        self._tx.forget()
 
-    # ---- before the changeset
+    # ---- each statement sees those before it
 
-    def _resolved(self, packed: Sequence[Packed]) -> Iterator[bytes]:
+    def _in_order(self, packed: Sequence[Packed]) -> list[bytes]:
+        """Returns the ops that `packed` stands for."""
+        packed = self._with_revocations(packed)
+        rehearsed: list[bytes] = []
+        pending = _Pending(packed)
+        with self._rehearsal():
+            for item in packed:
+                if pending.concerns(item):
+                    rehearsed += self._settle(self._prepared(pending.take()), _unsigned).ops
+                pending.add([item] if isinstance(item, bytes) else self._resolved(item))
+            return rehearsed + self._prepared(pending.take())
+
+    def _resolved(self, recipe: Recipe, is_told: bool = True) -> list[bytes]:
+        try:
+            return [encode(content) for content in recipe.statements(self._tx, self._me)]
+        except NothingToState as reason:
+            if is_told:
+                self.without_effect.tell(str(reason))
+            return []
+
+    def _with_revocations(self, packed: Sequence[Packed]) -> Sequence[Packed]:
+        """Resolves the revocations. One names the segment of its grant, and so cannot name a grant
+        of its own changeset. That grant is left out instead: nobody could have used it."""
+        if not any(isinstance(item, Revocation) for item in packed):
+            return packed
+        found: list[Optional[Packed]] = []
+        grants: dict[tuple[str, ...], list[int]] = defaultdict(list)  # their places in `found`
         for item in packed:
-            if isinstance(item, bytes):
-                yield item
+            if isinstance(item, Revocation):
+                for place in grants.get(item.arguments, ()):
+                    found[place] = None
+                found += self._resolved(item, is_told=item.arguments not in grants)
                 continue
-            try:
-                yield from map(encode, item.make(self._tx, self._me))
-            except NothingToState as reason:
-                self._tell(str(reason))
-                yield ACKNOWLEDGE  # a changeset cannot be empty
+            if (grant := _grant_in(item)) is not None and self._tx.charter.is_home(self._me, grant.scope):
+                grants[grant.to, grant.scope].append(len(found))
+            found.append(item)
+        return [item for item in found if item is not None]
+
+    def _prepared(self, ops: list[bytes]) -> list[bytes]:
+        return self._keeping_large_values(repeats.without_harmful(self._tx, self._me, ops, self._is_retry))
 
     def _keeping_large_values(self, ops: list[bytes]) -> list[bytes]:
         """Repeats the large values of each DID that is stated again, since that ends them
@@ -93,135 +159,115 @@ class Publication:
             found.append(op)
             dids = _asserted_dids(op)
             if not dids:
-                changed.update(key for key, _ in _stated(op) if isinstance(key, (Did, Attribute)))
+                changed.update(key for key, _ in stated_in(op) if isinstance(key, (Did, Attribute)))
             for did, entry in self._tx.catalogue.tables.entries(set(dids) - changed).items():
                 assert isinstance(did, Did) and isinstance(entry, DidEntry)
-                newer = {field: None for field in entry.stated() if not changed.isdisjoint(_keys_of(did, field))}
-                found += map(encode, large_values_again(did, entry.with_values(newer)))
+                newer = [name for name in entry.stated() if changed.intersection(same_register(Attribute(did, name)))]
+                found += map(encode, large_values_again(did, entry.with_values(dict.fromkeys(newer))))
         return found
 
-    def _read_before(self, ops: Sequence[bytes]) -> None:
-        """Checks the grants, and notes what is retracted without a need."""
-        for some in chunks([op for op in ops if not is_sheet(op)]):
-            retracted = {key for op in some for key, is_retract in _stated(op) if is_retract}
-            slots = self._tx.catalogue.values(retracted)
-            self._unstated.update(key for key in retracted if all(slot.retract for slot in slots.get(key, ())))
-            for kind, *values in map(stored_op, some):
-                if kind == GRANT_KIND:
-                    self._check_grant(Grant(*values))
+    # ---- what has no effect takes nothing away
 
-    def _check_grant(self, grant: Grant) -> None:
-        charter, what = self._tx.charter, f"grant to {grant.to} in scope {grant.scope}"
-        if not charter.is_home(self._me, grant.scope):
-            self._tell(f"{what}: {self._me.organisation} is not the home of this scope")
-        elif charter.by_name(grant.to) is None:
-            self._tell(f"{what}: no manifest lists an instance of this name")
+    def _settle(self, ops: Sequence[bytes], sign: Sign) -> _Settled:
+        """Applies `ops` as one changeset, without those that would only take something away."""
+        with self._tx.connection.begin_nested() as savepoint:
+            check = EffectCheck(self._tx, self._me, ops)
+            check.run(applied := self._apply(ops, sign))
+            if not check.overruled:
+                return _Settled(ops, applied, check.without_effect)
+            savepoint.rollback()
+        self._tx.forget()
 
-    # ---- after it
+        parts = _split_at_repetitions(ops, check.overruled)
+        if len(parts) > 1:  # what a key showed before depends on the place in the changeset
+            with self._rehearsal():
+                harmless = [op for part in parts for op in self._settle(part, _unsigned).ops]
+            check = EffectCheck(self._tx, self._me, harmless)
+            check.run(applied := self._apply(harmless, sign))
+            return _Settled(harmless, applied, check.without_effect)
 
-    def _check(self, ops: Sequence[bytes], applied: Applied) -> None:
-        catalogue, positions = self._tx.catalogue, self._to_check(ops, applied)
-        while some := list(islice(positions, CHUNK)):
-            stated = [
-                (key_of(key), catalogue.statements.slot_of(key, position, op))
-                for position, op in catalogue.statements.ops(some)
-                for key in op.values
-            ]
-            facts = {fact_of(key) for key, _ in stated}
-            entries = catalogue.entries(facts.union(*map(ends_of, facts)))
-            for key, slot in stated:
-                if not slot.retract:
-                    self._unstated.discard(key)
-                self._check_statement(key, slot, catalogue.rulings.ruling(key, slot), entries)
+        entries = self._tx.catalogue.entries({fact_of(key) for key in check.overruled})
+        harmful = {key: said for key, said in check.overruled.items() if has_value(key, entries.get(fact_of(key)))}
+        if not harmful:
+            return _Settled(ops, self._apply(ops, sign), check.without_effect)
+        others = [rest for op in ops for rest in packing.without(op, lambda key: _of_whole_value(key) in harmful)]
+        settled = self._settle(others, sign)
+        self._tell_left_out(harmful)
+        return settled
 
-    def _to_check(self, ops: Sequence[bytes], applied: Applied) -> Iterator[LogPosition]:
-        """Yields the positions of all ops, except the sheets that are known to show as stated."""
-        branch, seq = self._tx.branches.own_branch(self._me.author), applied.first
-        assert branch is not None, "it has just published"
-        shown = {sheet.first for sheet in self._tx.catalogue.changes.sheets if len(sheet.indexes) == sheet.size}
+    def _tell_left_out(self, left_out: Mapping[Key, Overruled]) -> None:
+        """Tells those that did not merely repeat what is shown."""
+        entries = self._tx.catalogue.entries({fact_of(key) for key in left_out})
+        for key, said in left_out.items():
+            if not shows(key, said.value, entries.get(fact_of(key))):
+                self.without_effect.tell(said.reason)
+
+
+class _Pending:
+    """Holds the ops that are not rehearsed yet, and knows which later statements they concern."""
+
+    def __init__(self, packed: Sequence[Packed]) -> None:
+        self._read = {key for item in packed if isinstance(item, Recipe) for key in item.reads or ()}
+        self._reads_dids = any(isinstance(key, Did) for key in self._read)
+        self._ops: list[bytes] = []
+        self._named: set[Key] = set()
+        """Those of `_read` that the ops name."""
+        self._with_large_values: set[Key] = set()
+
+    def add(self, ops: Sequence[bytes]) -> None:
+        """Adds the next ops."""
+        self._ops += ops
         for op in ops:
-            if seq not in shown or self._unstated:
-                yield from (LogPosition(branch, seq + index) for index in range(count_ops(op)))
-            seq += count_ops(op)
+            if is_sheet(op) and not self._reads_dids:
+                continue
+            for key, _ in stated_in(op):
+                fact = fact_of(key)
+                self._named.update(self._read.intersection((key, fact, *ends_of(fact))))
+                if isinstance(key, Attribute) and key.field.startswith(fields.LARGE_PREFIX):
+                    self._with_large_values.add(fact)
 
-    def _check_statement(self, key: Key, slot: Slot, ruling: Ruling, entries: Mapping[Fact, Entry]) -> None:
-        entry = entries.get(fact_of(key))
-        if ruling.standing == VOID:
-            reason = ruling.reason
-        elif slot.retract and key in self._unstated and not _is_empty_text(key, entry):
-            reason = "the namespace does not have it"
-        elif ruling.standing == WAITING:
-            self._waiting += 1
-            reason = ruling.reason
-        elif _shows(key, slot, entry) or self._is_replaced(key, slot):
-            return
-        else:
-            reason = self._why_not_shown(key, slot, entries) if len(self.reasons) < REASONS_MAX else ""
-        self._tell(f"{'removal of ' if slot.retract else ''}{key}: {reason}")
+    def concerns(self, item: Packed) -> bool:
+        """Tells whether `item` can be worked out only after these ops are applied."""
+        if isinstance(item, bytes):  # see `_keeping_large_values`
+            return bool(self._with_large_values) and not self._with_large_values.isdisjoint(_asserted_dids(item))
+        return bool(self._ops) if item.reads is None else not self._named.isdisjoint(item.reads)
 
-    def _is_replaced(self, key: Key, slot: Slot) -> bool:
-        """Tells whether the changeset itself says something else about this key later."""
-        keys = _keys_of(key.fact, key.field) if isinstance(key, Attribute) else [key]
-        last = self._tx.catalogue.statements.last_statements(self._me, keys)
-        return any(later.order > slot.order for later in last.values())
-
-    def _why_not_shown(self, key: Key, slot: Slot, entries: Mapping[Fact, Entry]) -> str:
-        fact = fact_of(key)
-        needed = [fact] if isinstance(key, Attribute) else ends_of(fact)
-        if missing := [str(need) for need in needed if need not in entries]:
-            return f"the namespace shows no {' and no '.join(missing)}"
-        if conflicts := self._tx.catalogue.conflicts([fact]).get(fact):
-            return "; ".join(f"{found.rule} ({found.winner}); to resolve it, {found.resolve}" for found in conflicts)
-        entry = entries.get(fact)
-        if slot.retract:
-            return "another instance states it too"
-        if isinstance(entry, ReplicaEntry):
-            return f"it stays {entry.state}; change that with replica_state"
-        if isinstance(key, Did) and isinstance(entry, DidEntry):
-            return f"it stays a {entry.identity}, since the checksums of a DID never change"
-        return "the namespace does not show this field of such a DID"
+    def take(self) -> list[bytes]:
+        """Returns the ops, and begins anew."""
+        ops, self._ops, self._named, self._with_large_values = self._ops, [], set(), set()
+        return ops
 
 
-def _shows(key: Key, slot: Slot, entry: Optional[Entry]) -> bool:
-    """Tells whether the entry of a statement's fact is as the statement says."""
-    if entry is None:
-        return slot.retract
-    if isinstance(key, Attribute):
-        return _shows_field(key.field, slot, entry) if isinstance(entry, DidEntry) else True
-    if slot.retract:
-        return False
-    if isinstance(entry, DidEntry):
-        return all(stated in (None, shown) for stated, shown in zip(slot.value, entry.identity))
-    return not isinstance(key, Replica) or entry == ReplicaEntry(slot.value)
+def _split_at_repetitions(ops: Sequence[bytes], keys: Collection[Key]) -> list[list[bytes]]:
+    """Splits `ops` into parts that each have at most one statement about each of `keys`."""
+    parts: list[list[bytes]] = [[]]
+    stated: set[Key] = set()
+    for op in ops:
+        its_keys = {key for key, _ in stated_in(op) if key in keys}
+        if not stated.isdisjoint(its_keys):
+            parts.append([])
+            stated.clear()
+        parts[-1].append(op)
+        stated |= its_keys
+    return parts
 
 
-def _shows_field(field: str, slot: Slot, entry: DidEntry) -> bool:
-    values = {**entry.stated(), fields.INVENTORY: entry.inventory}
-    if field.startswith(fields.LARGE_PREFIX):
-        large = large_values.named_by(field, slot.value)  # None for one of its parts
-        return large is None or sha256(values.get(large.field, "").encode()).digest() == large.digest
-    if field == fields.CLOSED and entry.identity.type == fields.FILE:
-        return slot.value is not False  # a file is always closed
-    return bool(values.get(field) == (None if slot.value is False else slot.value))
-
-
-def _is_empty_text(key: Key, entry: Optional[Entry]) -> bool:
-    """Tells whether a Retract was a part of setting an empty text (`large_values.statements`)."""
-    return isinstance(key, Attribute) and isinstance(entry, DidEntry) and (key.field, "") in entry.meta
-
-
-def _keys_of(fact: Fact, field: str) -> list[Key]:
-    return [Attribute(fact, field), Attribute(fact, large_values.large_field(field))]
-
-
-def _stated(op: bytes) -> list[tuple[Key, bool]]:
-    """Returns the keys of an op of statements, each with whether it is retracted."""
-    kind, *statements = stored_op(op)
-    return [(key_of(key), not value) for key, *value in statements] if kind == STATEMENTS_KIND else []
+def _of_whole_value(key: Key) -> Key:
+    """Returns `key`, or for a part of a large value the key that names this value (R3.8)."""
+    if isinstance(key, Attribute) and key.field.startswith(fields.LARGE_PREFIX):
+        name = key.field.removeprefix(fields.LARGE_PREFIX).partition(".")[0]
+        return Attribute(key.fact, fields.LARGE_PREFIX + name)
+    return key
 
 
 def _asserted_dids(op: bytes) -> list[Did]:
-    if (wire := stored_op(op))[0] == SHEET_KIND:
-        sheet = read_sheet(wire)
+    if is_sheet(op):
+        sheet = read_sheet(stored_op(op))
         return [Did(sheet.scope, name) for name in sheet.names]
-    return [key for key, is_retract in _stated(op) if isinstance(key, Did) and not is_retract]
+    return [key for key, value in stated_in(op) if isinstance(key, Did) and value is not None]
+
+
+def _grant_in(item: Packed) -> Optional[Grant]:
+    if isinstance(item, bytes) and not is_sheet(item) and (wire := stored_op(item))[0] == GRANT_KIND:
+        return Grant(*wire[1:])
+    return None

@@ -1,20 +1,19 @@
 """Reads DIDs, their content, parents and replicas from the catalogue, as streams.
 
-A stream first collects its keys in a `FactSet`, which needs little memory and has each once. It
-then reads their entries part by part. No transaction is open while the caller has an item.
+A stream reads part by part. No transaction is open while the caller has an item.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
-from typing import Any, NamedTuple, Optional
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import partial
+from typing import Any, NamedTuple, Optional, Protocol, TypeVar
 
 from sqlalchemy import select, text, tuple_
 
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry, RseEntry
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Replica, Rse, did_of
-from nsync.library.database import LibraryDatabase
 from nsync.records import addresses
 from nsync.records.pfn import address
 from nsync.store import schema
@@ -22,9 +21,19 @@ from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import long_keys
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.name_patterns import matches_later, parameters
+from nsync.store.transaction import Transaction
 
 PAGE_DIDS = 1000
 """How many DIDs are listed at once."""
+
+
+T = TypeVar("T")
+
+
+class Read(Protocol):
+    """Calls a function within a transaction that reads (`LibraryDatabase.read`)."""
+
+    def __call__(self, function: Callable[[Transaction], T], /) -> T: ...
 
 
 class FileReplica(NamedTuple):
@@ -40,22 +49,23 @@ class FileReplica(NamedTuple):
     """The state of the replica, such as "AVAILABLE"."""
 
 
-def entries(database: LibraryDatabase, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, Optional[DidEntry]]]:
+def entries(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, Optional[DidEntry]]]:
     """Yields each DID with its entry, or with None if it is not shown."""
-    for part in parts:
-        with database.reading() as tx:
-            found: Any = tx.catalogue.entries(part)
+    for part in filter(None, parts):
+        found = read(partial(_entries_of, part))
         yield from ((did, found.get(did)) for did in part)
 
 
-def shown(database: LibraryDatabase, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, DidEntry]]:
+def _entries_of(dids: Collection[Did], tx: Transaction) -> Any:
+    return tx.catalogue.entries(dids)
+
+
+def shown(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, DidEntry]]:
     """Yields each DID that is shown, with its entry."""
-    return ((did, entry) for did, entry in entries(database, parts) if entry is not None)
+    return ((did, entry) for did, entry in entries(read, parts) if entry is not None)
 
 
-def names(
-    database: LibraryDatabase, scope: Optional[str], name: str, types: str, state: Optional[str] = None
-) -> Iterator[list[Did]]:
+def names(read: Read, scope: Optional[str], name: str, types: str, state: Optional[str] = None) -> Iterator[list[Did]]:
     """Yields the shown DIDs that match, in parts. The last part has the names that are too long for
     the index, of any type and state."""
     column, after = (schema.did if state is None else schema.record).c, ("", "")
@@ -70,14 +80,16 @@ def names(
         query = query.where(column.scope == scope)
     if name != "*":
         query = query.where(matches_later(column.name)).params(parameters(name))
-    while True:
-        with database.reading() as tx:
-            rows = tx.connection.execute(query.where(tuple_(column.scope, column.name) > after)).all()
-            long_names = tx.catalogue.tables.long_dids(scope) if len(rows) < PAGE_DIDS and name == "*" else []
-        yield [*(Did(*row) for row in rows), *long_names]
-        if len(rows) < PAGE_DIDS:
-            return
-        after = (rows[-1].scope, rows[-1].name)
+
+    def next_page(tx: Transaction) -> list[Did]:
+        return [Did(*row) for row in tx.connection.execute(query.where(tuple_(column.scope, column.name) > after))]
+
+    while len(page := read(next_page)) == PAGE_DIDS:
+        yield page
+        after = (page[-1].scope, page[-1].name)
+    yield page
+    if name == "*":
+        yield read(lambda tx: tx.catalogue.tables.long_dids(scope))
 
 
 # ---- within one transaction
@@ -95,8 +107,8 @@ def children(catalogue: Catalogue, holders: Collection[Did]) -> Iterator[tuple[A
         yield from ((link, found[link.child]) for link in links if link in found)
 
 
-def below(catalogue: Catalogue, root: Did, into_archives: bool = False) -> Iterator[tuple[Any, DidEntry]]:
-    """Yields the same for `root` and for all that is in it, each link once."""
+def below(catalogue: Catalogue, root: Did) -> Iterator[tuple[Any, DidEntry]]:
+    """Yields the same for `root` and for all that is in it, also in archives, each link once."""
     level, seen = {root}, {root}
     while level:
         holders, level, files_found = level, set(), []
@@ -104,7 +116,7 @@ def below(catalogue: Catalogue, root: Did, into_archives: bool = False) -> Itera
             yield link, entry
             if entry.identity.type != fields.FILE:
                 level.add(link.child)
-            elif into_archives:
+            else:
                 files_found.append(link.child)
                 if len(files_found) == PAGE_DIDS:
                     level.update(catalogue.statements.last_links_to(files_found))  # the archives among them
@@ -112,13 +124,6 @@ def below(catalogue: Catalogue, root: Did, into_archives: bool = False) -> Itera
         level.update(catalogue.statements.last_links_to(files_found))
         level -= seen
         seen |= level
-
-
-def files(catalogue: Catalogue, did: Did, entry: DidEntry) -> FactSet:
-    """Returns the files in a collection at any depth, or a file itself."""
-    if entry.identity.type == fields.FILE:
-        return FactSet([did])
-    return FactSet(link.child for link, child in below(catalogue, did) if child.identity.type == fields.FILE)
 
 
 def parents(catalogue: Catalogue, dids: Collection[Did]) -> set[Did]:

@@ -1,7 +1,8 @@
 """Makes the statements that `Namespace.publish` takes, in Rucio's nouns.
 
-Each function returns a statement, a list of them, or a `Deferred` whose statements depend on what
-the namespace holds when it is published. A wrong argument raises ValueError or TypeError.
+Each function returns a statement, or a `Deferred` whose statements depend on what the namespace
+holds at their place in the changeset, or a list of these. A wrong argument raises ValueError or
+TypeError.
 """
 
 from __future__ import annotations
@@ -11,14 +12,14 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from functools import partial
 from typing import Any, Optional, Union
 
 from nsync.core.catalogue.entries import FLAGS, DidEntry
+from nsync.core.catalogue.readings import SlotReader, close_key, open_data_key
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace import canonical_json, fields, large_values, storage
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Replica, Rse, did_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Identity, Key, Replica, Rse, did_of
 from nsync.core.namespace.ops import VERBS, Assert, Grant, OpContent, Retract, Revoke, Statement
 from nsync.core.namespace.sheets import hashed_paths
 from nsync.errors import RejectedSegment
@@ -39,14 +40,34 @@ class NothingToState(Exception):
     """Says why a `Deferred` has no statements, although the caller expects some."""
 
 
-@dataclass(frozen=True)
 class Deferred:
-    """Stands for statements that depend on what the namespace holds before the changeset."""
+    """Stands for statements that `publish` works out, from what the namespace holds after the
+    statements before them. Get it from functions such as `remove`."""
 
-    make: Callable[[Transaction, Instance], Iterable[OpContent]]
+
+@dataclass(frozen=True)
+class Recipe(Deferred):
+    """Says how the statements of a `Deferred` are worked out."""
+
+    make: Callable[..., Iterable[OpContent]]
+    arguments: tuple[Any, ...]
+    reads: Optional[tuple[Key, ...]] = ()
+    """The keys on which the result depends, or None for any. A DID stands for all that names it."""
+
+    def statements(self, tx: Transaction, me: Instance) -> Iterable[OpContent]:
+        """Returns the statements. Raises NothingToState and ValueError."""
+        return self.make(tx, me, *self.arguments)
+
+    def __repr__(self) -> str:
+        return f"Deferred({self.make.__name__.lstrip('_')}{self.arguments!r})"
 
 
-Said = Union[OpContent, Deferred, Iterable["Said"]]
+class Revocation(Recipe):
+    """Revokes the grants to an instance in a scope, which are its `arguments`."""
+
+
+Said = Union[Statement, Grant, Revoke, Deferred, Iterable["Said"]]
+"""All that `Namespace.publish` takes: a statement, or a list or stream of them, at any depth."""
 
 
 # ---- DIDs and their content
@@ -99,10 +120,11 @@ def remove(did: Name, *, recursive: Optional[bool] = None) -> Deferred:
     """Returns the statements that take a DID out of the namespace, with its metadata, attachments
     and own replicas. With `recursive`, the own DIDs in it go too, unless they are PUBLIC themselves
     or in another collection. For SUSPENDED data, `recursive` must be given."""
-    return Deferred(partial(_removal, arguments.did(did), recursive))
+    root = arguments.did(did)
+    return Recipe(_removal, (root, recursive), reads=None if recursive else (root,))
 
 
-def _removal(did: Did, recursive: Optional[bool], tx: Transaction, me: Instance) -> Iterator[Statement]:
+def _removal(tx: Transaction, me: Instance, did: Did, recursive: Optional[bool]) -> Iterator[Statement]:
     """Retracts all about the DIDs, so that new ones of the same names inherit nothing."""
     catalogue = tx.catalogue
     entry = catalogue.entries([did]).get(did)
@@ -169,7 +191,8 @@ def opendata(
     about, found = arguments.did(did), list[Said]()
     if state is not None:
         state = arguments.choice(state, "state", (fields.PUBLIC, fields.SUSPENDED))
-        found += [Deferred(partial(_close_if_open, about)), Assert(Attribute(about, fields.OPENDATA), state)]
+        found.append(Recipe(_close_if_open, (about,), reads=(close_key(about), open_data_key(about))))
+        found.append(Assert(open_data_key(about), state))
     if doi is not None:
         found += _setting(about, fields.DOI, doi, "doi")
     if record_id is not None:
@@ -181,10 +204,15 @@ def opendata(
     return found
 
 
-def _close_if_open(did: Did, tx: Transaction, _: Instance) -> Iterator[Statement]:
+def _close_if_open(tx: Transaction, me: Instance, did: Did) -> Iterator[Statement]:
     """Only a close accepts the content (R6.2). A second one would accept late attachments too."""
-    entry = tx.catalogue.entries([did]).get(did)
-    if not isinstance(entry, DidEntry) or entry.closed is False:
+    reader, slots = SlotReader(tx.catalogue.rulings), tx.catalogue.slots([close_key(did), open_data_key(did)])
+    closing = reader.maximal(slots.get(close_key(did), ()))
+    if any(slot.value for slot in closing):
+        return
+    # Open data stay closed after a reopening (R6.5). Whoever reopened them wants to add something.
+    has_reopened = any(reader.name(slot.dot.author) == me.name for slot in closing)
+    if has_reopened or not reader.maximal(slots.get(open_data_key(did), ())):
         yield close(did)
 
 
@@ -255,19 +283,23 @@ def rse(name: str, *urls: str, rse_type: str = "DISK", availability_read: bool =
         attributes.append(storage.DOWN)
     if arguments.choice(rse_type, "rse_type", ("DISK", "TAPE")) == "TAPE":
         attributes.append(storage.TAPE)
+    return Recipe(_rse, (name, storage.stated_fields(storage.in_order(protocols), tuple(attributes))))
 
-    def define(_: Transaction, me: Instance) -> Iterator[Statement]:
-        yield Assert(key := Rse(me.name, name), True)
-        for field, value in storage.stated_fields(storage.in_order(protocols), tuple(attributes)).items():
-            yield Assert(Attribute(key, field), value)
 
-    return Deferred(define)
+def _rse(_: Transaction, me: Instance, name: str, values: Mapping[str, Any]) -> Iterator[Statement]:
+    yield Assert(key := Rse(me.name, name), True)
+    for field, value in values.items():
+        yield Assert(Attribute(key, field), value)
 
 
 def remove_rse(name: str) -> Deferred:
     """Returns the statement that an RSE of this instance is no longer shared. Its replicas are
     hidden until it is stated again."""
-    return Deferred(lambda _, me: [Retract(Rse(me.name, name))])
+    return Recipe(_rse_removal, (arguments.text(name, "name"),))
+
+
+def _rse_removal(_: Transaction, me: Instance, name: str) -> Iterator[Statement]:
+    yield Retract(Rse(me.name, name))
 
 
 def replica(did: Name, rse: Union[str, Rse], path: Optional[str] = None) -> Assert:
@@ -284,15 +316,20 @@ def replica(did: Name, rse: Union[str, Rse], path: Optional[str] = None) -> Asse
 def replica_state(did: Name, rse: Union[str, Rse], state: str) -> Deferred:
     """Returns the statement that a replica is "AVAILABLE", "BAD" or "TEMPORARY_UNAVAILABLE"."""
     key, state = _replica(did, rse), arguments.choice(state, "state", fields.STATES)
-    return Deferred(lambda _, me: [Assert(Attribute(at_own_rse(key, me.name), fields.STATE), state)])
+    return Recipe(_replica_state, (key, state))
+
+
+def _replica_state(_: Transaction, me: Instance, key: Replica, state: str) -> Iterator[Statement]:
+    yield Assert(Attribute(at_own_rse(key, me.name), fields.STATE), state)
 
 
 def remove_replica(did: Name, rse: Union[str, Rse]) -> Deferred:
     """Returns the statements that a file is no longer at an RSE of this instance."""
-    return Deferred(partial(_replica_removal, _replica(did, rse)))
+    key = _replica(did, rse)
+    return Recipe(_replica_removal, (key,), reads=(key.did,))
 
 
-def _replica_removal(key: Replica, tx: Transaction, me: Instance) -> Iterator[Statement]:
+def _replica_removal(tx: Transaction, me: Instance, key: Replica) -> Iterator[Statement]:
     yield Retract(key := at_own_rse(key, me.name))
     state = Attribute(key, fields.STATE)
     if any(not slot.retract for slot in tx.catalogue.slots([state]).get(state, ())):
@@ -331,12 +368,13 @@ def grant(instance: str, scope: str, *what: str, prefix: str = "", until: Option
 def revoke(instance: str, scope: str) -> Deferred:
     """Returns the revocation of all grants to `instance` in `scope`. What it has stated and is not
     applied here yet becomes void."""
-    return Deferred(partial(_revocations, instance, arguments.scope_name(scope)))
+    return Revocation(_revocations, (instance, arguments.scope_name(scope)))
 
 
-def _revocations(instance: str, scope: str, tx: Transaction, me: Instance) -> list[Revoke]:
-    in_force = [given for given in tx.grants_of(me.organisation) if not given.revocations]
-    found = [given.revoke for given in in_force if (given.grant.to, given.grant.scope) == (instance, scope)]
-    if not found:
+def _revocations(tx: Transaction, me: Instance, instance: str, scope: str) -> list[Revoke]:
+    grants = [
+        given for given in tx.grants_of(me.organisation) if (given.grant.to, given.grant.scope) == (instance, scope)
+    ]
+    if not grants:
         raise NothingToState(f"revocation: {me.organisation} has no grant to {instance} in scope {scope}")
-    return found
+    return [given.revoke for given in grants if not given.revocations]

@@ -19,13 +19,18 @@ from typing import Any, NamedTuple, Optional
 import zstandard
 from sqlalchemy import Connection, delete, func, select
 
+from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
+from nsync.core.catalogue.inventory import InventorySum, compared_values, is_compared
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Fact, fact_of, key_bytes, key_of
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.fields import Identity
+from nsync.core.namespace.keys import Did, Fact, fact_of, key_bytes, key_of
 from nsync.core.namespace.sheets import Sheet
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.catalogue.changes import Changes
 from nsync.store.sql import direct
+from nsync.store.sql.queries import chunks
 
 FEED_BYTES_MAX = 64 << 20
 """How much of the feed is kept: about 300 000 small changesets."""
@@ -36,6 +41,10 @@ ROW_BYTES = 100
 PRUNE_EVERY_BYTES = 1 << 16
 """After how many new bytes, on average, the oldest records are deleted."""
 TOKEN_BYTES = 8
+BEFORE_FACTS_MAX = 20_000
+"""Up to how many DIDs, links and new files a record says how they were before."""
+PIECE_OPS = 64
+"""How many ops of runs a reader takes at once. Each is about up to 64 files."""
 
 _FEED = schema.feed.c
 _APPEND = (
@@ -62,6 +71,25 @@ class FeedCursor(NamedTuple):
         return f"{self.ends_at}-{self.token.hex()}"
 
 
+class DidShare(NamedTuple):
+    """Holds what an inventory takes from a shown DID (R7.9)."""
+
+    identity: Identity
+    metadata: bytes
+    """The digest of its values."""
+    is_compared: bool
+    """Whether it has an inventory itself."""
+
+    @classmethod
+    def of(cls, did: Did, entry: Optional[Entry]) -> Optional[DidShare]:
+        """Returns the share of a DID; None if it is not shown."""
+        if not isinstance(entry, DidEntry):
+            return None
+        total = InventorySum()
+        total.add(None, did, entry.identity, compared_values(entry))
+        return cls(entry.identity, total.inventory().metadata, is_compared(entry))
+
+
 class FeedRecord(NamedTuple):
     """Describes one change of the catalogue."""
 
@@ -73,12 +101,32 @@ class FeedRecord(NamedTuple):
     """Compressed lists of keys."""
     sheet_positions: Sequence[tuple[int, int]] = ()
     run_positions: Sequence[tuple[int, int]] = ()
+    before: Optional[Sequence[Any]] = None
+    """The listed DIDs that were shown before, each with its `DidShare`. If this is given, then a
+    link is listed once for each time that it was shown or hidden, all files of the sheets are new,
+    and the runs are about replicas. Only a program's database has it."""
 
-    def facts(self, catalogue: Catalogue) -> Iterator[Any]:
-        """Yields the changed facts that are in no sheet."""
+    def shares_before(self) -> dict[Did, DidShare]:
+        """Returns `before` by DID."""
+        return {
+            Did(scope, name): DidShare(Identity(*identity), metadata, has_inventory)
+            for scope, name, (identity, metadata, has_inventory) in self.before or ()
+        }
+
+    def listed_facts(self) -> Iterator[Any]:
+        """Yields the changed facts that are in no sheet and in no run."""
         for part in self.listed:
             for key in codec.load(zstandard.decompress(part)):
                 yield key_of(codec.load(key))
+
+    def ops_in_pieces(self) -> Iterator[FeedRecord]:
+        """Yields small records that together have the sheets and runs of this one."""
+        yield from (FeedRecord(self.name, sheet_positions=[position]) for position in self.sheet_positions)
+        yield from (FeedRecord(self.name, run_positions=some) for some in chunks(self.run_positions, PIECE_OPS))
+
+    def facts(self, catalogue: Catalogue) -> Iterator[Any]:
+        """Yields the changed facts that are in no sheet."""
+        yield from self.listed_facts()
         for _, op in catalogue.statements.ops(map(LogPosition._make, self.run_positions)):
             yield from (fact_of(key_of(key)) for key in op.values)
 
@@ -104,7 +152,7 @@ def add_changes(catalogue: Catalogue, name: str, instance: Optional[str] = None)
     append(catalogue.connection, [row_of_changes(catalogue, name, instance)])
 
 
-def row_of_changes(catalogue: Catalogue, name: str, instance: Optional[str]) -> FeedRow:
+def row_of_changes(catalogue: Catalogue, name: str, instance: Optional[str], with_before: bool = False) -> FeedRow:
     """Returns that record for `append`."""
     changes = catalogue.changes
     record = FeedRecord(
@@ -113,9 +161,26 @@ def row_of_changes(catalogue: Catalogue, name: str, instance: Optional[str]) -> 
         listed=_compressed(changes.keys_in_parts()),
         sheet_positions=[(sheet.branch, sheet.first) for sheet in changes.sheets],
         run_positions=[position for run in changes.runs for position in run.positions],
+        before=_before(changes) if with_before else None,
     )
     heads = sorted(branch.head for branch in catalogue.branches.by_id.values() if branch.head is not None)
     return _row(record, codec.pack((catalogue.charter.hash, heads)))
+
+
+def _before(changes: Changes) -> Optional[list[Any]]:
+    """Returns `FeedRecord.before`, if all holds that it promises."""
+    count = sum(map(changes.count, (fields.DID, fields.ATTACHMENT, fields.CONSTITUENT)))
+    if not changes.is_exact or count + sum(sheet.size for sheet in changes.sheets) > BEFORE_FACTS_MAX:
+        return None
+    if any(len(sheet.indexes) < sheet.size for sheet in changes.sheets):
+        return None
+    if any(run.topic.rse is None for run in changes.runs):
+        return None
+    shares: dict[Did, Optional[DidShare]] = {}
+    for kind, key, whole, was in changes.as_stored():
+        if kind == fields.DID and isinstance(did := key_of(codec.load(whole or key)), Did) and did not in shares:
+            shares[did] = None if was is None else DidShare.of(did, entry_from_wire(did, codec.load(was)))
+    return [(did.scope, did.name, share) for did, share in shares.items() if share is not None]
 
 
 def add_facts(connection: Connection, name: str, facts: Collection[Fact]) -> None:
@@ -134,10 +199,15 @@ def _compressed(parts: Iterable[list[bytes]]) -> list[bytes]:
 
 
 def _row(record: FeedRecord, state: bytes) -> FeedRow:
-    body = codec.pack(record)
+    body = _body(record)
     if len(body) > RECORD_BYTES_MAX:
-        body = codec.pack(FeedRecord(record.name, record.instance, read_all=True))
+        body = _body(FeedRecord(record.name, record.instance, read_all=True))
     return FeedRow(ROW_BYTES + len(body), blake2b(state + body, digest_size=TOKEN_BYTES).digest(), body)
+
+
+def _body(record: FeedRecord) -> bytes:
+    *known_to_all, before = record  # a daemon with nsync 0.4.0 may follow the feed of a newer node
+    return codec.pack(known_to_all if before is None else record)
 
 
 def append(connection: Connection, rows: Sequence[FeedRow]) -> None:

@@ -11,8 +11,8 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, Engine
@@ -52,12 +52,14 @@ class _Verified(NamedTuple):
 
 class PeerLog:
     """Keeps the logs in one database for peers. Its methods block, so call them outside of the
-    event loop."""
+    event loop. Get it from `Namespace.log`."""
 
     def __init__(self, engine: Engine, charter: Charter, verify: Verify) -> None:
         self.engine = engine
         self.charter = charter
         self._verify = verify
+        # This surrounds each use of the database, and is told whether that writes.
+        self.guard: Callable[[bool], AbstractContextManager[None]] = lambda _: nullcontext()
         self._refused: dict[bytes, float] = {}
         """The digests of refused documents. The value is the time (s of the monotonic clock)
         until which peers should not send them."""
@@ -71,8 +73,13 @@ class PeerLog:
         return Transaction(connection, self.charter)
 
     @contextmanager
+    def _reading(self) -> Iterator[Transaction]:
+        with self.guard(False), single_statements.connect(self.engine) as connection:
+            yield self._transaction(connection)
+
+    @contextmanager
     def _writing(self) -> Iterator[Transaction]:
-        with writing(self.engine) as connection:
+        with self.guard(True), writing(self.engine) as connection:
             require_charter(connection, self.charter)
             yield self._transaction(connection)
 
@@ -82,13 +89,13 @@ class PeerLog:
         """Returns all documents that are known here, by their digests. The text is "" for one that
         was refused a short time ago."""
         refused = {digest: "" for digest, until_s in self._refused.items() if time.monotonic() < until_s}
-        with self.engine.connect() as connection:
+        with self.guard(False), self.engine.connect() as connection:
             return {**refused, **documents.texts(connection)}
 
     def documents_digest(self) -> bytes:
         """Returns the digest of all documents that are known here."""
-        with single_statements.connect(self.engine) as connection:
-            return documents.digest(connection)
+        with self._reading() as tx:
+            return documents.digest(tx.connection)
 
     def learn(self, texts: Sequence[str]) -> bool:
         """Stores documents that a peer sent, and tells whether one of them is new. Logs a warning
@@ -99,7 +106,7 @@ class PeerLog:
                 found.append(decode(text))
             except ConfigError as error:
                 refused.append(str(error))
-        with writing(self.engine) as connection:  # this needs no charter
+        with self.guard(True), writing(self.engine) as connection:  # this needs no charter
             is_new, reasons = documents.learn(
                 connection, found, lambda: self._transaction(connection).unknown_authors()
             )
@@ -112,7 +119,7 @@ class PeerLog:
     def ask_to_join(self, request: bytes, now_ms: int) -> None:
         """Keeps the request of an organisation that has an invitation. Raises NotAuthorised, or
         ConfigError."""
-        with writing(self.engine) as connection:
+        with self.guard(True), writing(self.engine) as connection:
             organisation = join_requests.ask(connection, request, now_ms)
         LOG.warning(
             "%s wants to join the federation; review its request with 'nsync approve %s'", organisation, organisation
@@ -122,26 +129,26 @@ class PeerLog:
 
     def heads(self) -> list[Head]:
         """Returns the end of each stored branch of each log."""
-        with single_statements.connect(self.engine) as connection:
-            return self._transaction(connection).stored_heads()
+        with self._reading() as tx:
+            return tx.stored_heads()
 
     def unknown(self, theirs: Collection[Head]) -> list[Head]:
         """Returns those of a peer's heads that are not stored here."""
-        with single_statements.connect(self.engine) as connection:
-            return self._transaction(connection).unknown(theirs)
+        with self._reading() as tx:
+            return tx.unknown(theirs)
 
     def locator(self, author: bytes) -> list[Place]:
         """Returns positions of `author`'s log here, from which a peer can continue."""
-        with single_statements.connect(self.engine) as connection:
-            return self._transaction(connection).locator(author)
+        with self._reading() as tx:
+            return tx.locator(author)
 
     def segments_after(self, have: Mapping[bytes, Sequence[Place]], bytes_max: int) -> list[StoredSegment]:
         """Returns the next stored segments of the authors in `have` after the positions given.
         Leaves out damaged segments, which a peer would refuse."""
         while True:
             try:
-                with single_statements.connect(self.engine) as connection:
-                    return self._transaction(connection).segments_after(have, bytes_max, self._verify)
+                with self._reading() as tx:
+                    return tx.segments_after(have, bytes_max, self._verify)
             except DamagedSegment as error:
                 self.record_damage(error)  # now the log ends before it
 

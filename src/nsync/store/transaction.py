@@ -79,6 +79,8 @@ class Transaction:
         self.applying: Optional[bytes] = None
         """The author of the changeset that is being applied, for the caller to use after an
         error."""
+        self.notes_before = False
+        """Whether the feed gets `FeedRecord.before`."""
 
     @property
     def charter(self) -> Charter:
@@ -199,7 +201,8 @@ class Transaction:
         failpoint("log-catalogue-shown")
         first, last = _span(changeset)
         applied = Applied(AuthorId(changeset.branch.author), first, last, len(self.catalogue.changes), void)
-        row = feed.row_of_changes(self.catalogue, self.name_of(applied), self.charter.name_of(applied.author))
+        name, instance = self.name_of(applied), self.charter.name_of(applied.author)
+        row = feed.row_of_changes(self.catalogue, name, instance, self.notes_before)
         if self._feed_rows is None:
             feed.append(self.connection, [row])
         else:

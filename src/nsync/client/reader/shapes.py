@@ -11,6 +11,7 @@ import re
 from typing import Any
 
 Json = dict[str, Any]
+"""An object of the REST API."""
 
 _NULL = type(None)
 _TEXT, _COUNT = (str, _NULL), (int, _NULL)

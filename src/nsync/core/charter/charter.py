@@ -167,6 +167,10 @@ class Charter:
         )
         object.__setattr__(self, "_home", lru_cache(HOMES_MAX)(partial(_home, self.organisations)))
 
+    def __reduce__(self) -> tuple[type[Charter], tuple[object, ...]]:
+        """Gives `pickle` the fields, without the caches."""
+        return Charter, (self.name, self.version, self.federation, self.organisations, self.hash)
+
     @cached_property
     def instances(self) -> tuple[Instance, ...]:
         """Returns the instances of all organisations."""

@@ -62,9 +62,13 @@ class KeyHolder(Protocol):
     """Signs with a key: an `nsync.signing.SigningKey`, or another object that holds a key."""
 
     @property
-    def public(self) -> bytes: ...
+    def public(self) -> bytes:
+        """Returns the public key."""
+        ...
 
-    def sign(self, purpose: str, message: bytes) -> bytes: ...
+    def sign(self, purpose: str, message: bytes) -> bytes:
+        """Returns the signature of `message` for `purpose`."""
+        ...
 
 
 @dataclass(frozen=True, eq=False)

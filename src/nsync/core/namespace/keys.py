@@ -56,7 +56,7 @@ class _Key(Wire):
     __slots__ = ()
     tag: int = _part(0)
     """The kind of the key, such as `fields.DID`."""
-    names: Wire = _part(slice(1, None))
+    names: tuple[Any, ...] = _part(slice(1, None))
     """All that follows the tag, as a plain tuple. For a DID, this is its scope and its name."""
 
     def __repr__(self) -> str:
@@ -99,7 +99,7 @@ class Attachment(_Key):
     """States that `child` is in `parent`."""
 
     __slots__ = ()
-    parent_names: Wire = _part(slice(1, 3))
+    parent_names: tuple[Any, ...] = _part(slice(1, 3))
     """The same as `parent.names`, but faster."""
 
     def __new__(cls, parent: Did, child: Did) -> Attachment:
@@ -122,7 +122,7 @@ class Constituent(_Key):
     `child`."""
 
     __slots__ = ()
-    parent_names: Wire = _part(slice(1, 3))
+    parent_names: tuple[Any, ...] = _part(slice(1, 3))
     """The same as `archive.names`, but faster."""
 
     def __new__(cls, archive: Did, child: Did) -> Constituent:
@@ -178,6 +178,7 @@ class Replica(_Key):
 
 
 Fact = Union[Scope, Did, Attachment, Constituent, Rse, Replica]
+"""Something that exists in the namespace, or does not."""
 
 
 class Attribute(_Key):
@@ -199,6 +200,7 @@ class Attribute(_Key):
 
 
 Key = Union[Fact, Attribute]
+"""What a statement is about: a fact, or one of its fields."""
 
 _KINDS: dict[int, type] = {
     fields.SCOPE: Scope,

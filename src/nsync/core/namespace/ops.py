@@ -88,6 +88,7 @@ class Revoke(NamedTuple):
 
 
 Statement = Union[Assert, Retract]
+"""A statement about one key."""
 OpContent = Union[Assert, Retract, Grant, Revoke]
 """Everything that an op can hold."""
 

@@ -95,6 +95,8 @@ class Changes:
         are in no list."""
         self.runs: list[ChangedRun] = []
         """What runs have changed of packed files. These facts are in no list either."""
+        self.is_exact = True
+        """Whether each fact is listed once for each change of its entry, and never otherwise."""
 
     def __len__(self) -> int:
         """Returns the number of facts in all lists, and of files in sheets and runs."""
@@ -107,6 +109,7 @@ class Changes:
 
     def add(self, facts: Iterable[Fact], list_: Optional[int] = None) -> None:
         """Adds `facts` to the lists of their kinds, or all of them to `list_`."""
+        self.is_exact = False
         self._append([(fact.tag if list_ is None else list_, *long_keys.key_columns(fact), None) for fact in facts])
 
     def put(self, facts: Sequence[ChangedFact]) -> None:
@@ -183,7 +186,7 @@ class Changes:
 
     def clear(self) -> None:
         """Empties all lists."""
-        self.sheets, self.runs = [], []
+        self.sheets, self.runs, self.is_exact = [], [], True
         self._counts, self._last, self._full, self._known = {}, {}, {}, {}
         if "_file" in vars(self):
             self._file.truncate(0)

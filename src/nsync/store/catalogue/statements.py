@@ -15,7 +15,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import select
+from sqlalchemy import select, tuple_
 
 from nsync.core.catalogue.opendata import UniqueName, claimed_name
 from nsync.core.catalogue.state import DidStatements, other_end
@@ -43,6 +43,15 @@ class LocatedStatement(NamedTuple):
 
     position: LogPosition
     slot: Slot
+
+
+class LinkRow(NamedTuple):
+    """Names ops that link something to a DID, as the index lists and sorts them."""
+
+    more: int
+    """How many ops follow the first one, in a sheet."""
+    branch: int
+    seq: int
 
 
 class Statements:
@@ -243,6 +252,20 @@ class Statements:
         rows = (row for row in self._listed("a.branch, a.seq, a.key", match, index_keys) if row not in besides)
         return (fact for fact in self._links_in(rows) if other_end(fact) in wanted)
 
+    def link_rows(self, holder: Did, after: LinkRow, most: int) -> list[LinkRow]:
+        """Returns the next rows that list ops with links to `holder`. See `links_at`."""
+        columns = (_ABOUT.key, _ABOUT.branch, _ABOUT.seq)
+        query = select(*columns).where(
+            _ABOUT.node == self.hashes.node(holder, OTHER_END), tuple_(*columns) > tuple(after)
+        )
+        with using_indexes(self._connection):
+            return [LinkRow(*row) for row in self._connection.execute(query.order_by(*columns).limit(most))]
+
+    def links_at(self, positions: Iterable[LogPosition]) -> Iterator[Any]:
+        """Yields the attachments, constituents and replicas in the ops at `positions`."""
+        for _, op in self.ops(positions):
+            yield from (key_of(key) for key in op.values if key[0] in _EDGES)
+
     def last_links_to(self, dids: Collection[Did]) -> dict[Did, list[LogPosition]]:
         """Returns for each of `dids` with links the last op of each branch that states one."""
         nodes = {did: self.hashes.node(did, OTHER_END) for did in dids}
@@ -267,8 +290,7 @@ class Statements:
         Under an other end, a row stands for all ops of a sheet: `key` says how many follow."""
         positions = (LogPosition(branch, seq + more) for branch, seq, count in rows for more in range(count + 1))
         while some := list(islice(positions, OPS_KEPT)):
-            for _, op in self.ops(some):
-                yield from (key_of(key) for key in op.values if key[0] in _EDGES)
+            yield from self.links_at(some)
 
     def claimants(self, names: Iterable[UniqueName]) -> set[Did]:
         """Returns every DID that claims one of `names` by an effective statement."""

@@ -66,6 +66,14 @@ class FactSet:
                 " Set TMPDIR to a directory with 1 GB of free space for each million"
             ) from error
 
+    def add_new(self, facts: Iterable[T]) -> list[T]:
+        """Adds `facts`, and returns those that were not in this set, in their order."""
+        given = list(dict.fromkeys(facts))
+        known = self.among(given)
+        new = [fact for fact in given if fact not in known]
+        self.update(new)
+        return new
+
     def among(self, facts: Collection[T]) -> set[T]:
         """Returns those of `facts` that are in this set."""
         if self._database is None:

@@ -1,0 +1,105 @@
+"""Holds the checks at the boundary of the library: whose database it is, and which errors get
+out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection, Engine, QueuePool, text
+from sqlalchemy.exc import SQLAlchemyError
+
+from nsync.errors import ConfigError, TransportError
+from nsync.store.sql import engines
+
+BESIDE_RUCIO = (
+    "this is the database of a Rucio, where only nsync's node writes the namespace. Make the change with Rucio's own"
+    " functions, such as rucio.core.did.set_metadata, or with its client, and the node publishes it. To read, use"
+    " Namespace.of_rucio()"
+)
+
+_TRIGGERS = "nsync_capture_"
+"""Begins the names of the bridge's triggers (`rucio_bridge.capture.triggers`)."""
+_IN_SQLITE = text("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name GLOB :triggers || '*' LIMIT 1")
+_IN_SCHEMA = text(
+    "SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass(quote_ident(current_schema()) || '.dids')"
+    " AND starts_with(tgname, :triggers) LIMIT 1"
+)
+_IN_ANY_SCHEMA = text(
+    "SELECT 1 FROM pg_trigger WHERE starts_with(tgname, :triggers) AND current_schema() = 'public' LIMIT 1"
+)
+
+
+def refuse_bridge(connection: Connection, in_any_schema: bool = False) -> None:
+    """Raises ConfigError if the bridge to Rucio is installed here. Only the node writes Rucio's
+    rows, so they would lack what a program publishes.
+
+    `in_any_schema` is for a URL that leads to no tables yet. That of rucio.cfg does not name
+    Rucio's schema, whereas a program that has a schema of its own names it.
+    """
+    queries = [_IN_SQLITE] if connection.dialect.name == "sqlite" else [_IN_SCHEMA]
+    if in_any_schema and connection.dialect.name == "postgresql":
+        queries.append(_IN_ANY_SCHEMA)
+    if any(connection.execute(query, {"triggers": _TRIGGERS}).first() for query in queries):
+        raise ConfigError(BESIDE_RUCIO)
+
+
+# ---- forks
+
+
+class ForkProblems(NamedTuple):
+    """Says why this process cannot read or write a database that its parent has opened."""
+
+    reading: Optional[str] = None
+    writing: Optional[str] = None
+
+
+def after_fork(engine: Engine, is_snapshot: bool) -> ForkProblems:
+    """Returns what a child process must not do, before its first use of the engine."""
+    if is_snapshot:
+        problem = "a snapshot cannot be read after a fork; call Namespace.of_rucio() in the new process"
+        return ForkProblems(problem, problem)
+    if engine.dialect.name == "postgresql":  # the child opens connections of its own
+        return ForkProblems()
+    if not engines.is_in_memory(engine.url):
+        problem = (
+            "SQLite cannot use a file after a fork, if the parent process has opened it. Use threads, or PostgreSQL,"
+            " or open the namespace only after the fork"
+        )
+        return ForkProblems(problem, problem)
+    problem = "after a fork, a namespace in memory is a copy; use threads, or PostgreSQL"
+    was_in_use = isinstance(engine.pool, QueuePool) and engine.pool.checkedout() > 0  # by a thread that is gone
+    return ForkProblems(problem if was_in_use else None, problem)
+
+
+# ---- errors
+
+_FOR_THE_OPERATOR = ("3D", "3F", "42", "XX")
+"""The classes of PostgreSQL's errors that no retry mends: a missing database, schema, table or
+right, and damage."""
+_FOR_THE_OPERATOR_IN_SQLITE = ("no such ", "malformed", "not a database", "readonly")
+
+
+@contextmanager
+def public_errors(engine: Engine, is_snapshot: bool = False) -> Iterator[None]:
+    """Raises the errors of the database as TransportError, ConfigError or ValueError."""
+    driver = engine.dialect.loaded_dbapi
+    try:
+        yield
+    except (SQLAlchemyError, driver.Error) as error:
+        cause = getattr(error, "orig", None) or error
+        reason = " ".join(str(cause).split())
+        if isinstance(cause, driver.DataError):
+            raise ValueError(f"the database cannot hold this value: {reason}") from error
+        failure = f"the database {engine.url} has failed: {reason}"
+        if _needs_the_operator(cause):
+            raise ConfigError(failure) from error
+        advice = "take a new snapshot with Namespace.of_rucio()" if is_snapshot else "it is safe to repeat the call"
+        raise TransportError(f"{failure}; {advice}") from error
+
+
+def _needs_the_operator(cause: BaseException) -> bool:
+    if (code := getattr(cause, "sqlstate", None)) is not None:
+        return bool(code.startswith(_FOR_THE_OPERATOR))
+    return type(cause).__module__ == "sqlite3" and any(words in str(cause) for words in _FOR_THE_OPERATOR_IN_SQLITE)

@@ -1,0 +1,236 @@
+"""Keeps the inventories of a program's PUBLIC collections true (R7.9).
+
+An inventory is a sum over links. So after small changes, it is enough to subtract what the
+concerned links added before, and to add what they add now. The feed says what they were before
+(`FeedRecord.before`). Where it does not, or the change is large, the collection is summed up anew.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Any, Optional, Union
+
+from sqlalchemy import select
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.inventory import InventorySum, added, compared_values, is_compared, keeper_of
+from nsync.core.charter.charter import Instance
+from nsync.core.namespace import fields
+from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Inventory
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, did_of, key_of
+from nsync.core.namespace.ops import Assert
+from nsync.library import reading
+from nsync.library.changes import changed_dids
+from nsync.store import feed, schema
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.feed import DidShare, FeedCursor, FeedRecord
+from nsync.store.sql.fact_set import FactSet
+from nsync.store.sql.queries import chunks
+from nsync.store.transaction import Transaction
+
+DIFFERENCE_FACTS_MAX = 50_000
+"""How many DIDs and links are kept in memory for a difference."""
+
+Link = Union[Attachment, Constituent]
+_RECORD = schema.record.c
+
+
+def outdated(tx: Transaction, me: Instance, scopes: Sequence[str], cursor: Optional[FeedCursor]) -> Iterator[Assert]:
+    """Yields the new inventories in the own `scopes`. Those that this database has stated must be
+    true for the moment of `cursor`."""
+    public = select(_RECORD.scope, _RECORD.name).where(_RECORD.scope.in_(scopes), _RECORD.state == fields.PUBLIC)
+    if tx.connection.execute(public.limit(1)).first() is None:
+        return
+    difference, others = _Difference(tx.catalogue, me), FactSet()
+    while (found := feed.next_after(tx.connection, cursor)) is not None:
+        cursor, record = found
+        if record.read_all:
+            yield from _summed_up(tx.catalogue, me, {Did(*row) for row in tx.connection.execute(public)})
+            return
+        if not difference.add(record):
+            others.update(changed_dids(tx.catalogue, record, new_files_too=False))
+
+    steps = difference.steps(others)
+    if steps is None:
+        others.update(difference.dids())
+    to_sum = _with_all_above(tx.catalogue, others)
+    for did, (entry, step) in sorted((steps or {}).items()):
+        if did in to_sum or step is None or entry.inventory is None:
+            to_sum.add(did)
+        elif (inventory := added([entry.inventory, step])) != entry.inventory:
+            yield Assert(Attribute(did, fields.INVENTORY), inventory)
+    yield from _summed_up(tx.catalogue, me, to_sum)
+
+
+def _is_kept(catalogue: Catalogue, me: Instance, did: Did, entry: Any) -> bool:
+    """Tells whether `me` states the inventory of a DID."""
+    return is_compared(entry) and keeper_of(catalogue.charter, did, entry) == me.name
+
+
+# ---- anew
+
+
+def _with_all_above(catalogue: Catalogue, dids: FactSet) -> set[Did]:
+    """Returns at least the PUBLIC collections among `dids`, and those that hold one of them."""
+    found: set[Did] = set()
+    for level in dids.parts():
+        entries = catalogue.tables.entries(level)  # a packed file is no collection
+        new = [did for did in level if is_compared(entries.get(did))]
+        found.update(new)
+        while level:
+            level = list(reading.parents(catalogue, level) - found)
+            found.update(level)
+    return found
+
+
+def _summed_up(catalogue: Catalogue, me: Instance, dids: Collection[Did]) -> Iterator[Assert]:
+    for some in chunks(sorted(dids)):
+        for did, entry in catalogue.entries(some).items():
+            assert isinstance(did, Did) and isinstance(entry, DidEntry)
+            if _is_kept(catalogue, me, did, entry) and (inventory := sum_of(catalogue, did, entry)) != entry.inventory:
+                yield Assert(Attribute(did, fields.INVENTORY), inventory)
+
+
+def sum_of(catalogue: Catalogue, did: Did, entry: DidEntry) -> Inventory:
+    """Sums up all that is in a collection."""
+    total = InventorySum()
+    total.add(None, did, entry.identity, compared_values(entry))
+    for link, child in reading.below(catalogue, did):
+        total.add(link, link.child, child.identity, compared_values(child))
+    return total.inventory()
+
+
+# ---- by difference
+
+
+class _Difference:
+    """Holds how the catalogue was before some records of the feed."""
+
+    def __init__(self, catalogue: Catalogue, me: Instance) -> None:
+        self._catalogue, self._me = catalogue, me
+        self._shares: dict[Did, Optional[DidShare]] = {}
+        """The changed DIDs as they were before; None for one that was not shown."""
+        self._flipped: set[Link] = set()
+        """The links that are shown now and were not, or the other way round."""
+        self._of_new_files: set[Link] = set()
+        """The links that came in sheets. They were not shown before, whatever has followed."""
+
+    def add(self, record: FeedRecord) -> bool:
+        """Adds the next record. Returns False if it does not say enough, or there is no room."""
+        size = len(self._shares) + len(self._flipped) + len(self._of_new_files)
+        if record.before is None or size > DIFFERENCE_FACTS_MAX:
+            return False
+        before = record.shares_before()
+        for fact in record.listed_facts():
+            if isinstance(fact, Did):
+                self._shares.setdefault(fact, before.get(fact))
+            elif isinstance(fact, (Attachment, Constituent)):
+                self._flipped ^= {fact}
+        for sheet in record.sheets(self._catalogue):
+            keys = ((*holder, sheet.scope, name) for holder in sheet.holders for name in sheet.names)
+            self._of_new_files.update(link for link in map(key_of, keys) if isinstance(link, (Attachment, Constituent)))
+        return True
+
+    def dids(self) -> set[Did]:
+        """Returns the changed DIDs, and the holders of the changed links."""
+        return {*self._shares, *map(did_of, self._flipped | self._of_new_files)}
+
+    def steps(self, others: FactSet) -> Optional[dict[Did, tuple[DidEntry, Optional[Inventory]]]]:
+        """Returns each concerned collection with its entry, and what to add to its inventory, if
+        that is known. Returns None if too much has moved, or one of `others` is in it: DIDs that
+        have changed in an unknown way."""
+        if self._of_new_files:
+            shown = self._catalogue.entries(self._of_new_files)
+            self._flipped = (self._flipped - self._of_new_files) | (self._of_new_files & shown.keys())
+        now, before = _Holders(self._catalogue, self._me, ()), _Holders(self._catalogue, self._me, self._flipped)
+        links = self._concerned_links(now, before)
+        if links is None or others.among({end for link in links for end in (did_of(link), link.child)}):
+            return None
+
+        parts: dict[Did, list[Inventory]] = defaultdict(list)
+        for some in chunks(links):
+            entries: Any = self._catalogue.entries([*some, *(link.child for link in some)])
+            for link in some:
+                share = DidShare.of(link.child, entries.get(link.child))
+                if link in entries:
+                    for root in now.roots(did_of(link)):
+                        parts[root].append(_sum(link, share))
+                if (link in entries) != (link in self._flipped):
+                    for root in before.roots(did_of(link)):
+                        parts[root].append(_negated(_sum(link, self._shares.get(link.child, share))))
+        return self._with_own_values(parts)
+
+    def _concerned_links(self, now: _Holders, before: _Holders) -> Optional[set[Link]]:
+        """Returns the links that may add something else to an own inventory than before."""
+
+        def is_counted(link: Link) -> bool:
+            return bool(now.roots(did_of(link)) or before.roots(did_of(link)))
+
+        links = level = set(filter(is_counted, self._flipped))
+        while level:  # what is below a link comes and goes with it
+            below: set[Any] = set()
+            for link in self._catalogue.links_to({link.child for link in level}):
+                below.add(link)
+                if len(links) + len(below) > DIFFERENCE_FACTS_MAX:
+                    return None
+            links, level = links | below, below - links
+        for some in chunks(self._shares):
+            links.update(filter(is_counted, reading.links_to_parents(self._catalogue, some)))
+        return links
+
+    def _with_own_values(self, parts: dict[Did, list[Inventory]]) -> dict[Did, tuple[DidEntry, Optional[Inventory]]]:
+        entries: Any = self._catalogue.tables.entries({*parts, *self._shares})
+        kept = {did: entry for did, entry in entries.items() if _is_kept(self._catalogue, self._me, did, entry)}
+        keys = {did: Attribute(did, fields.INVENTORY) for did in kept}
+        own = self._catalogue.statements.last_statements(self._me, keys.values())
+        found: dict[Did, tuple[DidEntry, Optional[Inventory]]] = {}
+        for did, entry in kept.items():
+            share = DidShare.of(did, entry)
+            share_before = self._shares.get(did, share)
+            is_own = keys[did] in own and fields.inventory_in(own[keys[did]].value) == entry.inventory
+            if is_own and share_before is not None and share_before.is_compared:
+                found[did] = entry, added([*parts[did], _sum(None, share), _negated(_sum(None, share_before))])
+            else:
+                found[did] = entry, None
+        return found
+
+
+class _Holders:
+    """Finds what holds a DID, if the links `flipped` were shown the other way round."""
+
+    def __init__(self, catalogue: Catalogue, me: Instance, flipped: Iterable[Link]) -> None:
+        self._catalogue, self._me = catalogue, me
+        self._flipped: dict[Did, set[Did]] = defaultdict(set)
+        for link in flipped:
+            self._flipped[link.child].add(did_of(link))
+        self._roots: dict[Did, list[Did]] = {}
+
+    def roots(self, holder: Did) -> list[Did]:
+        """Returns the collections with an own inventory that are `holder`, or have it at any
+        depth."""
+        if holder not in self._roots:
+            above, unvisited = {holder}, [holder]
+            while unvisited:
+                did = unvisited.pop()
+                parents = reading.parents(self._catalogue, [did]) ^ self._flipped.get(did, set())
+                unvisited += parents - above
+                above |= parents
+            entries = self._catalogue.tables.entries(above)
+            self._roots[holder] = [did for did in above if _is_kept(self._catalogue, self._me, did, entries.get(did))]
+        return self._roots[holder]
+
+
+def _sum(link: Optional[Link], share: Optional[DidShare]) -> Inventory:
+    """Returns what a DID adds with its link; the collection itself has none."""
+    assert share is not None, "the ends of a shown link are shown"
+    total = InventorySum()
+    total.add(link, Did("", ""), share.identity, {})
+    return total.inventory()._replace(metadata=share.metadata)
+
+
+def _negated(part: Inventory) -> Inventory:
+    def minus(digest: bytes) -> bytes:
+        return (-int.from_bytes(digest, "big") % (1 << 8 * len(digest))).to_bytes(INVENTORY_DIGEST_BYTES, "big")
+
+    return Inventory(-part.files, minus(part.content), minus(part.metadata))

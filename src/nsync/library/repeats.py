@@ -1,0 +1,133 @@
+"""Lets a program repeat what it has published.
+
+A new Assert takes the place of its author's old one (R3.3). Mostly that is what the author means:
+the statement then wins against concurrent ones. But some rules count only an old statement, and
+there the repetition would destroy what it repeats. Such statements are left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from hashlib import blake2b
+from itertools import groupby
+from typing import Optional
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.opendata import claimed_name
+from nsync.core.catalogue.readings import close_key
+from nsync.core.charter.charter import Instance
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Key, did_of, fact_of
+from nsync.core.namespace.ops import is_sheet, stored_op
+from nsync.core.namespace.sheets import read_sheet
+from nsync.library import packing
+from nsync.library.effects import WithoutEffect, shows
+from nsync.library.packing import Packed
+from nsync.store.sql import named_values
+from nsync.store.sql.queries import CHUNK, chunks
+from nsync.store.transaction import Transaction
+
+_LAST = "last publication"
+
+
+# ---- a whole call, with nothing in between
+
+
+def fingerprint(tx: Transaction, me: Instance, packed: Sequence[Packed]) -> bytes:
+    """Returns a digest of what is said, and of all that others have said so far."""
+    own = tx.branches.own_branch(me.author)
+    heads = sorted(branch.head for branch in tx.branches.by_id.values() if branch.id != own and branch.head)
+    digest = blake2b(codec.pack((tx.charter.hash, me.author, heads)), digest_size=16)
+    for item in packed:
+        digest.update(item if isinstance(item, bytes) else ascii(item).encode())
+    return digest.digest()
+
+
+def last_outcome(tx: Transaction, digest: bytes) -> Optional[WithoutEffect]:
+    """Returns what the last `publish` was told, if it had this `fingerprint`."""
+    stored = named_values.read(tx.connection, _LAST)
+    if stored is None:
+        return None
+    last_digest, count, waiting, reasons = codec.load(stored)
+    return WithoutEffect(count, waiting, list(reasons)) if last_digest == digest else None
+
+
+def note_outcome(tx: Transaction, digest: bytes, outcome: WithoutEffect) -> None:
+    """Stores what `last_outcome` returns."""
+    named_values.write(tx.connection, _LAST, codec.pack((digest, outcome.count, outcome.waiting, outcome.reasons)))
+
+
+# ---- single statements
+
+
+def without_harmful(tx: Transaction, me: Instance, ops: Sequence[bytes], is_retry: bool) -> list[bytes]:
+    """Returns `ops` without the repeated statements that are known to do harm, here or where a
+    concurrent statement meets them. `is_retry` says that the whole call is repeated."""
+    parents: set[Did] = set()
+    closed_or_reopened: set[Did] = set()
+    changed: set[Key] = set()  # retracted, or with several values: a later Assert repeats nothing
+    claims: dict[Key, object] = {}
+    for op in ops:
+        parents.update(_parents(op))
+        for key, value in [] if is_sheet(op) else packing.stated_in(op):
+            if value is None:
+                changed.add(key)
+            elif claimed_name(key, value) is not None:
+                if claims.setdefault(key, value) != value:
+                    changed.add(key)
+            elif isinstance(key, Attribute) and key.field == fields.CLOSED:
+                closed_or_reopened.add(did_of(key.fact))
+
+    closed = _closed_among(tx, me, parents, closed_or_reopened, is_retry)
+    own_claims = _own_claims(tx, me, {key: value for key, value in claims.items() if key not in changed})
+    if not closed and not own_claims:
+        return list(ops)
+    found = []
+    for some in _batches(ops):
+        keys = (key for op in some for key, _ in packing.stated_in(op) if key not in changed)
+        attachments = [key for key in keys if isinstance(key, Attachment) and key.parent in closed]
+        harmful = own_claims.union(tx.catalogue.entries(attachments))
+        found += [rest for op in some for rest in packing.without(op, harmful.__contains__)] if harmful else some
+    return found
+
+
+def _batches(ops: Sequence[bytes]) -> Iterator[list[bytes]]:
+    """Yields each sheet alone, and the other ops in chunks."""
+    for are_sheets, alike in groupby(ops, is_sheet):
+        yield from map(list, chunks(list(alike), 1 if are_sheets else CHUNK))
+
+
+def _parents(op: bytes) -> list[Did]:
+    if is_sheet(op):
+        return [holder.did for holder in read_sheet(stored_op(op)).holders]
+    return [key.parent for key, _ in packing.stated_in(op) if isinstance(key, Attachment)]
+
+
+def _closed_among(
+    tx: Transaction, me: Instance, parents: set[Did], closed_or_reopened: set[Did], is_retry: bool
+) -> set[Did]:
+    """Returns the collections in which a new Assert of a shown attachment would come too late
+    (R6.2)."""
+    foreign = {parent for parent in parents if not tx.charter.is_home(me, parent.scope)}
+    # The home accepts attachments by closing or reopening, and may state those of a grantee itself.
+    entries = tx.catalogue.tables.entries(foreign | (parents - closed_or_reopened))
+    closed = {did_of(did) for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.closed}
+    # The home may have closed it already, after the first run or because the grantee has asked.
+    if is_retry:
+        return closed | foreign
+    asked = tx.catalogue.waiting_statements(me, [close_key(parent) for parent in foreign])
+    return closed | {did_of(fact_of(key)) for key, slot in asked.items() if slot.value}
+
+
+def _own_claims(tx: Transaction, me: Instance, claims: dict[Key, object]) -> set[Key]:
+    """Returns the DOIs and record ids that are shown as this instance has stated them. Of two DIDs
+    that claim one, the older claim wins (R6.6)."""
+    last = tx.catalogue.statements.last_statements(me, claims)
+    entries = tx.catalogue.entries({fact_of(key) for key in last})
+    return {
+        key
+        for key, slot in last.items()
+        if slot.value == claims[key]
+        and tx.catalogue.rulings.ruling(key, slot).effective
+        and shows(key, slot.value, entries.get(fact_of(key)))
+    }
