@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from contextlib import suppress
 from itertools import chain, permutations
 
 from hypothesis import example, given, settings
@@ -129,7 +130,9 @@ class Histories(RuleBasedStateMachine):
             publish(namespace, said, strict=strict)
         except NoEffect:
             assert (namespace.log.heads(), namespace.cursor()) == before
-            publish(namespace, said, strict=(strict := False))
+            repeated = False
+            with suppress(NoEffect):  # other content, with a replica of its own
+                publish(namespace, said)
         if repeated:
             once = shown(namespace), namespace.grants()
             publish(namespace, said, strict=strict)
@@ -141,7 +144,7 @@ class Histories(RuleBasedStateMachine):
         namespace = self.namespaces[name]
         duties.answer_grantees(namespace._database)  # any changeset would acknowledge their removals
         before = facts(namespace)
-        with warnings.catch_warnings(record=True) as caught:
+        with warnings.catch_warnings(record=True) as caught, suppress(NoEffect):
             warnings.simplefilter("always")
             namespace.publish(statement)
         if caught and isinstance(statement, nsync.Assert):
@@ -309,7 +312,11 @@ def test_one_changeset_with_sheets_shows_what_single_statements_show(before, aft
         Namespace.open("sqlite://", CHARTER, KEYS["atlas"]) as packed,
         Namespace.open("sqlite://", CHARTER, KEYS["atlas"]) as single,
     ):
-        publish(packed, said)
+        try:
+            publish(packed, said)
+        except NoEffect:  # other content, with a replica of its own
+            assert packed.log.heads() == []
+            return
         for item in said:
             for statement in item if isinstance(item, list) else [item]:
                 publish(single, statement)

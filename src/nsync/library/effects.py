@@ -49,7 +49,8 @@ class WithoutEffect:
 
 
 class Overruled(NamedTuple):
-    """Describes a valid Assert that a rule hides, so that its key shows nothing."""
+    """Describes a valid Assert that a rule hides, so that its key shows nothing. Or it gives a file
+    other content, which hides the replicas of its author (R3.6)."""
 
     value: Any
     reason: str
@@ -135,7 +136,8 @@ class EffectCheck:
             its_conflicts = conflicts.get(fact_of(key), [])
             reason = _why_not_shown(key, slot, entries, its_conflicts)
             self._tell(key, slot, reason)
-            if its_conflicts and not slot.retract and not has_value(key, entries.get(fact_of(key))):
+            is_lost = isinstance(key, Did) or not has_value(key, entries.get(fact_of(key)))
+            if its_conflicts and not slot.retract and is_lost:
                 self.overruled[key] = Overruled(slot.value, f"{key}: {reason}")
 
     def _tell(self, key: Key, slot: Slot, reason: str) -> None:

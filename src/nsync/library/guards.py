@@ -12,6 +12,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.errors import ConfigError, TransportError
 from nsync.store.sql import engines
+from nsync.store.sql.stand_alone import AFTER_FORK
 
 BESIDE_RUCIO = (
     "this is the database of a Rucio, where only nsync's node writes the namespace. Make the change with Rucio's own"
@@ -63,11 +64,7 @@ def after_fork(engine: Engine, is_snapshot: bool) -> ForkProblems:
     if engine.dialect.name == "postgresql":  # the child opens connections of its own
         return ForkProblems()
     if not engines.is_in_memory(engine.url):
-        problem = (
-            "SQLite cannot use a file after a fork, if the parent process has opened it. Use threads, or PostgreSQL,"
-            " or open the namespace only after the fork"
-        )
-        return ForkProblems(problem, problem)
+        return ForkProblems(AFTER_FORK, AFTER_FORK)
     problem = "after a fork, a namespace in memory is a copy; use threads, or PostgreSQL"
     was_in_use = isinstance(engine.pool, QueuePool) and engine.pool.checkedout() > 0  # by a thread that is gone
     return ForkProblems(problem if was_in_use else None, problem)

@@ -15,15 +15,15 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple, Optional
 
-from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.charter.charter import Instance
 from nsync.core.log.segment import SIGNATURE_BYTES, Sign
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Key, ends_of, fact_of
+from nsync.core.namespace.keys import Attribute, Did, Key, Replica, ends_of, fact_of
 from nsync.core.namespace.ops import ACKNOWLEDGE, GRANT_KIND, Grant, is_sheet, stored_op
 from nsync.core.namespace.sheets import read_sheet
 from nsync.errors import NoEffect
-from nsync.library import packing, repeats
+from nsync.library import packing, reading, repeats
 from nsync.library.effects import EffectCheck, Overruled, WithoutEffect, has_value, same_register, shows
 from nsync.library.packing import Packed, encode, stated_in
 from nsync.library.statements import NothingToState, Recipe, Revocation, large_values_again
@@ -186,14 +186,30 @@ class Publication:
             check.run(applied := self._apply(harmless, sign))
             return _Settled(harmless, applied, check.without_effect)
 
-        entries = self._tx.catalogue.entries({fact_of(key) for key in check.overruled})
-        harmful = {key: said for key, said in check.overruled.items() if has_value(key, entries.get(fact_of(key)))}
+        harmful = self._taking_away(check.overruled)
         if not harmful:
             return _Settled(ops, self._apply(ops, sign), check.without_effect)
         others = [rest for op in ops for rest in packing.without(op, lambda key: _of_whole_value(key) in harmful)]
         settled = self._settle(others, sign)
         self._tell_left_out(harmful)
         return settled
+
+    def _taking_away(self, overruled: Mapping[Key, Overruled]) -> dict[Key, Overruled]:
+        """Returns those of `overruled` that would hide something that is shown now. Raises
+        NoEffect."""
+        catalogue = self._tx.catalogue
+        entries = catalogue.entries({fact_of(key) for key in overruled})
+        replicas = reading.replicas(catalogue, [key for key in overruled if isinstance(key, Did)])
+        with_replicas = {replica.did for replica in replicas if replica.rse.instance == self._me.name}
+        found = {}
+        for key, said in overruled.items():
+            entry = entries.get(fact_of(key))
+            if isinstance(key, Replica) and key.did in with_replicas and not _is_at(entry, said.value):
+                # Without the statement about its file, it would pass for a replica of the old content.
+                raise NoEffect("nothing is published", [overruled[key.did].reason, said.reason], 2)
+            if key in with_replicas or (not isinstance(key, Did) and has_value(key, entry)):
+                found[key] = said
+        return found
 
     def _tell_left_out(self, left_out: Mapping[Key, Overruled]) -> None:
         """Tells those that did not merely repeat what is shown."""
@@ -239,17 +255,23 @@ class _Pending:
 
 
 def _split_at_repetitions(ops: Sequence[bytes], keys: Collection[Key]) -> list[list[bytes]]:
-    """Splits `ops` into parts that each have at most one statement about each of `keys`."""
+    """Splits `ops` into parts that each have at most one statement about each of `keys`, and none
+    about a file after one about its replica."""
     parts: list[list[bytes]] = [[]]
     stated: set[Key] = set()
     for op in ops:
-        its_keys = {key for key, _ in stated_in(op) if key in keys}
+        its_keys = [key for key, _ in stated_in(op)]
         if not stated.isdisjoint(its_keys):
             parts.append([])
             stated.clear()
         parts[-1].append(op)
-        stated |= its_keys
+        files = (key.did for key in its_keys if isinstance(key, Replica))
+        stated.update(key for key in (*its_keys, *files) if key in keys)
     return parts
+
+
+def _is_at(entry: Optional[Entry], path: str) -> bool:
+    return isinstance(entry, ReplicaEntry) and entry.path == path
 
 
 def _of_whole_value(key: Key) -> Key:

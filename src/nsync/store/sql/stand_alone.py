@@ -12,9 +12,9 @@ import sqlite3
 import threading
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, ClassVar, Optional
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, finalize
 
-from sqlalchemy import URL, Connection, Engine, make_url
+from sqlalchemy import URL, Connection, Engine, event, make_url
 from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
 from sqlalchemy.pool import QueuePool
 
@@ -33,6 +33,12 @@ checkpoint a file in WAL mode at the same moment can corrupt it."""
 PRAGMAS = ("journal_mode=WAL", "synchronous=FULL", "cache_size=-65536")
 """The settings of each SQLite connection. The cache holds 64 MiB of pages. With the default
 of 2 MiB, a million entries take a tenth more CPU time, because pages are read again."""
+
+AFTER_FORK = (
+    "SQLite cannot use a file after a fork, if the parent process had it open. Use threads, or PostgreSQL, or open the"
+    " namespace only after the fork"
+)
+"""SQLite would believe that the child holds the locks of its parent."""
 
 
 def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
@@ -53,6 +59,8 @@ def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
         )
     try:
         engine = engines.create(parsed, **_options(parsed, only_writer))
+        if engines.is_in_memory(parsed):
+            _InMemory.keep_in(engine)
         engine.connect().close()
     except (ImportError, NoSuchModuleError) as error:
         raise ConfigError(f"the driver of {parsed.drivername} is not installed: {error}") from error
@@ -67,7 +75,7 @@ def _options(url: URL, only_writer: bool) -> dict[str, Any]:
     if engines.is_in_memory(url):
         # Its only connection is the database. Threads wait in the pool for their turn.
         one_at_a_time = {"poolclass": QueuePool, "pool_size": 1, "max_overflow": 0, "pool_timeout": None}
-        return {**one_at_a_time, "connect_args": {"check_same_thread": False}}
+        return {**one_at_a_time, "connect_args": {"check_same_thread": False, "factory": _InMemory}}
     return {"connect_args": {"factory": _OnlyWriter if only_writer else _Durable, "timeout": WRITE_LOCK_WAIT_S_MAX}}
 
 
@@ -84,12 +92,51 @@ def thread_lock(connection: Connection) -> AbstractContextManager[Any]:
     return driver.lock.threads if isinstance(driver, _OnlyWriter) and driver.lock is not None else nullcontext()
 
 
+class _InMemory(sqlite3.Connection):
+    """Is a database in memory. After Ctrl-C, SQLAlchemy replaces the connection that was in use,
+    and would so lose all."""
+
+    _is_kept = False
+
+    @classmethod
+    def keep_in(cls, engine: Engine) -> None:
+        """Lets the pool get its connection back, in place of a new one."""
+        kept: list[_InMemory] = []
+
+        def keep(connection: _InMemory, *_: object) -> None:
+            connection._is_kept = True
+            kept.append(connection)
+
+        def reuse(*_: object) -> Optional[_InMemory]:
+            if not kept:
+                return None
+            kept[0]._is_kept = False
+            return kept.pop()
+
+        event.listen(engine, "invalidate", keep)
+        event.listen(engine, "do_connect", reuse)
+
+    def close(self) -> None:
+        if self._is_kept:
+            self.rollback()
+        else:
+            super().close()
+
+
 class _Durable(sqlite3.Connection):
     """Connects to SQLite so that commits survive a power cut, and readers can continue during a
     write."""
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
+    _open: ClassVar[dict[int, tuple[str, int]]] = {}
+    """The file and the process of each open connection, by its id."""
+
+    def __init__(self, database: str, *arguments: Any, **options: Any) -> None:
+        path, process = os.path.realpath(database), os.getpid()
+        if any(file == path and owner != process for file, owner in self._open.copy().values()):
+            raise ConfigError(AFTER_FORK)
+        super().__init__(database, *arguments, **options)
+        self._open[id(self)] = (path, process)
+        self._forget = finalize(self, self._open.pop, id(self))
         try:
             self.lock = self._lock()
             for pragma in PRAGMAS:
@@ -100,6 +147,10 @@ class _Durable(sqlite3.Connection):
 
     def _lock(self) -> Optional[_FileLock]:
         return None
+
+    def close(self) -> None:
+        super().close()
+        self._forget()
 
 
 class _OnlyWriter(_Durable):

@@ -1,0 +1,272 @@
+"""Tests that a repeated `publish` is harmless, and that each statement sees those before it."""
+
+from __future__ import annotations
+
+import pickle
+import warnings
+
+import pytest
+
+import nsync
+from nsync import Namespace, NoEffect, NoEffectWarning, SigningKey, attach, close, dataset, file, opendata, remove
+
+pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
+
+KEYS = {name: SigningKey.generate() for name in ("atlas", "cms")}
+CHARTER = nsync.trial_charter(KEYS)
+D, E, C, F = "atlas.o:d", "atlas.o:e", "atlas.o:c", "atlas.o:f0"
+FILES = [f"atlas.o:f{number}" for number in range(10)]
+
+
+def release(count=10):
+    about_files = [(file(name, 1), attach(D, name), nsync.replica(name, "DISK")) for name in FILES[:count]]
+    public = opendata(D, "PUBLIC", doi="10.5072/d", record_id=1, meta={"title": "x" * 70_000})
+    return [nsync.rse("DISK", "https://example.org/"), dataset(D), about_files, public]
+
+
+@pytest.fixture
+def atlas():
+    with Namespace.open("sqlite://", CHARTER, KEYS["atlas"]) as namespace:
+        yield namespace
+
+
+@pytest.fixture
+def cms(atlas):
+    atlas.publish(nsync.grant("cms", "atlas.o", "write", "publish"))
+    with Namespace.open("sqlite://", CHARTER, KEYS["cms"]) as namespace:
+        namespace.pull(atlas)
+        yield namespace
+
+
+def content(namespace, did=D):
+    return sorted(str(child) for child, _ in namespace.content(did))
+
+
+def shown(namespace):
+    dids = {did: (entry, content(namespace, did), sorted(namespace.replicas(did))) for did, entry in namespace.dids()}
+    return dids, namespace.rses(), namespace.grants()
+
+
+def quietly(namespace, *said, **options):
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", NoEffectWarning)
+        return namespace.publish(*said, **options)
+
+
+def settle(atlas, cms):
+    atlas.pull(cms)
+    atlas.publish(dataset("atlas.o:acknowledges"))
+    cms.pull(atlas)
+
+
+@pytest.mark.parametrize("count", [3, 10], ids=["single ops", "a sheet"])
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_release_stays_whole_when_its_job_runs_again(store_url, count, strict):
+    with Namespace.open(store_url, CHARTER, KEYS["atlas"]) as atlas:
+        atlas.publish(dataset(E))
+        names = {atlas.publish(release(count), strict=strict)}
+        once = shown(atlas)
+        names.add(atlas.publish(release(count), strict=strict))
+        atlas.publish(dataset(E))
+        names.add(atlas.publish(release(count), release(count), strict=strict))
+        assert shown(atlas) == once and content(atlas) == FILES[:count] and len(names) == 3
+        assert atlas.conflicts() == []
+
+
+@pytest.mark.parametrize("home_has", ["seen nothing", "closed", "closed, and the grantee knows"])
+@pytest.mark.parametrize("something_between", [False, True])
+def test_a_grantee_can_run_its_job_again(atlas, cms, home_has, something_between):
+    quietly(cms, release(), strict=True)
+    if home_has != "seen nothing":
+        atlas.pull(cms)
+        atlas.publish(dataset(E))
+    if home_has == "closed, and the grantee knows":
+        cms.pull(atlas)
+    if something_between:
+        cms.publish(dataset("cms:other"))
+    quietly(cms, release(), strict=True)
+    settle(atlas, cms)
+    assert content(atlas) == content(cms) == FILES and atlas[D].opendata == "PUBLIC"
+
+
+def test_a_retry_of_a_grantee_does_not_undo_a_close_that_it_has_not_seen(atlas, cms):
+    job = [dataset(D), file(F, 1), attach(D, F)]
+    cms.publish(job)
+    atlas.pull(cms)
+    atlas.publish(opendata(D, "PUBLIC"))
+    cms.publish(job)
+    settle(atlas, cms)
+    assert content(atlas) == [F]
+
+
+JOBS = {
+    "a removal": [remove(D, recursive=True)],
+    "a new version": [
+        dataset(E),
+        [attach(E, name) for name in FILES],
+        opendata(E, "PUBLIC"),
+        remove(D, recursive=True),
+    ],
+    "small removals": [nsync.detach(D, F), nsync.remove_replica(F, "DISK"), nsync.remove_rse("DISK")],
+    "a removed key": [nsync.delete_metadata(D, "a")],
+    "a revocation": [nsync.revoke("cms", "atlas.o")],
+    "other rights": [nsync.revoke("cms", "atlas.o"), nsync.grant("cms", "atlas.o", "read")],
+}
+
+
+@pytest.mark.parametrize("job", JOBS)
+def test_a_strict_job_can_run_again_later(atlas, cms, job):
+    atlas.publish(release(), nsync.set_metadata(D, "a", "x" * 2000))
+    atlas.publish(JOBS[job], strict=True)
+    atlas.publish(dataset("atlas.o:between"))
+    once = shown(atlas)
+    atlas.publish(JOBS[job], strict=True)
+    assert shown(atlas) == once
+
+
+def test_a_retry_does_not_act_on_what_its_own_last_statements_did(atlas):
+    atlas.publish(dataset(D), file(F, 1))
+    replace = [remove(D, recursive=True), dataset(D), attach(D, F)]
+    for _ in range(3):
+        atlas.publish(replace, strict=True)
+        assert content(atlas) == [F]
+    for _ in range(2):
+        with pytest.warns(NoEffectWarning, match="what a closed collection holds"):
+            atlas.publish(dataset(E), close(E), attach(E, F))
+        assert content(atlas, E) == []
+    with pytest.raises(NoEffect):
+        atlas.publish(dataset(E), close(E), attach(E, F), strict=True)
+
+
+def test_what_a_repetition_means_in_the_merge_stays(atlas, cms):
+    atlas.publish(dataset(D), dataset(E), file(F, 1), attach(E, F))
+    job = [nsync.set_metadata(D, "a", 1), opendata(D, "SUSPENDED"), attach(E, F)]
+    atlas.publish(job)
+    cms.pull(atlas)
+    quietly(cms, nsync.set_metadata(D, "a", 2), opendata(D, "PUBLIC"))
+    atlas.publish(job)
+    settle(atlas, cms)
+    assert (atlas[D].metadata, atlas[D].opendata) == ({"a": 1}, "SUSPENDED")
+
+
+def test_the_home_can_state_an_attachment_of_a_grantee_itself(atlas, cms):
+    quietly(cms, dataset(D), file(F, 1), attach(D, F), close(D))
+    settle(atlas, cms)
+    atlas.publish(attach(D, F), close(D))
+    quietly(cms, nsync.detach(D, F))
+    settle(atlas, cms)
+    assert content(atlas) == [F]
+
+
+def test_a_repeated_record_id_does_not_lose_to_a_concurrent_later_one(atlas, cms):
+    atlas.publish(dataset(D), opendata(D, record_id=1))
+    cms.publish(dataset("cms:d"), opendata("cms:d", record_id=1))
+    atlas.publish(dataset(D), opendata(D, record_id=1))
+    atlas.pull(cms)
+    assert str(atlas.by_record_id(1)) == D
+
+
+TAKES_NOTHING = {
+    "a DOI names only one": ([dataset(E), opendata(E, doi="10.5072/e")], opendata(E, doi="10.5072/d")),
+    "a record id names only one": ([dataset(E), opendata(E, record_id=2)], opendata(E, record_id=1)),
+    "10 bytes": ([dataset(E)], [file(F, 10), nsync.replica(F, "DISK")]),
+    "at most 1000 metadata fields": (
+        [nsync.set_metadata(D, {"a": "x" * 600_000, "b": "x" * 2000})],
+        nsync.set_metadata(D, "b", "x" * 600_000),
+    ),
+}
+
+
+@pytest.mark.parametrize("reason", TAKES_NOTHING)
+def test_a_statement_without_effect_takes_nothing_away(atlas, reason):
+    first, then = TAKES_NOTHING[reason]
+    atlas.publish(release(), first)
+    before = shown(atlas)
+    with pytest.raises(NoEffect):
+        atlas.publish(then, strict=True)
+    with pytest.warns(NoEffectWarning) as told:
+        atlas.publish(then)
+    assert shown(atlas) == before and reason in str(told[0].message.reasons)
+
+
+def test_other_content_does_not_become_a_replica_of_the_old_one(atlas):
+    atlas.publish(release())
+    before = shown(atlas)
+    with pytest.raises(NoEffect, match="never change"):
+        atlas.publish(file(F, 10), nsync.replica(F, "DISK", "other"))
+    assert shown(atlas) == before
+    quietly(atlas, file("atlas.o:g", 1), nsync.replica("atlas.o:g", "DISK"), file("atlas.o:g", 2))
+    assert atlas.urls("atlas.o:g")
+
+
+@pytest.mark.parametrize("rival", [attach(C, D), attach("atlas.o:inner", C)], ids=["another type", "a cycle"])
+def test_a_repeated_attachment_does_not_lose_to_a_hidden_one(atlas, rival):
+    atlas.publish(dataset(D), nsync.container(C), nsync.container("atlas.o:inner"), attach(C, "atlas.o:inner"))
+    quietly(atlas, rival)
+    atlas.publish(attach(C, "atlas.o:inner"), strict=True)
+    assert content(atlas, C) == ["atlas.o:inner"] and content(atlas, "atlas.o:inner") == []
+
+
+def test_two_datasets_can_exchange_their_dois(atlas):
+    atlas.publish(release(), dataset(E), opendata(E, doi="10.5072/e"))
+    atlas.publish(opendata(D, doi="10.5072/e"), opendata(E, doi="10.5072/d"), strict=True)
+    assert (atlas[D].doi, atlas[E].doi) == ("10.5072/e", "10.5072/d")
+
+
+def test_a_dataset_that_an_earlier_release_has_emptied_is_found_and_mended(atlas):
+    atlas.publish(release())
+    quietly(atlas, [(nsync.detach(D, name), attach(D, name)) for name in FILES])
+    assert content(atlas) == []
+    assert {str(key.parent) for key, conflict in atlas.conflicts() if "closed collection" in conflict.rule} == {D}
+    atlas.publish(close(D), strict=True)
+    assert content(atlas) == FILES
+
+
+# ---- in order
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_files_move_to_a_new_version_while_the_old_one_is_removed(store_url, strict):
+    with Namespace.open(store_url, CHARTER, KEYS["atlas"]) as atlas:
+        atlas.publish(release())
+        cursor = atlas.cursor()
+        moved = [attach(E, name) for name in FILES[1:]]
+        atlas.publish(dataset(E), moved, opendata(E, "PUBLIC"), remove(D, recursive=True), strict=strict)
+        assert content(atlas, E) == FILES[1:] and all(map(atlas.urls, FILES[1:])) and D not in atlas and F not in atlas
+        assert len(list(atlas.changes(cursor))) == 1
+
+
+@pytest.mark.parametrize("before", [close(D), opendata(D, "PUBLIC")], ids=["closed", "public"])
+def test_a_reopened_dataset_is_published_with_its_new_file(atlas, before):
+    atlas.publish(dataset(D), file(F, 1), before)
+    atlas.publish(nsync.reopen(D), attach(D, F), opendata(D, "PUBLIC"), strict=True)
+    assert content(atlas) == [F] and atlas[D].closed
+
+
+def test_a_removal_takes_what_the_same_changeset_has_stated(atlas):
+    bad = nsync.replica_state(F, "DISK", "BAD")
+    quietly(atlas, release(), bad, nsync.remove_replica(F, "DISK"), nsync.replica(F, "DISK"), remove(D), dataset(D))
+    assert (atlas[D].opendata, atlas[D].doi, content(atlas)) == (None, None, []) and atlas.urls(F)
+
+
+def test_a_suspension_in_the_same_changeset_guards_a_removal(atlas):
+    with pytest.raises(ValueError, match="recursive=True"):
+        atlas.publish(release(), opendata(D, "SUSPENDED"), remove(D))
+    assert atlas.log.heads() == []
+
+
+def test_a_revocation_takes_back_a_grant_of_the_same_changeset(atlas):
+    rights = [nsync.grant("cms", "atlas.o", verb) for verb in ("meta", "attach")]
+    atlas.publish(rights[0], nsync.revoke("cms", "atlas.o"), rights[1], strict=True)
+    assert atlas.grants() == rights[1:]
+
+
+def test_a_large_value_outlasts_its_did_being_stated_again(atlas):
+    atlas.publish(dataset(D), nsync.set_metadata(D, "a", "x" * 2000), dataset(D), strict=True)
+    assert atlas[D].metadata == {"a": "x" * 2000}
+
+
+def test_workers_can_make_statements_and_get_the_charter(atlas):
+    charter, said = pickle.loads(pickle.dumps((CHARTER, [release(), remove(F)])))  # noqa: S301
+    atlas.publish(said)
+    assert charter == CHARTER and charter.home("atlas.o").name == "atlas" and content(atlas) == FILES[1:]
