@@ -21,7 +21,7 @@ from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.statements import LinkRow
 from nsync.store.sql.fact_set import FactSet
 
-PAGE_LINKS = 1000
+PAGE_LINKS = 500
 """How many attachments one transaction reads."""
 
 Page = list[tuple[Did, DidEntry]]

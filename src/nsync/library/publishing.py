@@ -205,7 +205,7 @@ class Publication:
         for key, said in overruled.items():
             entry = entries.get(fact_of(key))
             if isinstance(key, Replica) and key.did in with_replicas and not _is_at(entry, said.value):
-                # Without the statement about its file, it would pass for a replica of the old content.
+                # Without the statement about its file, it would pass for the old content.
                 raise NoEffect("nothing is published", [overruled[key.did].reason, said.reason], 2)
             if key in with_replicas or (not isinstance(key, Did) and has_value(key, entry)):
                 found[key] = said

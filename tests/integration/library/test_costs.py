@@ -83,7 +83,7 @@ CHANGES = {
     "a removed file": nsync.remove(F),
     "a new file": [files(D, 1, "atlas.o:new"), nsync.close(D)],
     "a sheet": [files(D, 10, "atlas.o:sheet"), nsync.close(D)],
-    "a file in an archive": [file("atlas.o:inner", 1), attach(F, "atlas.o:inner", archive=True)],
+    "a file in an archive": [file("atlas.o:inner", 1), attach("atlas.o:f1", "atlas.o:inner", archive=True)],
     "a new dataset": [
         dataset("atlas.o:x"),
         files("atlas.o:x", 3, "atlas.o:x"),

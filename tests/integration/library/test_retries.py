@@ -169,7 +169,7 @@ def test_a_repeated_record_id_does_not_lose_to_a_concurrent_later_one(atlas, cms
 TAKES_NOTHING = {
     "a DOI names only one": ([dataset(E), opendata(E, doi="10.5072/e")], opendata(E, doi="10.5072/d")),
     "a record id names only one": ([dataset(E), opendata(E, record_id=2)], opendata(E, record_id=1)),
-    "10 bytes": ([dataset(E)], [file(F, 10), nsync.replica(F, "DISK")]),
+    "of a DID never change": ([dataset(E)], [file(F, 10), nsync.replica(F, "DISK")]),
     "at most 1000 metadata fields": (
         [nsync.set_metadata(D, {"a": "x" * 600_000, "b": "x" * 2000})],
         nsync.set_metadata(D, "b", "x" * 600_000),
@@ -267,6 +267,6 @@ def test_a_large_value_outlasts_its_did_being_stated_again(atlas):
 
 
 def test_workers_can_make_statements_and_get_the_charter(atlas):
-    charter, said = pickle.loads(pickle.dumps((CHARTER, [release(), remove(F)])))  # noqa: S301
+    charter, said = pickle.loads(pickle.dumps((CHARTER, [release(), remove(F)])))
     atlas.publish(said)
     assert charter == CHARTER and charter.home("atlas.o").name == "atlas" and content(atlas) == FILES[1:]
