@@ -21,6 +21,8 @@ from nsync.store.feed import FeedCursor, FeedRecord
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.transaction import Transaction
 
+_Found = Optional[tuple[FeedCursor, FeedRecord]]
+
 
 class Change:
     """Names what one changeset, or another event, may have changed. Get it from
@@ -97,6 +99,7 @@ class ChangeStream:
         self._end_s: Optional[float] = None
         """When the present wait ends."""
         self._has_ended = False
+        self._looking: Optional[tuple[float, asyncio.Future[_Found]]] = None
 
     def __iter__(self) -> ChangeStream:
         return self
@@ -114,11 +117,25 @@ class ChangeStream:
 
     async def __anext__(self) -> Change:
         while not self._is_over():
-            left_s = self._left_s()
-            if (change := self._after(await asyncio.to_thread(self._look, left_s), left_s)) is not None:
+            left_s, looking = self._begun_look()
+            if not looking.done():
+                await asyncio.wait([looking])  # to cancel this does not cancel the look
+            self._looking = None
+            if (change := self._after(looking.result(), left_s)) is not None:
                 return change
             await asyncio.sleep(min(left_s, POLL_S))
         raise StopAsyncIteration
+
+    def _begun_look(self) -> tuple[float, asyncio.Future[_Found]]:
+        """Returns the look of a cancelled call, or a new one. So even time-outs that are shorter
+        than a query let the reader advance."""
+        loop = asyncio.get_running_loop()
+        if self._looking is None or self._looking[1].get_loop() is not loop:
+            left_s = self._left_s()
+            looking = loop.run_in_executor(None, self._look, left_s)
+            looking.add_done_callback(lambda done: done.cancelled() or done.exception())  # nobody may ask for it
+            self._looking = left_s, looking
+        return self._looking
 
     def close(self) -> None:
         """Ends the iteration, from any thread."""
@@ -132,7 +149,7 @@ class ChangeStream:
             self._end_s = time.monotonic() + self._wait_s
         return max(0.0, self._end_s - time.monotonic())
 
-    def _look(self, left_s: float) -> Optional[tuple[FeedCursor, FeedRecord]]:
+    def _look(self, left_s: float) -> _Found:
         """Returns the next record, if there is one. It changes nothing, since the thread of a
         cancelled call may still run it."""
         try:
@@ -146,11 +163,11 @@ class ChangeStream:
             self._database.tell_waiting(error)
             return None
 
-    def _after(self, found: Optional[tuple[FeedCursor, FeedRecord]], left_s: float) -> Optional[Change]:
+    def _after(self, found: _Found, left_s: float) -> Optional[Change]:
         """Moves past what `_look` has found, and returns it."""
         if found is not None:
             cursor, record = found
-            self._cursor, self._end_s = cursor, None
+            self._cursor, self._end_s, self._looking = cursor, None, None
             return Change(partial(self._database.read, wait_s=self._wait_s), cursor, record)
         if self._database.gossip_failure is not None and not self._is_over():  # nothing more can come
             raise self._database.gossip_failure

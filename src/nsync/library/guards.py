@@ -3,6 +3,7 @@ out."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, Optional
@@ -81,10 +82,12 @@ _FOR_THE_OPERATOR_IN_SQLITE = ("no such ", "malformed", "not a database", "reado
 @contextmanager
 def public_errors(engine: Engine, is_snapshot: bool = False) -> Iterator[None]:
     """Raises the errors of the database as TransportError, ConfigError or ValueError."""
-    driver = engine.dialect.loaded_dbapi
+    driver, handled = engine.dialect.loaded_dbapi, sys.exc_info()[1]
     try:
         yield
     except (SQLAlchemyError, driver.Error) as error:
+        if (interruption := _interruption_behind(error, handled)) is not None:
+            raise interruption from None
         cause = getattr(error, "orig", None) or error
         reason = " ".join(str(cause).split())
         if isinstance(cause, driver.DataError):
@@ -94,6 +97,16 @@ def public_errors(engine: Engine, is_snapshot: bool = False) -> Iterator[None]:
             raise ConfigError(failure) from error
         advice = "take a new snapshot with Namespace.of_rucio()" if is_snapshot else "it is safe to repeat the call"
         raise TransportError(f"{failure}; {advice}") from error
+
+
+def _interruption_behind(error: Optional[BaseException], handled: Optional[BaseException]) -> Optional[BaseException]:
+    """Returns the Ctrl-C whose clean-up has failed with `error`. A loop that retries must not
+    swallow it. `handled` is what the caller was handling before."""
+    while error is not None and error is not handled:
+        if isinstance(error, (KeyboardInterrupt, SystemExit)):
+            return error
+        error = error.__context__
+    return None
 
 
 def _needs_the_operator(cause: BaseException) -> bool:

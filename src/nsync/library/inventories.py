@@ -14,7 +14,7 @@ from typing import Any, Optional, Union
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.catalogue.inventory import InventorySum, added, compared_values, is_compared, keeper_of
+from nsync.core.catalogue.inventory import InventorySum, added, is_compared, keeper_of, values_as_in_rucio
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Inventory
@@ -95,9 +95,9 @@ def _summed_up(catalogue: Catalogue, me: Instance, dids: Collection[Did]) -> Ite
 def sum_of(catalogue: Catalogue, did: Did, entry: DidEntry) -> Inventory:
     """Sums up all that is in a collection."""
     total = InventorySum()
-    total.add(None, did, entry.identity, compared_values(entry))
+    total.add(None, did, entry.identity, values_as_in_rucio(entry))
     for link, child in reading.below(catalogue, did):
-        total.add(link, link.child, child.identity, compared_values(child))
+        total.add(link, link.child, child.identity, values_as_in_rucio(child))
     return total.inventory()
 
 

@@ -117,7 +117,8 @@ class Publication:
                 if pending.concerns(item):
                     rehearsed += self._settle(self._prepared(pending.take()), _unsigned).ops
                 pending.add([item] if isinstance(item, bytes) else self._resolved(item))
-            return rehearsed + self._prepared(pending.take())
+            ops = rehearsed + self._prepared(pending.take())
+        return repeats.without_reattachments(self._tx, self._me, ops, self._is_retry)
 
     def _resolved(self, recipe: Recipe, is_told: bool = True) -> list[bytes]:
         try:
@@ -198,7 +199,8 @@ class Publication:
         """Returns those of `overruled` that would hide something that is shown now. Raises
         NoEffect."""
         catalogue = self._tx.catalogue
-        entries = catalogue.entries({fact_of(key) for key in overruled})
+        facts = {fact_of(key) for key in overruled}
+        entries = catalogue.entries(facts & repeats.shown_for_good(self._tx, self._me, facts))
         replicas = reading.replicas(catalogue, [key for key in overruled if isinstance(key, Did)])
         with_replicas = {replica.did for replica in replicas if replica.rse.instance == self._me.name}
         found = {}
@@ -236,10 +238,10 @@ class _Pending:
         for op in ops:
             if is_sheet(op) and not self._reads_dids:
                 continue
-            for key, _ in stated_in(op):
+            for key, value in stated_in(op):
                 fact = fact_of(key)
                 self._named.update(self._read.intersection((key, fact, *ends_of(fact))))
-                if isinstance(key, Attribute) and key.field.startswith(fields.LARGE_PREFIX):
+                if value is not None and isinstance(key, Attribute) and key.field.startswith(fields.LARGE_PREFIX):
                     self._with_large_values.add(fact)
 
     def concerns(self, item: Packed) -> bool:

@@ -7,7 +7,7 @@ there the repetition would destroy what it repeats. Such statements are left out
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from hashlib import blake2b
 from itertools import groupby
 from typing import Optional
@@ -17,7 +17,7 @@ from nsync.core.catalogue.opendata import claimed_name
 from nsync.core.catalogue.readings import close_key
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Attachment, Attribute, Did, Key, did_of, fact_of
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, did_of, fact_of, scope_of
 from nsync.core.namespace.ops import is_sheet, stored_op
 from nsync.core.namespace.sheets import read_sheet
 from nsync.library import packing
@@ -86,9 +86,36 @@ def without_harmful(tx: Transaction, me: Instance, ops: Sequence[bytes], is_retr
     for some in _batches(ops):
         keys = (key for op in some for key, _ in packing.stated_in(op) if key not in changed)
         attachments = [key for key in keys if isinstance(key, Attachment) and key.parent in closed]
-        harmful = own_claims.union(tx.catalogue.entries(attachments))
+        harmful = own_claims | shown_for_good(tx, me, attachments)
         found += [rest for op in some for rest in packing.without(op, harmful.__contains__)] if harmful else some
     return found
+
+
+def shown_for_good(tx: Transaction, me: Instance, facts: Collection[Fact]) -> set[Key]:
+    """Returns those of `facts` that are shown, unless `me` has removed them and waits for the
+    home."""
+    shown = tx.catalogue.entries(facts)
+    foreign = [fact for fact in shown if not tx.charter.is_home(me, scope_of(fact) or "")]
+    return {*shown} - {key for key, slot in tx.catalogue.waiting_statements(me, foreign).items() if slot.retract}
+
+
+def without_reattachments(tx: Transaction, me: Instance, ops: list[bytes], is_retry: bool) -> list[bytes]:
+    """Returns `ops` without the shown attachments that a grantee removes and then states again, as
+    when it replaces a closed dataset. Only the removal would take effect, since the home's close
+    outlasts it."""
+    retracted = (key for op in ops if not is_sheet(op) for key, value in packing.stated_in(op) if value is None)
+    links = {key for key in retracted if isinstance(key, Attachment) and not tx.charter.is_home(me, key.parent.scope)}
+    if not links:
+        return ops
+    closed = _closed_among(tx, me, {link.parent for link in links}, set(), is_retry)
+    last = {key: value for op in ops for key, value in packing.stated_in(op) if key in links}
+    staying = shown_for_good(tx, me, [link for link in links if link.parent in closed and last[link] is not None])
+    others = (op for op in ops if not _retracts_one_of(op, staying))
+    return [rest for op in others for rest in packing.without(op, staying.__contains__)] if staying else ops
+
+
+def _retracts_one_of(op: bytes, keys: set[Key]) -> bool:
+    return not is_sheet(op) and any(value is None and key in keys for key, value in packing.stated_in(op))
 
 
 def _batches(ops: Sequence[bytes]) -> Iterator[list[bytes]]:

@@ -20,7 +20,7 @@ import zstandard
 from sqlalchemy import Connection, delete, func, select
 
 from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
-from nsync.core.catalogue.inventory import InventorySum, compared_values, is_compared
+from nsync.core.catalogue.inventory import InventorySum, is_compared, values_as_in_rucio
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import Identity
@@ -86,7 +86,7 @@ class DidShare(NamedTuple):
         if not isinstance(entry, DidEntry):
             return None
         total = InventorySum()
-        total.add(None, did, entry.identity, compared_values(entry))
+        total.add(None, did, entry.identity, values_as_in_rucio(entry))
         return cls(entry.identity, total.inventory().metadata, is_compared(entry))
 
 

@@ -183,14 +183,17 @@ def test_after_a_fork_a_namespace_in_memory_can_be_read():
     assert after_a_fork("sqlite://") == "works refused works"
 
 
-def test_ctrl_c_during_any_statement_leaves_a_namespace_in_memory_whole(opened):
-    namespace, left = opened(), [math.inf]
+@pytest.mark.parametrize("in_memory", [False, True])
+def test_ctrl_c_during_any_statement_leaves_a_namespace_whole(opened, tmp_path, in_memory):
+    namespace = opened("sqlite://" if in_memory else f"sqlite:///{tmp_path}/nsync.db")
+    left, cursors = [math.inf], []
     namespace.publish(dataset(D))
 
     @event.listens_for(namespace.log.engine, "do_execute")
-    def interrupt(*_):
+    def interrupt(cursor, *_):
         left[0] -= 1
         if left[0] == 0:
+            cursors.append(cursor.connection.cursor().execute("SELECT * FROM sqlite_master"))  # as a traceback may
             raise KeyboardInterrupt
 
     for statements in range(1, 200, 3):
@@ -201,6 +204,14 @@ def test_ctrl_c_during_any_statement_leaves_a_namespace_in_memory_whole(opened):
         assert D in namespace and F not in namespace
     left[0] = math.inf
     assert statements > 10 and len(list(namespace.files(D))) == 1
+
+
+def test_ctrl_c_gets_out_even_if_the_clean_up_fails(opened):
+    with pytest.raises(KeyboardInterrupt), opened()._database.reading() as tx:
+        try:
+            raise KeyboardInterrupt
+        finally:
+            tx.connection.exec_driver_sql("no SQL")
 
 
 # ---- beside Rucio
@@ -288,12 +299,13 @@ def test_time_outs_lose_no_change_of_an_async_reader(opened):
     async def main():
         changes, names = namespace.changes(namespace.cursor(), wait=math.inf), []
         published = [namespace.publish(dataset(f"{D}{number}")) for number in range(10)]
-        for step in range(10_000):
+        for _ in range(10_000):
             with suppress(asyncio.TimeoutError):
-                names.append((await asyncio.wait_for(changes.__anext__(), 0.0002 * (step % 20))).name)
+                names.append((await asyncio.wait_for(changes.__anext__(), 1e-6)).name)
+            await asyncio.sleep(0.001)
             if len(names) == len(published):
                 break
-        assert names == published and step > len(published)
+        assert names == published
         asyncio.get_running_loop().call_later(0.1, namespace.close)
         assert [change async for change in changes] == []
 

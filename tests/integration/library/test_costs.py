@@ -116,6 +116,17 @@ def test_changes_that_the_feed_does_not_describe_are_summed_up_anew(monkeypatch)
         assert_inventories_are_true(atlas)
 
 
+def test_an_inventory_has_numbers_as_rucio_returns_them():
+    found = set()
+    for value in ([1e16, -0.0], [10**16, 0.0]):
+        with record(1) as atlas:
+            atlas.publish(set_metadata(F, "a", value), nsync.opendata(D, meta={"a": value}))
+            duties.describe_own_data(atlas._database)
+            assert_inventories_are_true(atlas)
+            found.add(atlas[C].inventory)
+    assert len(found) == 1
+
+
 def assert_inventories_are_true(namespace):
     for did, entry in namespace.dids(opendata="PUBLIC"):
         with namespace._database.reading() as tx:

@@ -99,6 +99,23 @@ def test_a_retry_of_a_grantee_does_not_undo_a_close_that_it_has_not_seen(atlas, 
     assert content(atlas) == [F]
 
 
+def test_a_grantee_can_replace_its_dataset_again_and_again(atlas, cms):
+    atlas.publish(dataset(D), dataset(E), nsync.grant("cms", "atlas.o", "remove"))
+    cms.pull(atlas)
+    for _ in range(3):
+        quietly(cms, remove(D, recursive=True), remove(E, recursive=True), release(), strict=True)
+        settle(atlas, cms)
+        assert content(atlas) == FILES and (atlas[D].opendata, atlas[D].doi) == ("PUBLIC", "10.5072/d")
+
+
+def test_an_attachment_does_not_pass_for_shown_while_its_removal_waits(atlas, cms):
+    quietly(cms, release())
+    settle(atlas, cms)
+    quietly(cms, nsync.detach(D, F))
+    with pytest.raises(NoEffect, match="what a closed collection holds"):
+        cms.publish(attach(D, F), strict=True)
+
+
 JOBS = {
     "a removal": [remove(D, recursive=True)],
     "a new version": [

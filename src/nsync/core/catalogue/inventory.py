@@ -10,6 +10,7 @@ from typing import Any, Optional
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import codec, fields
+from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Identity, Inventory
 from nsync.core.namespace.keys import Did, Fact
 
@@ -66,6 +67,16 @@ def compared_values(entry: DidEntry) -> dict[str, Any]:
         return {}
     values = entry.stated()
     values.pop(fields.CLOSED, None)
+    return values
+
+
+def values_as_in_rucio(entry: DidEntry) -> dict[str, Any]:
+    """Returns the `compared_values` of an entry that a program has stated. Rucio gives some numbers
+    of JSON another form, such as 1e16."""
+    values = compared_values(entry)
+    for field, value in values.items():
+        if field == fields.OPENDATA_META or field.startswith(fields.JSON_PREFIX):
+            values[field] = normal_json(value)
     return values
 
 

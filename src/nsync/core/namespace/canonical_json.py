@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import re
+from decimal import Decimal
 from typing import Any, Optional
 
 from nsync.errors import RejectedSegment
@@ -51,9 +52,11 @@ def json_problem(text: str, bytes_max: int) -> Optional[str]:
     if (size := len(text.encode())) > bytes_max:
         return f"it has {size:,} bytes, and at most {bytes_max:,} are shared"
     try:
+        if _NUL.search(text):
+            return "it has the character U+0000, which PostgreSQL cannot store"
         value = json.loads(text, parse_int=_long_integer)
         if _fits(value, LARGE_DEPTH_MAX):
-            return None if written(value) == text and not _NUL.search(text) else "it is not canonical JSON"
+            return None if written(value) == text else "it is not canonical JSON"
     except ValueError as error:
         return str(error)[:80]
     except RecursionError:
@@ -104,3 +107,32 @@ def _fits(value: Any, depth: int) -> bool:
     if type(value) not in (dict, list):
         return True
     return depth > 0 and all(_fits(item, depth - 1) for item in (value.values() if type(value) is dict else value))
+
+
+# ---- as Rucio has it
+
+
+def normal_json(document: str) -> str:
+    """Returns the canonical JSON of the value that Rucio returns after PostgreSQL has stored
+    `document`. Returns `document` itself if Python cannot read it."""
+    try:
+        return written(read_as_stored(document))
+    except (ValueError, RecursionError):
+        return document
+
+
+def _whole(digits: Any) -> Any:
+    """Reads a whole number. PostgreSQL writes 1e+20 with all its digits; beyond 64 bits, the short
+    form is taken if it is exactly the same number."""
+    number = int(digits)
+    if _INTEGER_MAX < abs(number) < 10**308 and Decimal(repr(float(number))) == number:
+        return float(number)
+    return number
+
+
+def _fraction(digits: str) -> Any:
+    """Reads a number as PostgreSQL returns it: 1e+16 is whole there, and zero has no sign."""
+    return _whole(Decimal(digits)) if "e+" in digits else float(digits) + 0.0
+
+
+read_as_stored = json.JSONDecoder(parse_int=_whole, parse_float=_fraction).decode

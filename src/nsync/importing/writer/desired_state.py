@@ -15,7 +15,7 @@ from uuid import UUID
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.canonical_json import written
+from nsync.core.namespace.canonical_json import normal_json, written
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did, Rse
 from nsync.errors import RejectedSegment
@@ -179,7 +179,7 @@ def _json(value: Any) -> str:
         raise ValueError(f"it is not valid JSON ({error})") from error
     if ("\\u0000" in text or not text.isascii()) and _NOT_IN_JSONB.search(text):
         raise ValueError("PostgreSQL cannot store one of its characters")
-    return metadata.normal_json(text)
+    return normal_json(text)
 
 
 def _open_data(given: OpenDataValues, report: ItemReport) -> Values:

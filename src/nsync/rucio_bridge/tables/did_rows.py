@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
+from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.host import release
@@ -100,7 +101,7 @@ class DidRows:
         document, keys = row[_JSON_AT : _JSON_AT + 2] if self._has_json else (None, None)
         if keys:
             meta = tuple(sorted((*meta, *metadata.of_json(self._session, keys))))
-        document = None if document in (None, "null") else metadata.normal_json(document)
+        document = None if document in (None, "null") else normal_json(document)
         closed, flags = None if is_file else not is_open, (bool(monotonic), bool(hidden), bool(obsolete))
         make = DidEntry if self._has_json else NoJsonEntry
         return Did(external(scope), name), make(

@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Callable, Optional
 from uuid import UUID
@@ -22,7 +21,7 @@ from sqlalchemy.orm import Session
 from nsync.core.catalogue.entries import DidEntry, Entry, metadata_values
 from nsync.core.catalogue.state import DidStatements
 from nsync.core.namespace import fields, keys
-from nsync.core.namespace.canonical_json import written
+from nsync.core.namespace.canonical_json import normal_json, read_as_stored, written
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.large_values import large_field
 from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
@@ -104,7 +103,7 @@ def checksum(text: Optional[str], length: int) -> Optional[bytes]:
 def of_json(session: Session, document: Optional[str]) -> list[tuple[str, str]]:
     """Returns the metadata in the JSON of `did_meta`, each value in its normal form."""
     try:
-        found = _loaded(document or "null")
+        found = read_as_stored(document or "null")
         values = {key: written(value) for key, value in found.items()} if isinstance(found, dict) else {}
     except (ValueError, RecursionError):  # the database takes it apart, so that only one key is lost
         values = {key: normal_json(value) for key, value in session.execute(_EACH_KEY, {"document": document})}
@@ -112,32 +111,6 @@ def of_json(session: Session, document: Optional[str]) -> list[tuple[str, str]]:
 
 
 _EACH_KEY = text("SELECT key, CAST(value AS text) FROM jsonb_each(CAST(:document AS jsonb))")
-
-
-def normal_json(document: str) -> str:
-    """Returns the canonical JSON of the value that Rucio returns after PostgreSQL has stored
-    `document`. Returns `document` itself if Python cannot read it."""
-    try:
-        return written(_loaded(document))
-    except (ValueError, RecursionError):
-        return document
-
-
-def _whole(digits: Any) -> Any:
-    """Reads a whole number. PostgreSQL writes 1e+20 with all its digits; beyond 64 bits, the short
-    form is taken if it is exactly the same number."""
-    number = int(digits)
-    if fields.NUMBER_MAX < abs(number) < 10**308 and Decimal(repr(float(number))) == number:
-        return float(number)
-    return number
-
-
-def _fraction(digits: str) -> Any:
-    """Reads a number as PostgreSQL returns it: 1e+16 is whole there, and zero has no sign."""
-    return _whole(Decimal(digits)) if "e+" in digits else float(digits) + 0.0
-
-
-_loaded = json.JSONDecoder(parse_int=_whole, parse_float=_fraction).decode
 
 
 # ---- comparing

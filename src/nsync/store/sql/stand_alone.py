@@ -10,9 +10,9 @@ import fcntl
 import os
 import sqlite3
 import threading
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, ClassVar, Optional
-from weakref import WeakValueDictionary, finalize
+from weakref import WeakSet, WeakValueDictionary, finalize
 
 from sqlalchemy import URL, Connection, Engine, event, make_url
 from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
@@ -92,7 +92,31 @@ def thread_lock(connection: Connection) -> AbstractContextManager[Any]:
     return driver.lock.threads if isinstance(driver, _OnlyWriter) and driver.lock is not None else nullcontext()
 
 
-class _InMemory(sqlite3.Connection):
+class _Interruptible(sqlite3.Connection):
+    """Ends its statements when it is closed. After Ctrl-C, a traceback may hold a cursor for long,
+    and SQLite would keep the write lock until that is gone."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
+
+    def cursor(self, *arguments: Any) -> Any:  # type: ignore[override]
+        self._cursors.add(cursor := super().cursor(*arguments))
+        return cursor
+
+    def end_statements(self) -> None:
+        """Closes all cursors, and rolls back."""
+        with suppress(sqlite3.ProgrammingError):  # it is closed already
+            for cursor in list(self._cursors):
+                cursor.close()
+            self.rollback()
+
+    def close(self) -> None:
+        self.end_statements()
+        super().close()
+
+
+class _InMemory(_Interruptible):
     """Is a database in memory. After Ctrl-C, SQLAlchemy replaces the connection that was in use,
     and would so lose all."""
 
@@ -118,12 +142,12 @@ class _InMemory(sqlite3.Connection):
 
     def close(self) -> None:
         if self._is_kept:
-            self.rollback()
+            self.end_statements()
         else:
             super().close()
 
 
-class _Durable(sqlite3.Connection):
+class _Durable(_Interruptible):
     """Connects to SQLite so that commits survive a power cut, and readers can continue during a
     write."""
 
