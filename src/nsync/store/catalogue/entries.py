@@ -19,6 +19,7 @@ from nsync.store.sql import long_keys, query_cache
 from nsync.store.sql.bound_rows import BoundQuery, is_among
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import chunks
+from nsync.store.sql.sequences import insert_numbered
 from nsync.store.sql.watch import BY_KEY
 
 ChangedFact = tuple[int, bytes, Optional[bytes], Optional[bytes]]
@@ -190,7 +191,7 @@ class CatalogueTables:
             for fact in sorted(moved, key=key_bytes)
             for found in derived.conflicts[fact]
         ]
-        bulk_insert(self.connection, schema.conflict.name, ("key", "whole", *Conflict._fields), rows)
+        insert_numbered(self.connection, _CONFLICT.id, ("key", "whole", *Conflict._fields), rows)
 
 
 def _type_of(entry: Optional[Entry]) -> Optional[str]:

@@ -28,6 +28,7 @@ from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.bulk_insert import RowValues, bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
+from nsync.store.sql.sequences import insert_numbered
 
 WAITING_SEGMENTS_MAX = 1024
 """How many segments of one branch may be stored and not applied yet. This is room for four
@@ -245,7 +246,7 @@ class SegmentWriter:
 
     def _write_rows(self) -> None:
         """Writes the segments added so far, so that queries find them."""
-        bulk_insert(self._connection, schema.segment.name, SEGMENT_COLUMNS, self._segments)
+        insert_numbered(self._connection, _SEGMENT.arrival, SEGMENT_COLUMNS, self._segments)
         failpoint("intake-headers-written")
         bulk_insert(self._connection, schema.op.name, OP_COLUMNS, self._ops)
         self._segments, self._ops = [], []

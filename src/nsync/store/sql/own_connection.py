@@ -3,6 +3,9 @@
 A session prepares a statement after it has run it five times, and loses them all at a ROLLBACK. The
 connections of a pool take turns, and readers end with a ROLLBACK. So there a writer would have each
 of its statements parsed and planned anew.
+
+A new session may lead to a new server, whose sequences have restarted. So they are checked before
+the first transaction of each session, and after a duplicate key.
 """
 
 from __future__ import annotations
@@ -14,7 +17,9 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection, Engine
+from sqlalchemy.exc import IntegrityError
 
+from nsync.store.sql import sequences
 from nsync.store.sql.transactions import repeatable_read
 
 PREPARED_MAX = 400
@@ -23,6 +28,8 @@ of changes sends more than the driver's 100."""
 UNUSED_S_MAX = 20.0
 """After how many seconds without use the connection is not used again. The pool knows whether
 the database has restarted since, and applies the operator's `pool_recycle`."""
+
+_IS_CHECKED = "nsync has checked the sequences"
 
 
 class _Unused(NamedTuple):
@@ -51,14 +58,15 @@ class OwnConnection:
     def connect(self) -> Iterator[Connection]:
         """Yields a connection without a transaction. After an error it returns to the pool."""
         if threading.current_thread() is not self._owner:
-            with self._engine.connect() as connection, repeatable_read(connection):
+            with self._engine.connect() as connection, repeatable_read(connection), _with_sequences(connection):
                 yield connection
             return
         if self._unused is not None and time.monotonic() - self._unused.since_s > UNUSED_S_MAX:
             self.close()
         (connection, closing, _), self._unused = self._unused or self._open(), None
         with closing:
-            yield connection
+            with _with_sequences(connection):
+                yield connection
             if self._unused is None and not connection.invalidated:
                 self._unused = _Unused(connection, closing.pop_all(), time.monotonic())
 
@@ -75,3 +83,18 @@ class OwnConnection:
         unused, self._unused = self._unused, None
         if unused is not None:
             unused.closing.close()
+
+
+@contextmanager
+def _with_sequences(connection: Connection) -> Iterator[None]:
+    """Corrects the sequences before the block, if this session has not checked them."""
+    session = connection.info
+    if connection.dialect.name == "postgresql" and _IS_CHECKED not in session:
+        with connection.begin():
+            sequences.catch_up(connection)
+        session[_IS_CHECKED] = True
+    try:
+        yield
+    except IntegrityError:
+        session.pop(_IS_CHECKED, None)
+        raise
