@@ -22,10 +22,10 @@ groups:
           summary: Prometheus finds no node{{ with $labels.service }} of the service {{ . }}{{ end }}.
           description: Its pod may be pending, or scaled to 0. If it runs, let Prometheus scrape it as the job nsync.
 
-      # A node reports no nsync_problems while its database does not answer.
+      # A node reports no nsync_problems while its checks fail.
       - alert: NsyncNodeNotReady
         expr: >-
-          group by (instance) (nsync_problems{code=~"outdated-tables|rolled-back|unknown-schema|clock"} > 0)
+          group by (instance) (nsync_problems{code=~"outdated-tables|stalled|rolled-back|unknown-schema|clock"} > 0)
           or group by (instance) (up{job="nsync"} == 1 unless on (instance) nsync_problems)
         for: 5m
         labels: {severity: critical}
@@ -83,7 +83,7 @@ groups:
       # All problems that have no alert above, such as damaged files, stalled mirrors and branched logs.
       - alert: NsyncProblem
         expr: >-
-          nsync_problems{code!~"outdated-tables|rolled-back|unknown-schema|clock|peer-silent|parked",
+          nsync_problems{code!~"outdated-tables|stalled|rolled-back|unknown-schema|clock|peer-silent|parked",
           code!~"incomplete|withheld|outside-prefixes|too-many|few-copies"} > 0
         for: 15m
         labels: {severity: warning}

@@ -147,7 +147,7 @@ def report(tx: RucioTransaction, now_ms: int) -> list[WithdrawalReport]:
     stated = withdrawals.in_effect(tx.catalogue)
     digest = _digest(stated)
     records = {record.name: record for record in peer_table.load(tx.connection)}
-    node_runs = any(node.runs(now_ms) for node in running_nodes.load(tx.connection))
+    node_runs = running_nodes.any_works(tx.connection, now_ms)
     others = [instance for instance in tx.charter.instances if instance.name != tx.me.name]
     reports = []
     for did, since_ms in list(withdrawn.listing(tx.connection)):

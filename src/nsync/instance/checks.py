@@ -59,6 +59,8 @@ class LiveNode(NamedTuple):
     """Why its last transaction was rolled back; empty if it was not."""
     clock: Optional[str]
     """Why it signs nothing (R3.7); None if it may sign."""
+    stalled_s: Optional[int] = None
+    """For how long it has not written its record, if that is too long."""
 
 
 class Subject:
@@ -155,4 +157,5 @@ class Subject:
     @cached_property
     def summary(self) -> InstanceSummary:
         """Returns the state of the node and its peers."""
-        return self.report.summary._replace(runs=self.report.summary.runs or self.live is not None)
+        summary = self.report.summary
+        return summary if self.live is None else summary._replace(runs=True, is_stalled=False)

@@ -104,7 +104,7 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
     overall = progress.progress(connection, [*peer_heads, *awaited.targets])
     known_peers = [record for record in records if charter.by_name(record.name) is not None]
     nodes = running_nodes.load(connection)
-    running = [node for node in nodes if node.runs(now_ms)]
+    running = [node for node in nodes if node.works(now_ms, connection.dialect.name)]
     lacking = overall.known - min(overall.stored, overall.applied)
     seconds_left = awaited.seconds_left(overall.applied, overall.known, now_ms) if running else None
     summary = InstanceSummary(
@@ -116,6 +116,8 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         waiting=lacking + found.outbox + len(audits),
         tally=comparisons.tally(connection),
         has_left=has_left(settings),
+        is_stalled=not running and any(node.is_stalled(now_ms, connection.dialect.name) for node in nodes),
+        may_run_elsewhere=not running and not all(node.is_known_down for node in nodes),
     )
     return StatusReport(
         summary=summary,
@@ -264,7 +266,7 @@ class InstanceSummary(NamedTuple):
     """Holds what the sentence is made of."""
 
     runs: bool
-    """Tells whether a node runs."""
+    """Tells whether a node runs, and has recently written to the database."""
     seen_s: Optional[int]
     """How long ago a node was seen; None if there never was one."""
     peers: tuple[PeerSummary, ...]
@@ -284,6 +286,10 @@ class InstanceSummary(NamedTuple):
     """How many own datasets and containers wait for a count, if `copies_min` is set."""
     marked_datasets: int = 0
     """How many datasets are PUBLIC themselves in this Rucio. Each of them must be compared."""
+    is_stalled: bool = False
+    """Tells that the process of a node lives, and that no node writes to the database."""
+    may_run_elsewhere: bool = False
+    """Tells that no node writes to the database, and that one is not known to have ended."""
 
     @property
     def exit_code(self) -> int:

@@ -6,6 +6,8 @@
         running · 1 of 2 peers answers, cms has been silent for 39 s · 41 public datasets, …
     no peer does
         cut off from atlas for 39 s; complete as of then
+    the node cannot write
+        the node cannot work: the database is read-only: it is a standby. …
     the node does not run
         the node does not run (last seen 12 min ago): start it with 'nsync serve'
 
@@ -40,6 +42,9 @@ def sentence(here: InstanceSummary) -> str:
     problems = here.problems
     if here.has_left:
         return "this instance has left the federation, or was expelled: nothing is published or received"
+    if stalled := next((problem for problem in problems if problem.code == "stalled"), None):
+        others = [problem for problem in problems if problem is not stalled]
+        return " · ".join([f"the node cannot work: {stalled.text}", *_to_do(others)])
     if not here.runs:
         first = f"{problems[0].text}: start it with '{problems[0].command}'"
         return " · ".join([first, *_to_do(problems[1:])])

@@ -20,7 +20,7 @@ GOOD, WAITS, BAD, UNKNOWN = "good", "waits", "bad", "unknown"
 
 COLUMNS = ("instance", "node", "changes", "public data", "must act on")
 
-_STOP_CHANGES = ("rolled-back", "unknown-schema", "not-captured", "clock", "closed-key", "refused-log")
+_STOP_CHANGES = ("stalled", "rolled-back", "unknown-schema", "not-captured", "clock", "closed-key", "refused-log")
 """Lists the problems with which changes do not arrive here, or do not leave."""
 
 
@@ -47,7 +47,7 @@ _NOT_KNOWN = Cell("not known", UNKNOWN)
 def rows(me: str, here: InstanceSummary, to_do: Mapping[str, int]) -> list[InstanceRow]:
     """Returns the row of the instance `me`, and then those of its peers. `to_do` has the number of
     problems on which each instance must act."""
-    node = Cell("running", GOOD) if here.runs else Cell("not running", BAD)
+    node = Cell("running", GOOD) if here.runs else Cell("stalled" if here.is_stalled else "not running", BAD)
     cells = {
         me: (node, _own_changes(here), _own_data(here)),
         **{peer.name: _of_peer(here, peer) for peer in here.peers},

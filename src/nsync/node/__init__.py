@@ -5,6 +5,7 @@ working     publishes and applies changesets
 pace        decides when it may publish again
 comparing   compares public collections, and tells peers the result
 observing   shows others how the node is doing
-outage      keeps the log short while the database does not answer
+attempts    remembers which kinds of writes fail
+outage      keeps the log short while the database fails
 sidecar/    does the work of Rucio's server and daemons, where there are none
 """

@@ -26,6 +26,7 @@ from nsync.instance import jobs
 from nsync.instance.config import Settings
 from nsync.instance.jobs import Job, JobThreads
 from nsync.instance.open import bridge_of, check_installed, prepare_documents
+from nsync.node.attempts import Attempts, ObservedLog
 from nsync.node.comparing import Comparing
 from nsync.node.observing import Observing
 from nsync.node.sidecar import queues
@@ -43,7 +44,6 @@ from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.health import Health
 from nsync.transport.http.listener import Listener
 from nsync.transport.peer_table_writer import PeerTableWriter
-from nsync.transport.ports import AsyncLog
 
 LOG = logging.getLogger(__name__)
 
@@ -71,10 +71,11 @@ class Node:
         self._status_reader = ThreadPoolExecutor(1, "nsync-look")
         self._watcher = ThreadPoolExecutor(1, "nsync-watch")  # it keeps a connection open
 
+        attempts = Attempts()
         self.gossip = Gossip(
             settings.charter,
             settings.me,
-            AsyncLog(self.bridge.peer_log, self._peer_reader, self._note_segments, storing=self._receiver),
+            ObservedLog(self.bridge.peer_log, self._peer_reader, self._note_segments, self._receiver, attempts),
             over_http(settings.charter, settings.me, settings.key, settings.source_address, settings.egress),
             random.Random(),  # noqa: S311 - jitter, not a secret
             settings.gossip_interval_s,
@@ -85,8 +86,8 @@ class Node:
         )
         self._watch = Watch(engine, self._watcher, glance_s=settings.sleep_time_s, has_triggers=not settings.polling)
 
-        self._observing = Observing(settings, engine, self.gossip, self._threads, self._status_reader)
-        self._working = Working(settings, self.bridge, self.gossip, self._threads, self._watch, self._observing)
+        self._observing = Observing(settings, engine, self.gossip, self._threads, self._status_reader, attempts)
+        self._working = Working(settings, self.bridge, self.gossip, self._threads, self._watch, attempts)
         self._comparing = Comparing(self.bridge, self.gossip, self._threads, self._working)
         self._mirroring = Mirroring(self.bridge.database, self._threads)
         self._withdrawn = withdrawn_data.WithdrawnCounter(self.bridge.database, self.gossip, self._threads)
@@ -159,7 +160,7 @@ class Node:
             await listener.stop()
             with suppress(DBAPIError):
                 await self.peer_table_writer.write()
-                self._observing.write_record(ended=True)
+                await self._observing.write_record(ended=True)
 
     async def _until_stopped(self, stop: asyncio.Event) -> None:
         """Waits for `stop`, and sends the replicas that have gathered. If that fails, they leave
@@ -283,7 +284,8 @@ class Node:
         try:
             yield
         finally:
-            for executor in (self._watcher, self._status_reader, self._peer_reader, self._receiver):
+            observers = (self._status_reader, self._observing.recorder)
+            for executor in (self._watcher, *observers, self._peer_reader, self._receiver):
                 executor.shutdown(cancel_futures=True)
             self._threads.close()
             self._observing.end_heartbeat()  # after the threads, so that no beat follows it

@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Sequence
-from concurrent.futures import Executor
+import time
+from collections.abc import Awaitable, Sequence
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Callable, Optional, TypeVar
@@ -27,9 +28,11 @@ from nsync.clocks import wall_ms
 from nsync.core.log.heads import Head
 from nsync.instance.checks import LiveNode, Subject
 from nsync.instance.config import PublicSettings, Settings
-from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
+from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause, in_background
 from nsync.monitoring.checks import outputs
-from nsync.node.outage import OutageLog
+from nsync.node.attempts import Activity, Attempts
+from nsync.node.outage import DOES_NOT_ANSWER, TAKES_NO_WRITES, Outage, OutageLog, outage_of
+from nsync.rucio_bridge.failures import first_line
 from nsync.store import backlog
 from nsync.store.logs import progress
 from nsync.store.peers import running_nodes
@@ -44,6 +47,8 @@ LOG = logging.getLogger(__name__)
 EXECUTABLE = "rucio-nsync"
 BEAT_S = 10
 """The time between two heartbeats. Rucio takes a daemon for dead after ten times as long."""
+RETRY_S = 2.0
+"""How soon the node tries again to write its record."""
 PROGRESS_S = 5.0
 """How often the node logs its progress while it is catching up."""
 CHECK_S = 15.0
@@ -56,9 +61,15 @@ class Observing:
     """Has the jobs that report on one node."""
 
     def __init__(
-        self, settings: Settings, engine: Engine, gossip: Gossip, threads: JobThreads, status_reader: Executor
+        self,
+        settings: Settings,
+        engine: Engine,
+        gossip: Gossip,
+        threads: JobThreads,
+        status_reader: Executor,
+        attempts: Attempts,
     ) -> None:
-        """All but the heartbeat run in `status_reader`, and so share one connection at a time."""
+        """The progress and the checks run in `status_reader`, and so share one connection."""
         self._settings = settings
         self._engine = engine
         self._gossip = gossip
@@ -67,9 +78,12 @@ class Observing:
         self.outage_log = OutageLog()
         self._node_thread = threading.current_thread()
         self._heartbeat: Optional[HeartbeatHandler] = None
-        self._failure = ""
-        """Why the last transaction was rolled back; empty if it was not."""
-        self._failure_changed = asyncio.Event()
+        self._attempts = attempts
+        # Slow checks must not delay the record, nor a waiting record the checks.
+        self.recorder = ThreadPoolExecutor(1, "nsync-record")
+        self._stalled_s = running_nodes.stalled_ms(engine.dialect.name) / 1000
+        self._recorded_s = time.monotonic()
+        """When the record was last written."""
         self._last_heads: Sequence[Head] = ()
         self._last_progress: Optional[progress.Progress] = None
 
@@ -111,31 +125,59 @@ class Observing:
 
     def record_job(self) -> Job:
         """Returns the job that keeps the record of the node up to date."""
-        pause = Pause(wait_s=BEAT_S)
-
-        async def step() -> Pause:
-            self._failure_changed.clear()
-            await self._in_status_thread(self.write_record)
-            return pause
-
-        return Job(
-            step, ErrorPolicy("the node cannot record that it is running", pause, logging.DEBUG), self._failure_changed
+        self._recorded_s = time.monotonic()  # the start may have taken long
+        on_error = ErrorPolicy(
+            "the node cannot record that it is running", Pause(RETRY_S), logging.DEBUG, self._note_unrecorded
         )
+        return Job(self._record, on_error, self._attempts.changed)
 
-    def write_record(self, ended: bool = False) -> None:
+    async def _record(self) -> Pause:
+        self._attempts.changed.clear()
+        await self._waiting_aloud(self.write_record())
+        self._recorded_s = time.monotonic()
+
+        if self._attempts.failure(Activity.RECORDING):  # then all writes have failed for the same reason
+            self._attempts.worked(Activity.STORING)
+        self._attempts.worked(Activity.RECORDING)
+        if self.outage_log.is_on:
+            self._retry_peers()
+            if not self._attempts.failure(*Activity):
+                self.outage_log.end()
+        return Pause(wait_s=BEAT_S)
+
+    async def write_record(self, ended: bool = False) -> None:
         """Writes the record in the nsync tables."""
-        running_nodes.write(self._engine, NodeRecord(this_process(), wall_ms(), ended, self._failure))
+        record = NodeRecord(
+            this_process(), wall_ms(), ended, self._attempts.failure(Activity.WORKING, Activity.STORING)
+        )
+        await asyncio.get_running_loop().run_in_executor(self.recorder, running_nodes.write, self._engine, record)
 
-    def note_failure(self, failure: str) -> None:
-        """Notes why a transaction was rolled back."""
-        if failure != self._failure:
-            self._failure = failure
-            self._failure_changed.set()
+    async def _waiting_aloud(self, writing: Awaitable[None]) -> None:
+        """Waits for a write. If the database keeps it waiting without an error, the log says so."""
+        async with in_background([writing]) as (task,):
+            while not task.done():
+                await asyncio.wait([task], timeout=BEAT_S)
+                if not task.done() and (stalled_s := self._stalled_for_s()) is not None:
+                    self.outage_log.note(Outage(DOES_NOT_ANSWER, f"no write has ended for {stalled_s} s"))
+            task.result()
 
-    def note_success(self) -> None:
-        """Notes that a transaction has worked."""
-        self.note_failure("")
-        self.outage_log.end()
+    def _note_unrecorded(self, error: Exception) -> None:
+        if (outage := outage_of(error)) is not None:
+            self._attempts.failed(Activity.RECORDING, outage.reason)
+            self.outage_log.note(outage)
+        elif (stalled_s := self._stalled_for_s()) is not None:  # on SQLite, a long changeset locks it out before
+            self.outage_log.note(Outage(TAKES_NO_WRITES, f"for {stalled_s} s: {first_line(error)}"))
+
+    def _stalled_for_s(self) -> Optional[int]:
+        """Returns the age of the record, if the node has failed for too long to renew it."""
+        age_s = time.monotonic() - self._recorded_s
+        return int(age_s) if age_s >= self._stalled_s else None
+
+    def _retry_peers(self) -> None:
+        """Ends the back-off after exchanges that may have failed because of the database here."""
+        for peer in self._gossip.status():
+            if peer.failures:
+                self._gossip.reset(peer.name)
 
     # ---- progress
 
@@ -181,16 +223,20 @@ class Observing:
         pause = Pause(CHECK_S)
 
         async def step() -> Pause:
-            await self._check(outputs.set_gauges)
+            await asyncio.wait_for(self._check(outputs.set_gauges), self._stalled_s)
             return pause
 
-        return Job(
-            step, ErrorPolicy("the checks for the metrics cannot run", pause, note=lambda _: metrics.FOUND.clear())
-        )
+        return Job(step, ErrorPolicy("the checks for the metrics cannot run", pause, note=self._note_unchecked))
+
+    def _note_unchecked(self, error: Exception) -> None:
+        metrics.FOUND.clear()
+        if isinstance(error, asyncio.TimeoutError) or outage_of(error) is not None:
+            metrics.FOUND.problems = {"stalled": 1}
 
     async def _check(self, output: Callable[[Subject], T]) -> T:
         """Runs the checks of one output, with what this node knows about itself."""
-        live = LiveNode(self._failure, clock_problem(self._gossip.clock_ahead_ms()))
+        clock = clock_problem(self._gossip.clock_ahead_ms())
+        live = LiveNode(self._attempts.failure(*Activity), clock, self._stalled_for_s())
 
         def run() -> T:
             with self._engine.connect() as connection:

@@ -1,4 +1,4 @@
-"""Keeps the log short while the database does not answer.
+"""Keeps the log short while the database does not answer, or takes no writes.
 
 Each part of a node notices an outage by itself, every few seconds. The log gets one line for all of
 them, a reminder now and then, and one line at the end.
@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from sqlalchemy.exc import DBAPIError, OperationalError
 
@@ -23,16 +23,35 @@ REMIND_S = 300.0
 _LOGGERS = ("nsync.", "sqlalchemy.pool.")
 _NO_CONNECTION = ("08", "57P")
 """Begins the SQLSTATEs of a connection that has failed, and of a server that stops or starts."""
+_NO_WRITES = ("25006", "53100")
+"""The SQLSTATEs read_only_sql_transaction and disk_full."""
+_NO_WRITES_IN_SQLITE = ("attempt to write a readonly database", "database or disk is full", "disk I/O error")
+
+DOES_NOT_ANSWER, TAKES_NO_WRITES = "the database does not answer", "the database takes no writes"
+
+
+class Outage(NamedTuple):
+    """Says how the database fails."""
+
+    kind: str
+    reason: str
+    """The driver's words."""
 
 
 class OutageLog(logging.Filter):
-    """Takes the place of all warnings and errors whose cause is that the database is away."""
+    """Takes the place of all warnings and errors whose cause is an outage of the database."""
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         super().__init__()
         self._now_s, self._lock = now_s, threading.Lock()
         self._began_s: Optional[float] = None
         self._told_s = 0.0
+        self._told_kinds: set[str] = set()
+
+    @property
+    def is_on(self) -> bool:
+        """Tells whether an outage has begun, and not ended."""
+        return self._began_s is not None
 
     @contextmanager
     def in_force(self) -> Iterator[None]:
@@ -48,34 +67,46 @@ class OutageLog(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Tells whether the record is logged. Its cause is the error that is being handled."""
-        reason = why_away(sys.exc_info()[1]) if record.levelno >= logging.WARNING else None
-        if reason is None:
-            return True
+        outage = outage_of(sys.exc_info()[1]) if record.levelno >= logging.WARNING else None
+        if outage is not None:
+            self.note(outage)
+        return outage is None
+
+    def note(self, outage: Outage) -> None:
+        """Logs an outage, unless the log has just told of one of its kind."""
         with self._lock:
             now_s = self._now_s()
             if self._began_s is None:
-                self._began_s = self._told_s = now_s
-                LOG.error("the database does not answer: %s; the node waits, and then resumes automatically", reason)
+                self._began_s = now_s
+            if outage.kind not in self._told_kinds:
+                self._told_kinds.add(outage.kind)
+                self._told_s = now_s
+                LOG.error("%s: %s; the node waits, and then resumes automatically", *outage)
             elif now_s - self._told_s >= REMIND_S:
                 self._told_s = now_s
-                LOG.error("the database has not answered for %.0f s: %s", now_s - self._began_s, reason)
-        return False
+                LOG.error("%s: %s; the node has waited for %.0f s", *outage, now_s - self._began_s)
 
     def end(self) -> None:
-        """Notes that a transaction has worked."""
+        """Notes that the node writes again."""
         with self._lock:
             if self._began_s is not None:
-                LOG.warning("the database answers again, after %.0f s", self._now_s() - self._began_s)
+                again = "takes writes" if TAKES_NO_WRITES in self._told_kinds else "answers"
+                LOG.warning("the database %s again, after %.0f s", again, self._now_s() - self._began_s)
             self._began_s = None
+            self._told_kinds.clear()
 
 
-def why_away(error: Optional[BaseException]) -> Optional[str]:
-    """Returns the driver's words if `error` comes from a connection to PostgreSQL that has failed;
-    None otherwise."""
+def outage_of(error: Optional[BaseException]) -> Optional[Outage]:
+    """Returns the outage of the database that has caused `error`; None if it has another cause."""
     while error is not None and not isinstance(error, DBAPIError):
         error = error.__cause__ or error.__context__  # Rucio wraps the errors of its database
-    if error is None or not hasattr(error.orig, "sqlstate"):
+    if error is None:
         return None
+    reason = str(error.orig).partition("\n")[0]
+    if not hasattr(error.orig, "sqlstate"):
+        return Outage(TAKES_NO_WRITES, reason) if reason in _NO_WRITES_IN_SQLITE else None
     state = getattr(error.orig, "sqlstate", None) or _NO_CONNECTION[0]  # a failed attempt to connect has none
+    if state in _NO_WRITES:
+        return Outage(TAKES_NO_WRITES, reason)
     is_away = isinstance(error, OperationalError) and state.startswith(_NO_CONNECTION)
-    return str(error.orig).partition("\n")[0] if is_away else None
+    return Outage(DOES_NOT_ANSWER, reason) if is_away else None

@@ -21,7 +21,7 @@ from nsync import metrics
 from nsync.clocks import wait_for_event, wall_ms
 from nsync.instance.config import Settings
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
-from nsync.node.observing import Observing
+from nsync.node.attempts import Activity, Attempts
 from nsync.node.pace import Pace
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import partitions
@@ -31,7 +31,7 @@ from nsync.rucio_bridge.tables import left_uploads
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, Turn
 from nsync.store import schema, token_key
 from nsync.store.logs import progress
-from nsync.store.sql import single_statements
+from nsync.store.sql import sequences, single_statements
 from nsync.transport.gossip import Gossip
 from nsync.transport.peer_state import clock_problem
 
@@ -62,14 +62,14 @@ class Working:
         gossip: Gossip,
         threads: JobThreads,
         watch: Watch,
-        observing: Observing,
+        attempts: Attempts,
     ) -> None:
         self._settings = settings
         self._bridge = bridge
         self._gossip = gossip
         self._threads = threads
         self._watch = watch
-        self._observing = observing
+        self._attempts = attempts
         self.pace = Pace(len(gossip.status()), settings.replica_interval_s)
         self.listeners: list[Callable[[WorkReport], None]] = []
         """They get the report of each transaction."""
@@ -147,9 +147,12 @@ class Working:
         if time.monotonic() >= self._next_upkeep_s:
             await self._upkeep()
 
-        self._publish_only = False
+        if self._publish_only:  # such a step does not show that changesets can be applied again
+            self._publish_only = False
+            self._woken.set()
+        else:
+            self._attempts.worked(Activity.WORKING)
         self.pace.is_behind = worked.is_behind or self._received.is_set()
-        self._observing.note_success()
 
         await self._leave_lock_free(worked)
         if worked.is_behind:
@@ -194,7 +197,7 @@ class Working:
 
     def _note_failure(self, error: Exception) -> None:
         database_metrics.FAILED_TRANSACTIONS.inc()
-        self._observing.note_failure(str(error))
+        self._attempts.failed(Activity.WORKING, str(error))
         # Every other attempt applies nothing, so a changeset that fails holds up no local user.
         self._publish_only = not self._publish_only
 
@@ -202,6 +205,7 @@ class Working:
 
     async def _upkeep(self) -> None:
         self._next_upkeep_s = time.monotonic() + UPKEEP_S  # first, so that its failure does not fail each step
+        await self._threads.write(self._check_sequences)
         await self.transact(lambda: self._bridge.retry_parked(wall_ms(), HOLD_MS_MAX))
         database_metrics.PARKED_FACTS.set(await self._threads.write(self._bridge.count_parked))
         await self._threads.write(self.check_token_key_and_partitions)
@@ -209,6 +213,11 @@ class Working:
 
     async def _retry_all_parked(self) -> None:
         await self.transact(lambda: self._bridge.retry_parked(wall_ms()))
+
+    def _check_sequences(self) -> None:
+        """Finds sequences that have restarted without a new session, as behind a pooler."""
+        with self._bridge.database.quick_read() as tx:
+            sequences.catch_up(tx.connection)
 
     def check_token_key_and_partitions(self) -> None:
         """Renews the key with which Rucio's servers sign tokens, twice a day. Requests an audit if

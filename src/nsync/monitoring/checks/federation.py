@@ -15,6 +15,7 @@ from nsync.instance.checks import Fault, Subject
 from nsync.instance.state import PeerSummary
 from nsync.store import documents, join_requests
 from nsync.store.logs.revoked_keys import not_in_effect
+from nsync.store.peers import running_nodes
 from nsync.wording import age
 
 # ---- the node
@@ -23,9 +24,23 @@ from nsync.wording import age
 def node_down(subject: Subject) -> Iterator[Fault]:
     """Finds that no node runs on this database."""
     here = subject.summary
-    if not here.runs and not here.has_left:
+    if not here.runs and not here.is_stalled and not here.has_left:
         seen = "it has never run here" if here.seen_s is None else f"last seen {age(here.seen_s)} ago"
-        yield Fault(f"the node is not running ({seen})")
+        doubt = ", or cannot write to the database" if here.may_run_elsewhere else ""
+        yield Fault(f"the node is not running{doubt} ({seen})")
+
+
+def stalled(subject: Subject) -> Iterator[Fault]:
+    """Finds a database that takes no writes, and a node that lives and has stopped writing."""
+    if (why := running_nodes.why_read_only(subject.connection)) is not None:
+        yield Fault(f"the database is read-only: {why}. A running node resumes when it can write again")
+        return
+    if subject.live is not None:
+        silent_s = subject.live.stalled_s
+    else:
+        silent_s = subject.summary.seen_s if subject.summary.is_stalled else None
+    if silent_s is not None:
+        yield Fault(f"it runs, but has written nothing to the database for {age(silent_s)}; its log says why")
 
 
 def rolled_back(subject: Subject) -> Iterator[Fault]:

@@ -96,6 +96,12 @@ _ROWS = (
                 "a key file cannot be used",
                 doctor="configuration",
                 advice="The signing key or the TLS key cannot be used on this host."),
+    HealthCheck("stalled", PROBE, federation.stalled,
+                "the node cannot work",
+                fix="nsync doctor", doctor="transactions", ready="database",
+                advice="The database is read-only, or a running node has [stopped"
+                       " writing](monitoring.md#when-the-database-fails) to it. Remove the cause that the message or"
+                       " the node's log names. The node then resumes automatically."),
     HealthCheck("node-down", QUICK, federation.node_down,
                 "the node is not running",
                 fix="nsync serve", doctor="node and peers",

@@ -66,6 +66,8 @@ class Doubts:
     def of_all(self) -> Optional[Doubt]:
         """Returns a doubt that concerns each count."""
         here = self._subject.summary
+        if here.is_stalled:
+            return Doubt(OLD, "the node cannot write to the database; 'nsync status' says why")
         if not here.runs:
             seen = "" if here.seen_s is None else f" (last seen {age(here.seen_s)} ago)"
             return Doubt(OLD, f"the node is not running{seen}; start it with 'nsync serve'")

@@ -3,6 +3,9 @@
 A command cannot ask the node itself, because the node may run on another machine. If the node runs
 beside the command, the operating system knows at once whether its process has ended. Otherwise the
 node counts as running until it was silent for SILENT_MS_MAX.
+
+The record is also the evidence that a node can work. One whose database takes no writes cannot
+say so here. But its record gets old, and anybody can read that.
 """
 
 from __future__ import annotations
@@ -11,10 +14,10 @@ import os
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from sqlalchemy import Connection, Engine, delete, insert, select
+from sqlalchemy import Connection, Engine, delete, insert, select, text
 
 from nsync.store import schema
-from nsync.store.sql.transactions import writing
+from nsync.store.sql.transactions import IDLE_TRANSACTION_S_MAX, writing
 
 SILENT_MS_MAX = 60_000
 """How long a node on another machine may be silent. It writes every 10 s, and clocks
@@ -22,8 +25,15 @@ differ."""
 BUSY_MS_MAX = 600_000
 """How long a living process may be silent. On SQLite a node cannot write here while somebody
 else writes a large changeset."""
+STALLED_MS = 30_000
+"""After how long without a record a living node cannot work, on PostgreSQL. There no changeset
+delays the record."""
 
 _NODE = schema.node.c
+_READ_ONLY = text(
+    "SELECT current_setting('transaction_read_only') = 'on' AND has_table_privilege('nsync_node', 'INSERT'),"
+    " pg_is_in_recovery()"
+)
 
 
 class NodeRecord(NamedTuple):
@@ -44,6 +54,42 @@ class NodeRecord(NamedTuple):
         silent_ms_max = SILENT_MS_MAX if lives is None else BUSY_MS_MAX
         return not self.ended and lives is not False and now_ms - self.seen_ms < silent_ms_max
 
+    def is_stalled(self, now_ms: int, dialect: str) -> bool:
+        """Tells whether the process of this node is known to live, and has stopped writing."""
+        is_old = now_ms - self.seen_ms >= stalled_ms(dialect)
+        return is_old and not self.ended and _lives(self.process) is True
+
+    def works(self, now_ms: int, dialect: str) -> bool:
+        """Tells whether this node runs, and has recently written to the database."""
+        return self.runs(now_ms) and not self.is_stalled(now_ms, dialect)
+
+    @property
+    def is_known_down(self) -> bool:
+        """Tells whether this node has ended for certain. One on another machine may only be unable
+        to write."""
+        return self.ended or _lives(self.process) is False
+
+
+def stalled_ms(dialect: str) -> int:
+    """Returns after how long without a record a living node cannot work."""
+    return BUSY_MS_MAX if dialect == "sqlite" else STALLED_MS
+
+
+def any_works(connection: Connection, now_ms: int) -> bool:
+    """Tells whether a node keeps this database up to date."""
+    return any(node.works(now_ms, connection.dialect.name) for node in load(connection))
+
+
+def why_read_only(connection: Connection) -> Optional[str]:
+    """Says why a node with the role of `connection` cannot write here; None if nothing is known
+    against it. A role for monitoring may be read-only on purpose, so it learns nothing."""
+    if connection.dialect.name != "postgresql":
+        return None
+    is_read_only, is_standby = connection.execute(_READ_ONLY).one()
+    if not is_read_only:
+        return None
+    return "it is a standby" if is_standby else "default_transaction_read_only is on"
+
 
 def write(engine: Engine, record: NodeRecord) -> None:
     """Stores `record`, and removes the nodes that are silent for long.
@@ -53,6 +99,8 @@ def write(engine: Engine, record: NodeRecord) -> None:
     """
     is_old = _NODE.seen_ms < record.seen_ms - SILENT_MS_MAX
     with writing(engine) if engine.dialect.name == "sqlite" else engine.begin() as connection:
+        if engine.dialect.name == "postgresql":  # else a session that is cut off here would keep the row locked
+            connection.exec_driver_sql(f"SET LOCAL idle_in_transaction_session_timeout = '{IDLE_TRANSACTION_S_MAX}s'")
         connection.execute(delete(schema.node).where((_NODE.process == record.process) | is_old))
         connection.execute(insert(schema.node).values(record._asdict()))
 

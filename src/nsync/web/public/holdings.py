@@ -226,7 +226,7 @@ def counts(view: PublicView, found: Located) -> list[PublicDataset]:
 
 
 def _is_current(view: PublicView) -> bool:
-    """Tells whether a node runs, and has read all changes of this Rucio."""
+    """Tells whether a node works, and has read all changes of this Rucio."""
     connection = view.session.connection()
     is_waiting = connection.execute(select(schema.outbox.c.kind).limit(1)).first() is not None
-    return not is_waiting and any(node.runs(wall_ms()) for node in running_nodes.load(connection))
+    return not is_waiting and running_nodes.any_works(connection, wall_ms())

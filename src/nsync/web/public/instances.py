@@ -55,8 +55,8 @@ def pending_for_user(connection: Connection, charter: Charter, scope: str, now_m
 
 
 def _behind(connection: Connection, charter: Charter, now_ms: int) -> set[str]:
-    """Returns the instances with changes that are known and not applied; all if no node runs."""
-    if not any(node.runs(now_ms) for node in running_nodes.load(connection)):
+    """Returns the instances with changes that are known and not applied; all if no node works."""
+    if not running_nodes.any_works(connection, now_ms):
         return {instance.name for instance in charter.instances}
     query = select(_BRANCH.author, func.max(_BRANCH.last), func.max(_BRANCH.applied)).group_by(_BRANCH.author)
     logs = connection.execute(query).all()
