@@ -35,7 +35,6 @@ from nsync.preservation.letting_go import runs
 from nsync.preservation.mirrors.job import Mirroring
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
-from nsync.rucio_bridge.host.engine import use_node_pool
 from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
@@ -62,7 +61,6 @@ class Node:
         self.settings = settings
         self.bridge = bridge_of(settings)
         engine = self.bridge.engine
-        use_node_pool(engine)
 
         self._threads = JobThreads(self.bridge.database.writers.claim)
         # Requests from outside have threads of their own, so that no flood of them holds up a job.

@@ -11,7 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
@@ -84,8 +84,16 @@ def serve(durable: bool = False, settings: Optional[Mapping[str, str]] = None) -
     crash of the machine. Raises NoServer."""
     wanted = {"max_connections": "40", **({} if durable else NOT_DURABLE), **(settings or {})}
     plan = postgresql.make_plan(make_directory(in_memory=not durable), wanted, is_temporary=True)
+    with running(plan) as server:
+        yield server
+
+
+@contextmanager
+def running(plan: ServerPlan, prefix: Sequence[str] = ()) -> Iterator[Server]:
+    """Runs the server of a plan until the end of the block. `prefix` is a command that prepares
+    something, and then executes its arguments."""
     keeper = subprocess.Popen(
-        [sys.executable, "-m", "nsync.testbed.programs.postgresql", json.dumps(plan._asdict())],
+        [*prefix, sys.executable, "-m", "nsync.testbed.programs.postgresql", json.dumps(plan._asdict())],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
