@@ -19,13 +19,15 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{alertname="NsyncNodeAbsent", service="ska"}', value: 1}]
 
-  - name: one node is down, one has a wrong clock, one has no database, and one has only a conflict
+  - name: one node is down, one has a wrong clock, one has no database, one no checks, and one has only a conflict
     interval: 1m
     input_series:
       - {series: 'up{job="nsync", instance="down"}', values: 0+0x10}
       - {series: 'up{job="nsync", instance="clock"}', values: 1+0x10}
       - {series: 'nsync_problems{code="clock", instance="clock"}', values: 1+0x10}
       - {series: 'up{job="nsync", instance="database"}', values: 1+0x10}
+      - {series: 'nsync_problems{code="stalled", instance="database"}', values: 1+0x10}
+      - {series: 'up{job="nsync", instance="unchecked"}', values: 1+0x10}
       - {series: 'up{job="nsync", instance="well"}', values: 1+0x10}
       - {series: 'nsync_problems{code="conflict", instance="well"}', values: 1+0x10}
     promql_expr_test:
@@ -35,6 +37,7 @@ tests:
           - {labels: '{alertname="NsyncNodeDown", instance="down"}', value: 1}
           - {labels: '{alertname="NsyncNodeNotReady", instance="clock"}', value: 1}
           - {labels: '{alertname="NsyncNodeNotReady", instance="database"}', value: 1}
+          - {labels: '{alertname="NsyncNodeNotReady", instance="unchecked"}', value: 1}
 
   - name: too few copies are named after six hours, but not those that a mirror has fetched by then
     interval: 1m

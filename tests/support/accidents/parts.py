@@ -36,6 +36,8 @@ RECOVERY_S_MAX = 150
 """Ends a wait for a recovery, long before Linux would give up a connection by itself."""
 ANSWER_S_MAX = 90
 """The same for one request."""
+RUCIOS_TIME_OUTS = "tcp_user_timeout=30000&keepalives_idle=10&keepalives_interval=5&keepalives_count=4"
+"""What docs/operator/monitoring.md advises for the URL of the database."""
 
 _PUBLISH = """
 import hashlib, pathlib, sys, zlib
@@ -98,6 +100,12 @@ class World:
 
         wait_until(has_state, f"{scope}:{name} is {state} at {at.name}", RECOVERY_S_MAX, pause_s=0.2)
 
+    def restart(self, role: str, config: str) -> None:
+        """Starts a service of cms anew, with another rucio.cfg."""
+        self.cms.server_config.write_text(config)
+        control.kill(layout.load(self.bed.directory), "cms", role)
+        control.start(layout.load(self.bed.directory), "cms", role)
+
     def type(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Runs a command of cms's operator. It must not fail without saying why."""
         done = run(server_environment(self.cms), *NSYNC, *arguments)
@@ -149,10 +157,8 @@ class NodePart(Part):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._metrics = f"{LOOPBACK}:{layout.free_ports(1)[0]}"
-        config = world.cms.server_config
-        config.write_text(config.read_text().replace("[nsync]\n", f"[nsync]\nmetrics = {self._metrics}\n"))
-        control.kill(layout.load(world.bed.directory), "cms", "node")
-        control.start(layout.load(world.bed.directory), "cms", "node")
+        config = world.cms.server_config.read_text()
+        world.restart("node", config.replace("[nsync]\n", f"[nsync]\nmetrics = {self._metrics}\n"))
         self._log_from = 0
 
     def before(self) -> None:
@@ -286,6 +292,10 @@ class RoutesPart(Part):
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
+        # Rucio lists replicas through its own pool, to which only the URL can give time-outs.
+        config = world.cms.server_config.read_text()
+        world.restart("server", config.replace("?sslmode=", f"?{RUCIOS_TIME_OUTS}&sslmode="))
+        world.cms.server_config.write_text(config)
         name = world.publish(world.cms, "cms.open")
         world.wait_for_state(world.atlas, "cms.open", name)
         self._name, named = name, f"scope=cms.open&name={name}"
