@@ -4,7 +4,7 @@
     before any view       `check_path`: a control character in the path
     with each JSON body   `read_json`: what no database holds, and fields of the wrong type
     after the view        `corrected`: values that Rucio or its database have refused with 500, and
-                          texts of the request that cannot stand in a header
+                          texts of the request that cannot stand in a header; an outage becomes 503
 
 Rucio's views take the types of fields on trust, and answer 500 for any error that follows.
 """
@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Optional
 
 import flask
 from rucio.common.exception import InvalidObject
@@ -133,17 +133,22 @@ def _check_fields(value: Any) -> None:
 
 def watch_databases() -> None:
     """Notes from now on which requests have values that a database refuses. Rucio answers these as
-    it answers an outage."""
+    it answers an outage, and its views hand the error to nobody. So this listener is on all engines
+    of the server. It changes no error, and notes only those of nsync's requests."""
     if not event.contains(Engine, "handle_error", _note):
         event.listen(Engine, "handle_error", _note)
 
 
 def _note(context: ExceptionContext) -> None:
-    error = context.sqlalchemy_exception
-    is_unsendable = type(error) is StatementError  # SQLAlchemy could not convert a value
-    is_wrong_type = getattr(context.original_exception, "sqlstate", None) in _WRONG_TYPE
-    if flask.has_request_context() and (is_unsendable or is_wrong_type or isinstance(error, DataError)):
+    if flask.has_request_context() and is_refused_value(context.sqlalchemy_exception):
         flask.request.environ.get(_REFUSED_VALUES, []).append(context.original_exception)
+
+
+def is_refused_value(error: Optional[BaseException]) -> bool:
+    """Tells whether an error of SQLAlchemy is about a value, and is no failure of the database."""
+    is_unsendable = type(error) is StatementError  # SQLAlchemy could not convert a value
+    is_wrong_type = getattr(getattr(error, "orig", None), "sqlstate", None) in _WRONG_TYPE
+    return is_unsendable or is_wrong_type or isinstance(error, DataError)
 
 
 def corrected(response: flask.Response) -> flask.Response:
@@ -155,6 +160,8 @@ def corrected(response: flask.Response) -> flask.Response:
         response = generate_http_error_flask(400, InvalidObject(_UNFIT))
     elif response.status_code == 500 and response.headers.get("ExceptionClass") in _OF_THE_REQUEST:
         response.status_code = 400
+    elif response.status_code == 500 and response.headers.get("ExceptionClass") == "DatabaseException":
+        response.status_code = 503
     for name, value in list(response.headers):
         if _NOT_FOR_HEADERS.search(value):  # the web server would answer 500
             response.headers[name] = _NOT_FOR_HEADERS.sub("?", value)

@@ -1,70 +1,49 @@
-"""Adds nsync to Rucio's REST server, if its `rucio.cfg` has `[api] endpoints_add = nsync`."""
+"""Adds nsync to Rucio's REST server, if its `rucio.cfg` has `[api] endpoints_add = nsync`.
+
+Rucio does not start if an endpoint raises an error. So this module imports nothing of Rucio, and
+the rest of nsync only where an error is caught. Without nsync, Rucio knows no guest's token
+(web.guests.accounts).
+"""
 
 from __future__ import annotations
 
 import logging
 
-from flask import Blueprint, Response, request
-from rucio.common.config import config_get
-from rucio.common.constants import DEFAULT_VO
-from rucio.web.rest.flaskapi.v1.common import response_headers
+from flask import Blueprint, Flask, Response, jsonify
 
-from nsync.web import did_paths, listing_cache, malformed
-from nsync.web.guests import login, permission, request_filter
-from nsync.web.limits import turns
-from nsync.web.public import routes as public
-from nsync.web.public import rucio_listing
-from nsync.web.query import views
-from nsync.web.uploads import views as uploads
+LOG = logging.getLogger(__name__)
 
-METHODS = ("userpass", "gss", "x509", "x509_proxy", "ssh", "ssh_challenge_token", "oidc", "oidc_redirect")
-"""Rucio's ways to log in from a command line."""
-
-
-def _set_log_level() -> None:
-    """Gives nsync's log the level of [common]. If Rucio warns while it is imported, as it does
-    without [policy], it never sets one itself, and no line would name a guest."""
-    name = config_get("common", "loglevel", raise_exception=False, default="INFO", check_config_table=False)
-    logging.getLogger("nsync").setLevel(getattr(logging, str(name).upper(), logging.INFO))
-
-
-def _rucio_headers(response: Response) -> Response:
-    """Adds Rucio's headers for pages in browsers. They forbid caching, so the public routes have
-    their own."""
-    return response if public.NAME in (request.blueprint or "").split(".") else response_headers(response)
+_NOT_LOADED = {
+    "ExceptionClass": "ServiceUnavailable",
+    "ExceptionMessage": "this Rucio server could not load nsync; its log says why",
+}
 
 
 def blueprint() -> Blueprint:
-    """Returns the Flask blueprint that Rucio's server registers.
+    """Returns the Flask blueprint that Rucio's server registers. If nsync cannot be set up, this
+    logs why, and leaves Rucio as it was."""
+    try:
+        from nsync.web import routes
 
-    It has the paths for logging in at other instances, for questions about the shared namespace,
-    and for readers without an account. It also checks each request of the server.
-    """
-    _set_log_level()
-    permission.guard(DEFAULT_VO)
-    did_paths.tell_rucio()
-    malformed.watch_databases()
-    turns.shares()  # a wrong option is logged at the start
+        made = routes.blueprint()
+        Flask(__name__).register_blueprint(made)  # Flask finds a wrong rule only here
+        routes.hook_into_rucio()  # last, since it is not undone
+    except Exception:
+        LOG.exception(
+            "nsync cannot be loaded, so this server runs as Rucio alone: it refuses users of other instances, and the"
+            " paths below /nsync answer 503. Install releases of nsync and Rucio that fit together, and restart it"
+        )
+        return _unavailable()
+    return made
+
+
+def _unavailable() -> Blueprint:
+    """Returns a blueprint that answers nsync's paths with 503. After 404, a client would say that
+    the data do not exist, or that nsync is not configured."""
+
+    def answer(rest: str) -> tuple[Response, int, dict[str, str]]:
+        return jsonify(_NOT_LOADED), 503, {**_NOT_LOADED, "Cache-Control": "no-store"}
+
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
-    made.before_app_request(request_filter.enter)
-    made.before_app_request(listing_cache.refresh)
-    made.after_app_request(request_filter.leave)
-    made.after_app_request(rucio_listing.leave_out_hidden_files)
-    made.teardown_app_request(turns.end)
-    made.after_request(_rucio_headers)
-    made.register_blueprint(public.blueprint())
-    made.add_url_rule("/instances", view_func=views.answered(login.instances))
-    made.add_url_rule(f"/at/<instance>/<account>/auth/<any({', '.join(METHODS)}):method>", view_func=login.log_in)
-    made.add_url_rule("/at/<instance>/<account>/token", view_func=login.exchange)
-    made.add_url_rule("/records", view_func=public.find_records)
-    made.add_url_rule("/record", view_func=public.show_record)
-    made.add_url_rule("/lookup", view_func=public.look_up)
-    made.add_url_rule("/dids", view_func=views.find)
-    made.add_url_rule("/did", view_func=views.show_named)
-    made.add_url_rule("/dids/<path:scope_name>", view_func=views.show)
-    made.add_url_rule(f"/dids/<path:scope_name>/<any({', '.join(views.PARTS)}):part>", view_func=views.show)
-    made.add_url_rule("/replicas/<path:scope_name>", view_func=views.replicas)
-    made.add_url_rule("/uploads/check", methods=["POST"], view_func=uploads.check)
-    made.add_url_rule("/uploads", methods=["POST"], view_func=uploads.reserve)
-    made.add_url_rule("/uploads", methods=["PUT"], view_func=uploads.register)
+    made.add_url_rule("/<path:rest>", methods=["GET", "POST", "PUT"], view_func=answer)
     return made

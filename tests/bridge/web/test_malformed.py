@@ -228,6 +228,6 @@ def test_a_failure_of_the_database_is_not_blamed_on_the_request(served, atlas) -
 
     event.listen(atlas[0].engine, "before_cursor_execute", fail, retval=True)
     try:
-        assert ask(client, guest, "POST", f"/dids/{SHARED}/open/meta/project", {"value": "p"}).status_code == 500
+        assert ask(client, guest, "POST", f"/dids/{SHARED}/open/meta/project", {"value": "p"}).status_code == 503
     finally:
         event.remove(atlas[0].engine, "before_cursor_execute", fail)

@@ -16,7 +16,7 @@ import schemathesis
 from hypothesis import settings
 from schemathesis.specs.openapi.checks import negative_data_rejection, positive_data_acceptance
 
-from nsync.web import server
+from nsync.web import routes
 from tests.support.databases.instances import Instance
 from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import application, guest_token, listening, serving
@@ -50,7 +50,7 @@ def test_every_path_of_nsync_is_in_the_document() -> None:
         if rule.rule.startswith("/nsync/") and rule.rule != "/nsync/public":  # it leads to /nsync/public/
             path = rule.rule.replace("<path:scope_name>", "{scope_name}").replace("<instance>", "{instance}")
             path = path.replace("<account>", "{account}")
-            any_method = f"<any({', '.join(server.METHODS)}):method>"
+            any_method = f"<any({', '.join(routes.METHODS)}):method>"
             part = "<any(dids, files, meta):part>"
             path = path.replace(any_method, "{method}")
             served |= {path.replace(part, one) for one in ("dids", "files", "meta")}

@@ -61,7 +61,7 @@ PRELOADED = {
         *("nsync.rucio_bridge.bridge", "rich.table", "psycopg", "flask", "nsync.monitoring.status"),
     ),
     "metadata": (
-        *("gunicorn.workers.gthread", "nsync.web.server"),
+        *("gunicorn.workers.gthread", "nsync.web.routes"),
         *("nsync.preservation.copies.report", "nsync.preservation.mirrors.manage", "nsync.preservation.verify.run"),
     ),
 }

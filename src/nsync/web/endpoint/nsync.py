@@ -1,7 +1,18 @@
 """Lets Rucio's server find nsync.
 
 The wheel puts this file beside Rucio's own endpoints. There `[api] endpoints_add = nsync` imports
-it.
+it. An error here would stop the whole server.
 """
 
-from nsync.web.server import blueprint as blueprint
+import logging
+
+from flask import Blueprint
+
+try:
+    from nsync.web.server import blueprint as blueprint
+except Exception:
+    logging.getLogger("nsync").exception("nsync cannot be imported, so this server runs as Rucio alone")
+
+    def blueprint() -> Blueprint:
+        """Returns a blueprint without paths."""
+        return Blueprint("nsync", __name__)

@@ -14,20 +14,20 @@ import json
 import logging
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import datetime, timezone
-from functools import lru_cache
 from hashlib import blake2b
 from typing import NamedTuple, Optional
 
-from rucio.common.exception import CannotAuthenticate, DatabaseException, Duplicate, RucioException
+from rucio.common.exception import CannotAuthenticate, Duplicate
 from rucio.common.types import InternalAccount
 from rucio.core.account import add_account, add_account_attribute
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import AccountStatus, AccountType, DatabaseOperationType
-from rucio.db.sqla.session import db_session
+from rucio.db.sqla.constants import AccountStatus, AccountType
 from rucio.gateway.authentication import validate_auth_token
 from sqlalchemy import Connection, delete, exists, select
+from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Charter, Instance
@@ -47,9 +47,8 @@ ATTRIBUTE = "nsync_guest"
 """Marks the accounts that only users of other instances act as. The value of this attribute is the
 name of their instance."""
 
-TOKENS_MAX = 10_000
-"""How many stored tokens a server process remembers. It looks up all others in the
-database."""
+EXPIRED_TOKENS_MAX = 1000
+"""How many expired tokens are removed when a new one is stored, so that no request waits long."""
 
 QUERY_S_MAX = 3
 """How long PostgreSQL works on one query of a check or a search. An instance that queries
@@ -108,6 +107,7 @@ def admit(token: str) -> tuple[Guest, str]:
 
     Returns the user, and the token by which Rucio knows this user. Raises NotAuthorised; its text
     is for the log only. Raises OverLimit if she or her instance sends too many requests.
+    ConfigError and the errors of the database say nothing about the token.
     """
     turns.check(tokens.claimed(token))
     with reading() as session:
@@ -117,21 +117,24 @@ def admit(token: str) -> tuple[Guest, str]:
             raise NotAuthorised(f"{visitor.name} is banned ('nsync guest unban' lifts the ban)")
         account = InternalAccount(account_of(visitor.instance.name))
         is_known = _is_usable(session, account, visitor.instance.name)
+        own = f"nsync-{blake2b(token.encode(), key=here.key.seed).hexdigest()}"
+        # No process remembers this: a failover can lose the row.
+        is_stored = session.scalar(select(exists().where(_TOKENS.token == own)))
     turns.begin(GuestName(visitor.instance.name, visitor.account))
     if not is_known:
         _make_account(account, visitor.instance.name)
-    own = f"nsync-{blake2b(token.encode(), key=here.key.seed).hexdigest()}"
-    _store_token(own, account, visitor.name, visitor.until_s)
+    if not is_stored:
+        _store_token(own, account, visitor.name, visitor.until_s)
     return Guest(visitor, account, here), own
 
 
 def logged_in(token: str) -> tuple[str, Optional[Guest]]:
     """Returns the account of the user with this token, and the guest unless she is an own user.
-    Raises CannotAuthenticate or OverLimit."""
+    Raises CannotAuthenticate, and the other errors of `admit`."""
     try:
         guest = admit(token)[0] if tokens.is_from_elsewhere(token) else None
         return str(validate_auth_token(token)["account"]) if guest is None else guest.visitor.account, guest
-    except (NotAuthorised, RucioException) as error:
+    except (NotAuthorised, CannotAuthenticate) as error:
         raise CannotAuthenticate("Cannot authenticate with given credentials") from error
 
 
@@ -142,6 +145,14 @@ def reading() -> Iterator[Session]:
         if session.connection().dialect.name == "postgresql":
             session.connection().exec_driver_sql(SETTINGS)
         yield session
+
+
+@contextmanager
+def writing() -> Iterator[Session]:
+    """Begins a short transaction, which commits unless the block fails."""
+    with reading() as session:
+        yield session
+        session.commit()
 
 
 def _is_usable(session: Session, account: InternalAccount, instance: str) -> bool:
@@ -165,29 +176,32 @@ def _is_usable(session: Session, account: InternalAccount, instance: str) -> boo
 
 def _make_account(account: InternalAccount, instance: str) -> None:
     try:
-        with db_session(DatabaseOperationType.WRITE) as session:
+        with writing() as session:
             add_account(account, AccountType.SERVICE, None, session=session)
             add_account_attribute(account, ATTRIBUTE, instance, session=session)
         LOG.info("account %s was made for the users of %s", account, instance)
-    except (Duplicate, DatabaseException):
+    except (Duplicate, IntegrityError):
         with reading() as session:  # another server may have made it
             if not _is_usable(session, account, instance):
                 raise
 
 
-@lru_cache(maxsize=TOKENS_MAX)
 def _store_token(token: str, account: InternalAccount, identity: str, until_s: int) -> None:
-    """Stores a token in Rucio's database, once in each process. Removes the account's old tokens.
+    """Stores a token in Rucio's database, unless another process just has. Removes the account's
+    old tokens, except those that somebody else has locked.
 
     Rucio removes old tokens only when an account logs in, and this one never does.
     """
     until = datetime.fromtimestamp(until_s, timezone.utc).replace(tzinfo=None)
     now = datetime.now(timezone.utc).replace(tzinfo=None)
-    # It fails if another process has just stored the same token.
-    with suppress(DatabaseException), db_session(DatabaseOperationType.WRITE) as session:
-        session.execute(delete(_TOKENS).where(_TOKENS.account == account, _TOKENS.expired_at < now))
-        if not session.execute(select(exists().where(_TOKENS.token == token))).scalar():
-            session.add(_TOKENS(token=token, account=account, identity=identity, expired_at=until))
+    expired = select(_TOKENS.token).where(_TOKENS.account == account, _TOKENS.expired_at < now)
+    with writing() as session:
+        connection = session.connection()
+        insert = postgresql.insert if connection.dialect.name == "postgresql" else sqlite.insert
+        row = {"token": token, "account": account, "identity": identity, "expired_at": until}
+        connection.execute(insert(_TOKENS).on_conflict_do_nothing(), row)  # first: it may wait, and holds no row then
+        removable = expired.limit(EXPIRED_TOKENS_MAX).with_for_update(skip_locked=True)
+        connection.execute(delete(_TOKENS).where(_TOKENS.token.in_(removable)))
 
 
 def last_tokens(connection: Connection) -> dict[str, datetime]:

@@ -14,19 +14,16 @@ from hashlib import blake2b
 from typing import Optional
 
 import flask
-from rucio.common.exception import AccessDenied, CannotAuthenticate, DatabaseException, RucioException
+from rucio.common.exception import AccessDenied, CannotAuthenticate, RucioException
 from rucio.common.utils import date_to_str
-from rucio.db.sqla.constants import DatabaseOperationType
-from rucio.db.sqla.session import db_session
 from rucio.gateway.authentication import validate_auth_token
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.core.charter.charter import Instance
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.host.engine import searching_schema
 from nsync.store.sql import named_values
 from nsync.web.guests import tokens
-from nsync.web.guests.accounts import account_of, host, logged_in, reading
+from nsync.web.guests.accounts import account_of, host, logged_in, reading, writing
 from nsync.web.guests.request_filter import refusal, try_again
 from nsync.web.inner import ask_rucio
 from nsync.web.limits.shares import OverLimit
@@ -94,7 +91,7 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
             charter, me, key = host(session.connection())
     except ConfigError as error:
         return refusal(503, RucioException(str(error)))
-    except RucioException:
+    except CannotAuthenticate:
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
     other = charter.by_name(instance)
     if other is None or instance == me.name:
@@ -158,7 +155,7 @@ def why_jwt(host: Instance) -> Optional[str]:
 
 def _remember(name: str, form: str) -> None:
     try:
-        with db_session(DatabaseOperationType.WRITE) as session, searching_schema(session.connection()):
+        with writing() as session:
             named_values.write(session.connection(), name, form.encode())
-    except (DatabaseException, DBAPIError) as error:  # as when another process has just stored it
+    except SQLAlchemyError as error:  # as when another process has just stored it
         LOG.warning("%r was not stored; the next login tries again: %s", name, error)

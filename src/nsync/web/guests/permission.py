@@ -5,8 +5,8 @@ Rucio asks one permission module, which comes from the site's policy package. Th
 it is, but Rucio asks `Guarded` first. For own users, `Guarded` asks the module. If the module
 refuses an action, a grant of another organisation can still allow it.
 
-For a guest, `Guarded` always says yes or no. Without an answer, Rucio would ask its generic
-permissions, which let everybody add rules.
+For a guest, `Guarded` always says yes or no, or fails the request. Without an answer, Rucio would
+ask its generic permissions, which let everybody add rules.
 """
 
 from __future__ import annotations
@@ -18,11 +18,13 @@ from types import ModuleType
 from typing import Any, Optional, Union
 
 import flask
+from rucio.common.exception import DatabaseException
 from rucio.common.types import InternalAccount
 from rucio.core import permission
 from rucio.core.permission import PermissionResult
 from rucio.db.sqla import models
 from sqlalchemy import select
+from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from nsync.rucio_bridge.host.engine import searching_schema
@@ -67,7 +69,7 @@ class Guarded:
         return getattr(self._site, name)
 
     def has_permission(
-        self, issuer: InternalAccount, action: str, kwargs: dict[str, Any], *, session: Session
+        self, issuer: InternalAccount, action: str, kwargs: dict[str, Any], session: Session
     ) -> Optional[Union[bool, PermissionResult]]:
         """Decides whether `issuer` may do `action`. None means that the module does not decide."""
         if guests.is_guest(session, issuer):
@@ -91,9 +93,9 @@ def _guest_may(action: str, session: Session) -> bool:
     try:
         with searching_schema(session.connection()):
             return action == _READS or (action not in _NEVER and request_filter.may_write(session))
-    except Exception:
-        LOG.exception("the permission of a user of another instance cannot be checked, so it is refused")
-        return False
+    except Exception as error:  # after a TypeError, Rucio would ask its generic permissions
+        LOG.exception("the permission of a user of another instance cannot be checked")
+        raise DatabaseException("your permission cannot be checked now; try again later") from error
 
 
 def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwargs: Mapping[str, Any]) -> bool:
@@ -115,6 +117,8 @@ def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwa
                 and rulings.granted(me, scope, name, VERBS[action], home, now_ms).effective
                 for scope, name in dids
             )
+    except OperationalError:
+        raise  # Rucio reports the outage, and no refusal
     except Exception:
         LOG.exception("grants cannot be read, so the site's own answer is used")
         return False

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, Optional
 from urllib.parse import urlencode
 
 import flask
-from rucio.common.exception import AccessDenied, CannotAuthenticate, InvalidObject, RucioException
+from rucio.common.exception import AccessDenied, CannotAuthenticate, DatabaseException, InvalidObject, RucioException
 from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import Session
@@ -42,6 +42,9 @@ LOG = logging.getLogger(__name__)
 _UNCHECKED = ("/auth/", "/nsync/")
 """Paths whose requests are not checked here. A client that logs in again also sends its old token.
 The paths of nsync check who asks, or ask Rucio's paths with the same token (web.query.views)."""
+
+_MALFORMED = "the request is malformed"
+_NOT_NOW = "this server cannot answer now; try again later"
 
 
 class Visit(NamedTuple):
@@ -74,7 +77,9 @@ def enter() -> Optional[flask.Response]:
         guest, own_token = accounts.admit(token)
     except OverLimit as error:
         return try_again(error, is_guest=True)
-    except (NotAuthorised, ConfigError) as error:
+    except (ConfigError, DatabaseException, SQLAlchemyError) as error:
+        return failure(error)
+    except NotAuthorised as error:
         LOG.info("a token from another instance was refused: %s", error)
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
     flask.request.environ["HTTP_X_RUCIO_AUTH_TOKEN"] = own_token
@@ -91,21 +96,13 @@ def enter() -> Optional[flask.Response]:
         return refusal(404, error.answer)
     except AccessDenied as error:
         return refusal(403, error)
+    except (DatabaseException, SQLAlchemyError) as error:
+        return failure(error)
     except RucioException as error:
         return refusal(400, error)
-    except (
-        ArithmeticError,
-        AttributeError,
-        LookupError,
-        RecursionError,
-        SQLAlchemyError,
-        TypeError,
-        ValueError,
-    ) as error:
-        if accounts.took_too_long(error):
-            return refusal(408, RucioException(accounts.TOO_LONG))
+    except (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
         LOG.info("%s: a request is malformed: %s", guest.visitor.name, error)
-        return refusal(400, InvalidObject("the request is malformed"))
+        return refusal(400, InvalidObject(_MALFORMED))
     if call.body is not None:
         _replace_body(call.body)
     return call.answer
@@ -121,6 +118,8 @@ def may_write(session: Session) -> bool:
         return False
     try:
         _check(visit, session)
+    except DatabaseException:
+        raise
     except RucioException:
         return False
     return True
@@ -177,6 +176,25 @@ def refusal(status: int, error: RucioException) -> flask.Response:
     text = str(error.args[0]).encode("ascii", "backslashreplace").decode()
     response: flask.Response = generate_http_error_flask(status, type(error).__name__, text)
     return response
+
+
+def failure(error: Exception) -> flask.Response:
+    """Returns the answer to a request that the database has not served. It is never 401 or 403,
+    since it is unknown what the user may do. After 503, clients ask again with the same token."""
+    if accounts.took_too_long(error):
+        return refusal(408, RucioException(accounts.TOO_LONG))
+    if malformed.is_refused_value(error):
+        LOG.info("a request is malformed: %s", error)
+        return refusal(400, InvalidObject(_MALFORMED))
+    LOG.warning("%s %r cannot be answered now: %s", flask.request.method, flask.request.path, _reason(error))
+    response: flask.Response = generate_http_error_flask(503, "ServiceUnavailable", _NOT_NOW)
+    return response
+
+
+def _reason(error: Exception) -> str:
+    """Returns the words of the driver. SQLAlchemy and Rucio add the statement with its values,
+    which can be tokens."""
+    return " ".join(str(error).partition("[SQL:")[0].split())
 
 
 def try_again(error: OverLimit, is_guest: bool = False) -> flask.Response:

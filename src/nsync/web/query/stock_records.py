@@ -71,7 +71,8 @@ def show_record(call: Call) -> None:
         raise InvalidObject("users of other instances get no download URLs; leave out --download-urls")
     expression = None
     with suppress(InvalidRSEExpression):  # the guest may see no such RSE
-        expression = call.narrowed(config_get("opendata", "rse_expression", raise_exception=False, default=None))
+        configured = config_get("opendata", "rse_expression", raise_exception=False, default=None, session=session)
+        expression = call.narrowed(configured)
     said["files_summary"] = summary = {"length": 0, "bytes": 0, "extensions": [], "replicas_missing": 0}
     call.answer = _streamed(said, "files", _summed(_files(call.rights.guest, did, expression), summary))
 

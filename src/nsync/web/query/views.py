@@ -24,11 +24,11 @@ import flask
 from rucio.common.exception import (
     AccessDenied,
     CannotAuthenticate,
+    DatabaseException,
     DataIdentifierNotFound,
     InvalidObject,
     RucioException,
 )
-from sqlalchemy.exc import DBAPIError
 
 from nsync.core.namespace import fields
 from nsync.errors import ConfigError
@@ -40,7 +40,7 @@ from nsync.store.peers.freshness import ages_s
 from nsync.web import did_paths
 from nsync.web.guests import accounts, tokens
 from nsync.web.guests.accounts import Guest, Host, host, reading
-from nsync.web.guests.request_filter import refusal, try_again
+from nsync.web.guests.request_filter import failure, refusal, try_again
 from nsync.web.guests.rights import DidName, Rights
 from nsync.web.inner import ask_rucio
 from nsync.web.limits.shares import OverLimit
@@ -85,14 +85,12 @@ def answered(view: Callable[..., flask.Response]) -> Callable[..., flask.Respons
             return view(**args)
         except OverLimit as error:
             return try_again(error, tokens.is_from_elsewhere(flask.request.headers.get(TOKEN, "")))
+        except DatabaseException as error:
+            return failure(error)
         except RucioException as error:
             return refusal(_STATUS.get(type(error), 400), error)
         except ConfigError as error:
             return refusal(503, RucioException(str(error)))
-        except DBAPIError as error:
-            if not accounts.took_too_long(error):
-                raise
-            return refusal(408, RucioException(accounts.TOO_LONG))
 
     return answer
 
