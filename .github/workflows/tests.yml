@@ -37,6 +37,21 @@ jobs:
           NSYNC_PG_BIN: "/usr/lib/postgresql/${{ matrix.postgresql }}/bin"
           CI: ""  # mod_wsgi is built for one Python, so some tests are left out here; `whole` runs them
 
+  newest-rucio:  # announces a release of Rucio that breaks nsync, while it is a candidate
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with: {fetch-depth: 0}
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.12"}
+      - run: sudo apt-get update && sudo apt-get install --yes postgresql memcached nginx-light pgbouncer tinyproxy-bin
+      - run: make .venv/dev.stamp
+      - run: .venv/bin/python -m pip install --pre --upgrade 'rucio[postgresql]'
+      - run: make --keep-going test test-system
+        env: {CI: ""}
+
   whole:
     runs-on: ubuntu-24.04
     container: debian:12

@@ -1,9 +1,10 @@
-"""Tests federations in which cms runs an older Rucio than atlas: with real servers and nodes on
+"""Tests federations in which cms runs another Rucio than atlas: with real servers and nodes on
 PostgreSQL, and with the stock client of each release (R7.11)."""
 
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -233,6 +234,30 @@ def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
         if with_dependencies:
             _try_what_the_warning_says(cms, is_allowed=fixed_by is not None)
             _upload_as_guests(atlas, cms)
+
+
+IMPORT_ALL = """
+import importlib, pkgutil, nsync, rucio.version
+for package in ("rucio_bridge", "web", "node", "importing", "preservation", "curation", "federation", "monitoring"):
+    for module in pkgutil.walk_packages([f"{nsync.__path__[0]}/{package}"], f"nsync.{package}."):
+        importlib.import_module(module.name)
+print(rucio.version.version_string())
+"""
+
+
+@pytest.mark.installation
+def test_the_newest_rucio_has_all_that_nsync_imports(template_database: Path) -> None:
+    release = rucio_releases.newest()
+    folder = rucio_releases.installed(release, with_dependencies=True)
+    environment = {**os.environ, "PYTHONPATH": str(folder)}
+    done = subprocess.run([sys.executable, "-c", IMPORT_ALL], env=environment, capture_output=True, text=True)
+    assert done.returncode == 0 and done.stdout.split()[-1] == release, done.stderr
+
+
+@pytest.mark.installation
+def test_the_newest_rucio_federates() -> None:
+    """Fails when a release candidate breaks nsync, before any site has installed it."""
+    test_two_releases_federate(rucio_releases.newest(), with_dependencies=True)
 
 
 def _try_what_the_warning_says(cms: Member, is_allowed: bool) -> None:

@@ -6,6 +6,7 @@ A process runs such a release if its folder is PYTHONPATH.
 from __future__ import annotations
 
 import fcntl
+import json
 import shutil
 import subprocess
 import sys
@@ -25,6 +26,13 @@ def installed(release: str, with_dependencies: bool = False) -> Path:
     return _once(name, lambda part: _pip("install", "--no-compile", "--target", str(part), *wanted))
 
 
+def newest() -> str:
+    """Returns the newest release in the package index, which may be a release candidate."""
+    report = _pip("install", "--dry-run", "--pre", "--no-deps", "--ignore-installed", "--report", "-", "rucio")
+    (found,) = json.loads(report)["install"]
+    return str(found["metadata"]["version"])
+
+
 def own_python(release: str) -> Path:
     """Returns the interpreter of a virtual environment that has a release and gunicorn, and no
     nsync. Its programs must be started with `-m`, since it was moved."""
@@ -36,7 +44,7 @@ def own_python(release: str) -> Path:
     return _once(f"{release}-venv", make) / "bin" / "python"
 
 
-def _once(name: str, make: Callable[[Path], None]) -> Path:
+def _once(name: str, make: Callable[[Path], object]) -> Path:
     FOLDER.mkdir(exist_ok=True)
     with (FOLDER / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -48,6 +56,7 @@ def _once(name: str, make: Callable[[Path], None]) -> Path:
     return FOLDER / name
 
 
-def _pip(*arguments: str) -> None:
+def _pip(*arguments: str) -> str:
     done = subprocess.run([sys.executable, "-m", "pip", "--quiet", *arguments], capture_output=True, text=True)
     assert done.returncode == 0, f"pip {' '.join(arguments)} has failed:\n{done.stdout}{done.stderr}"
+    return done.stdout
