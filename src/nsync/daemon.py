@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional
 
 from nsync.errors import CharterChanged, ConfigError, NsyncError
+from nsync.rucio_bridge.host import process
 from nsync.signing import KEY_CHECK_S
 
 if TYPE_CHECKING:
@@ -238,7 +239,8 @@ def _node(settings: Settings) -> Node:
             " choose another, or set enable_metrics to false"
         ) from error
     node = Node(settings)
-    _freeze_modules()
+    if process.is_own():  # the garbage of another program would never be freed
+        _freeze_modules()
     return node
 
 

@@ -12,6 +12,7 @@ from rucio.db.sqla import session as rucio_session
 from sqlalchemy import Engine, NullPool
 
 from nsync.rucio_bridge.host import engine as host
+from nsync.rucio_bridge.host import process
 from tests.support.programs.postgres import SCHEMA
 
 pytestmark = pytest.mark.postgres
@@ -26,6 +27,7 @@ def configure(postgres_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Co
     before = dict(parser["database"])
     monkeypatch.setattr(rucio_session, "_ENGINE", None)
     monkeypatch.setattr(host, "_MADE", {})
+    monkeypatch.setattr(process, "_is_own", False)
 
     def configure(query: str = "", **options: str) -> Engine:
         parser["database"] = {"default": postgres_url + query, **options}
@@ -118,3 +120,13 @@ def test_a_daemons_own_section_applies(configure: Configure, postgres_url: str, 
     monkeypatch.setattr(rucio_session, "DATABASE_SECTION", "reaper-database")
     rucio_config.get_config()["reaper-database"] = {"default": postgres_url, "poolclass": "nullpool"}
     assert type(configure(pool_size="2").pool) is type(host.get_engine().pool) is NullPool
+
+
+def test_in_a_program_of_nsync_rucios_engine_has_time_outs_too(configure: Configure, monkeypatch) -> None:
+    monkeypatch.setattr(process, "_is_own", True)
+    rucios = configure()
+    rucios.connect().close()
+    host.get_engine()
+    with rucios.connect() as connection:
+        options = connection.connection.dbapi_connection.info.get_parameters()
+    assert (options["tcp_user_timeout"], options["application_name"]) == ("30000", "nsync")

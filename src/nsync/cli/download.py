@@ -7,6 +7,7 @@ import logging
 import re
 import sys
 import time
+import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -217,6 +218,7 @@ class _WarningPrinter(logging.Handler):
 @contextmanager
 def _warnings_shown() -> Iterator[None]:
     log, printer = logging.getLogger("nsync"), _WarningPrinter(logging.WARNING)
+    warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
     log.addHandler(printer)
     did_propagate, log.propagate = log.propagate, False
     try:

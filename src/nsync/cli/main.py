@@ -22,12 +22,12 @@ import nsync
 from nsync import exit_codes
 from nsync.cli.options import examples
 from nsync.errors import NsyncError
-from nsync.rucio_bridge.host import release
+from nsync.rucio_bridge.host import process, release
 from nsync.rucio_bridge.host.server_file import use_server_file, why_unreadable
 
 CONNECT_S_MAX = 10
 """Limits how long a command waits for a PostgreSQL server that does not answer, unless the URL
-does. The driver's default is two minutes."""
+does. It also holds for Rucio's modules, which connect while they are imported."""
 
 OBJECTS_BEFORE_GC = 50_000
 """Sets how many new objects Python counts before it looks for garbage. Importing Rucio makes
@@ -168,6 +168,7 @@ def cli() -> None:
 def call(command: Callable[..., object], name: str) -> None:
     """Runs `command` as the program `name`. An error that its user can resolve is printed as one
     text, and the exit code is 1. Any other error is a bug, and shows where it is."""
+    process.claim()
     os.environ.setdefault("PGCONNECT_TIMEOUT", str(CONNECT_S_MAX))
     gc.set_threshold(OBJECTS_BEFORE_GC)
     atexit.register(gc.freeze)  # otherwise Python looks for garbage once more before it ends

@@ -113,7 +113,7 @@ def setup_logging(verbose: bool) -> None:
     from rucio.common.config import config_get
     from rucio.common.logging import rucio_log_formatter
 
-    name = str(config_get("common", "loglevel", raise_exception=False, default="INFO")).upper()
+    name = config_get("common", "loglevel", raise_exception=False, default="INFO", check_config_table=False).upper()
     if not isinstance(level := getattr(logging, name, None), int):
         raise ConfigError(f"[common] loglevel = {name}: it should be DEBUG, INFO, WARNING, ERROR or CRITICAL")
     handler = logging.StreamHandler(sys.stderr)

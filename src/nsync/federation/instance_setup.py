@@ -102,7 +102,7 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     ConfigError."""
     url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public, mirrors, readers = given
     readers_setup.check(readers, rucio, public)
-    configured_name = config_get("nsync", "instance", raise_exception=False, default=None)
+    configured_name = _configured("instance")
     name = name or configured_name
     if name is None and scopes:
         name = re.sub(r"[^a-z0-9].*", "", scopes[0].lower())
@@ -126,9 +126,9 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
             f"give --scope PREFIX for the new organisation {organisation_of(name)}, or add an instance to an existing"
             " one with --name ORGANISATION-SUFFIX"
         )
-    configured = config_get("nsync", "listen", raise_exception=False, default=None)
+    configured = _configured("listen")
     address = configured if listen is None else "{}:{}".format(*listen)
-    if configured is not None and config_get("nsync", "tls_cert", raise_exception=False, default=None) is None:
+    if configured is not None and _configured("tls_cert") is None:
         by_proxy = True
     if address is None:
         host = "127.0.0.1" if url.startswith("http:") else "0.0.0.0"  # noqa: S104 - peers call it
@@ -140,7 +140,7 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     if readers.url is not None:
         rucio, public = readers.url, True
     port = readers_setup.options_of(readers, address)
-    has_limit = config_get("nsync", "publish_max", raise_exception=False, default=None) is not None
+    has_limit = _configured("publish_max") is not None
     publish_max = PUBLISH_MAX if configured is None and not has_limit else None
     return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors, port, publish_max)
 
@@ -174,7 +174,7 @@ class InstanceSetup:
     def __init__(self, directory: Optional[Path], dialogue: Dialogue) -> None:
         self.dialogue = dialogue
         self.engine: Engine = get_engine()
-        key = config_get("nsync", "key", raise_exception=False, default=None)
+        key = _configured("key")
         if directory is not None:
             key = directory.absolute() / "nsync.key"
         self.files: InstanceFiles = files_of(Path(Config().configfile), Path(key) if key else None)
@@ -405,3 +405,9 @@ def start_service(files: InstanceFiles, dialogue: Dialogue) -> None:
 def _warnings() -> list[str]:
     """Returns what an operator must know of this Rucio before it founds or joins a federation."""
     return [text for text in (release.mixed(), not is_sidecar() and release.anybody_publishes()) if text]
+
+
+def _configured(option: str) -> Optional[str]:
+    """Returns an option of [nsync] in rucio.cfg; None if it is not set."""
+    value: Optional[str] = config_get("nsync", option, raise_exception=False, default=None, check_config_table=False)
+    return value

@@ -305,8 +305,7 @@ def rse_expression() -> str:
 def listing_expression() -> Optional[str]:
     """Returns `[opendata] rse_expression`, which selects the RSEs of Rucio's open-data listing.
     Rucio looks into its table `configs` if the file has none. Raises ConfigError."""
-    value = config_get("opendata", "rse_expression", raise_exception=False, default=None, check_config_table=False)
-    return value or read_config_table("opendata", "rse_expression")
+    return rucio_option("opendata", "rse_expression")
 
 
 def is_polled() -> bool:
@@ -414,10 +413,16 @@ def read_readers_port() -> Optional[ReadersPort]:
 # ---- Reads options from Rucio's table `configs`.
 #
 # Rucio's own function answers from a cache, and takes a failure of the database for a missing
-# option.
+# option. It also writes the caller's default into that cache, where Rucio's daemons find it.
 
 
 _VALUE = text("SELECT value FROM configs WHERE section = :section AND opt = :option")
+
+
+def rucio_option(section: str, option: str) -> Optional[str]:
+    """Returns an option of Rucio, from its file or else from its table. Raises ConfigError."""
+    value = config_get(section, option, raise_exception=False, default=None, check_config_table=False)
+    return value or read_config_table(section, option)
 
 
 def read_config_table(section: str, option: str) -> Optional[str]:

@@ -19,7 +19,7 @@ from werkzeug.serving import make_server
 from werkzeug.test import TestResponse
 
 from nsync.instance.server_limits import NUMBER_MAX, ServerLimits
-from nsync.rucio_bridge.host.engine import server_engine
+from nsync.rucio_bridge.host.engine import server_engine, upload_engine
 from nsync.signing import SigningKey
 from nsync.store import documents, token_key
 from nsync.store.peers import running_nodes
@@ -62,6 +62,7 @@ def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[Fl
         turns.shares = shares
         config_remove_option("nsync", "public")
         server_engine().dispose()
+        upload_engine().dispose()
         rucio_session._ENGINE, rucio_session._MAKER = before
 
 

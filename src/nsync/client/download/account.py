@@ -20,7 +20,6 @@ import tarfile
 import threading
 import time
 import uuid
-import warnings
 import zipfile
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
@@ -154,7 +153,6 @@ class AccountSources(ReplicaSources):
 
     def _by_rucio(self, replica: Json, impl: Optional[str], start: int) -> Path:
         rse, pfn, path = replica["rse"], replica["pfn"], self._new_path()
-        warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
         with self._outages.waiting_for(_door_of(replica)):
             began_s = time.monotonic()
             try:

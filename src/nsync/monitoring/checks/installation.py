@@ -8,8 +8,6 @@ from functools import partial
 from typing import Optional
 from urllib.parse import urlsplit
 
-from rucio.common.config import config_get_list
-
 from nsync.errors import ConfigError, NsyncError, some_of
 from nsync.instance import config, options
 from nsync.instance.checks import Fault, Subject
@@ -217,7 +215,8 @@ def open_redirect(_: Subject) -> Iterator[Fault]:
 
 
 def _api(option: str) -> list[str]:
-    return [str(endpoint).strip() for endpoint in config_get_list("api", option, raise_exception=False, default=[])]
+    listed = config.rucio_option("api", option) or ""
+    return [endpoint.strip() for endpoint in listed.split(",") if endpoint.strip()]
 
 
 def _public_answer(subject: Subject) -> Optional[anonymous_read.PublicAnswer]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from rucio.common.config import config_get, config_has_section
+from rucio.common.config import config_has_section
 from sqlalchemy.orm import Session
 
 from nsync.instance.checks import Fault, Needs, Subject
+from nsync.instance.config import rucio_option
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rows import Rows
 from nsync.rucio_bridge.tables.rse_rows import with_wan_priority_zero, without_null
@@ -64,7 +65,7 @@ def unshared_metadata(_: Subject) -> Iterator[Fault]:
     """Finds metadata plugins that keep their values outside Rucio's tables."""
     if not config_has_section("metadata"):  # as Rucio asks
         return
-    listed = config_get("metadata", "plugins", raise_exception=False, default="")
+    listed = rucio_option("metadata", "plugins") or ""
     if others := [plugin for plugin in map(str.strip, listed.split(",")) if plugin and plugin not in _SHARED_PLUGINS]:
         yield Fault(
             f"the values of {', '.join(others)} are not shared; nsync shares the columns of a DID and the keys of"

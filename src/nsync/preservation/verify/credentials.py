@@ -45,9 +45,9 @@ class StorageAccess:
 def operator_access(own_url: Optional[str] = None) -> StorageAccess:
     """Returns the credentials of the environment and of Rucio's configuration. Raises ConfigError
     for a certificate that is named and cannot be used."""
-    from rucio.common.config import config_get
+    from nsync.instance.config import rucio_option
 
-    return StorageAccess(find_x509(config_get("conveyor", "usercert", False, None)), RseTokens(), own_url)
+    return StorageAccess(find_x509(rucio_option("conveyor", "usercert")), RseTokens(), own_url)
 
 
 def find_x509(of_conveyor: Optional[str]) -> Optional[X509Files]:
@@ -76,10 +76,14 @@ def _rucios_token(rse: str) -> Optional[str]:
     """Returns a token for reading, as the reaper gets one for deleting."""
     from rucio.core import oidc
     from rucio.core import rse as rses
+    from sqlalchemy.orm import Session
 
-    rse_id = rses.get_rse_id(rse)
-    if rses.get_rse_attribute(rse_id, "oidc_support") is not True:
-        return None
+    from nsync.rucio_bridge.host.engine import any_engine
+
+    with Session(any_engine()) as session:
+        rse_id = rses.get_rse_id(rse, session=session)
+        if rses.get_rse_attribute(rse_id, "oidc_support", session=session) is not True:
+            return None
     token: Optional[str] = _given_token() or oidc.request_token(
         rses.determine_audience_for_rse(rse_id), rses.determine_scope_for_rse(rse_id, ["storage.read"])
     )

@@ -25,6 +25,7 @@ from sqlalchemy import URL, Connection, Engine, QueuePool, event, text
 from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
 
 from nsync.errors import ConfigError
+from nsync.rucio_bridge.host import process
 from nsync.rucio_bridge.host.server_file import not_set
 from nsync.store.sql import engines, single_statements
 
@@ -37,7 +38,7 @@ that can be at work. SQLAlchemy's default allows 15 too, but keeps only 5: it op
 others for single statements. A command or a program opens only those that it needs."""
 
 SERVER_CONNECTIONS_MAX = 4
-"""How many connections nsync's pool has in each process of Rucio's server."""
+"""How many connections each of nsync's two pools has in a process of Rucio's server."""
 
 OPTIONS: dict[str, Callable[[str], Any]] = {
     **dict.fromkeys(("pool_size", "max_overflow", "pool_timeout", "pool_recycle", "echo"), int),
@@ -48,7 +49,7 @@ OPTIONS: dict[str, Callable[[str], Any]] = {
 
 _SIDECAR = "A sidecar can publish its data (docs/operator/sidecar.md)"
 
-_MADE: dict[tuple[Callable[[URL], Engine], URL], Engine] = {}
+_MADE: dict[tuple[str, URL], Engine] = {}
 
 
 def get_engine() -> Engine:
@@ -69,7 +70,7 @@ def any_engine() -> Engine:
     """Returns the same engine, whatever its dialect, after it has opened the database once. Raises
     ConfigError."""
     try:
-        engine = _made_once(_for_work)
+        engine = _made_once("work", _for_work)
     except (NoSectionError, NoOptionError) as error:
         raise not_set("[database] default") from error
     except ModuleNotFoundError as error:
@@ -94,14 +95,23 @@ def server_engine() -> Engine:
     A stream of Rucio keeps its connection until the end, and a filter needs another one meanwhile.
     With this pool, guests and readers never take that from Rucio's own users.
     """
-    return _made_once(_for_server)
+    return _made_once("requests", _for_server)
 
 
-def _made_once(make: Callable[[URL], Engine]) -> Engine:
+def upload_engine() -> Engine:
+    """Returns another such engine. An upload can keep its connection for minutes, and no check of a
+    token shall wait for that."""
+    return _made_once("uploads", _for_server)
+
+
+def _made_once(kind: str, make: Callable[[URL], Engine]) -> Engine:
     """Returns this process's engine of one kind. It takes no lock, which a fork could inherit: of
     two engines that are made at once, one is dropped before it has connected."""
-    key = (make, session.get_engine().url)
-    return _MADE.get(key) or _MADE.setdefault(key, make(key[1]))
+    rucios = session.get_engine()
+    if process.is_own():  # Rucio's core reads some options and protocols without the session it was given
+        engines.look_after(rucios)
+    key = (kind, rucios.url)
+    return _MADE.get(key) or _MADE.setdefault(key, make(rucios.url))
 
 
 def _for_work(url: URL) -> Engine:
@@ -200,7 +210,7 @@ def searching_schema(connection: Connection) -> Iterator[None]:
 def engine_problem(engine: Engine) -> Optional[str]:
     """Says why nsync cannot work beside Rucio with this URL, and what to do; None if it can."""
     name, driver = engine.dialect.name, engine.dialect.driver
-    if config_get_bool("common", "multi_vo", raise_exception=False, default=False):
+    if config_get_bool("common", "multi_vo", raise_exception=False, default=False, check_config_table=False):
         return (
             "this Rucio has several virtual organisations ([common] multi_vo); nsync works beside a Rucio with one."
             f" {_SIDECAR}"

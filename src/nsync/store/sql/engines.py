@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import select
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from weakref import WeakSet
@@ -50,17 +51,23 @@ _POOLS_OF_PARENT: list[Pool] = []
 def create(url: URL, name: str = "nsync", **options: Any) -> Engine:
     """Returns a new engine with these options of SQLAlchemy. `name` is the application_name of its
     sessions in PostgreSQL, unless the URL has one."""
-    if url.drivername == "postgresql+psycopg":
-        engine = create_engine(url, connect_args=_connect_arguments(url, name), **options)
+    engine = create_engine(url, **options)
+    look_after(engine, name)
+    return engine
+
+
+def look_after(engine: Engine, name: str = "nsync") -> None:
+    """Does for `engine` what `create` promises. Does nothing the second time."""
+    if engine in _ENGINES or is_in_memory(engine.url):  # a child has its own copy of such a database
+        return
+    _ENGINES.add(engine)
+    if engine.dialect.driver == "psycopg":
+        engine.dispose()  # its connections have no time-outs
+        event.listen(engine, "do_connect", partial(_add_defaults, name))
         event.listen(engine, "connect", _note_process)
         event.listen(engine, "checkout", _require_usable)
         event.listen(engine, "handle_error", _discard_read_only)
         pooler.allow_for(engine)
-    else:
-        engine = create_engine(url, **options)
-    if not is_in_memory(url):  # a child has its own copy of such a database
-        _ENGINES.add(engine)
-    return engine
 
 
 def is_in_memory(url: URL) -> bool:
@@ -68,12 +75,12 @@ def is_in_memory(url: URL) -> bool:
     return url.get_backend_name() == "sqlite" and url.database in (None, "", ":memory:")
 
 
-def _connect_arguments(url: URL, name: str) -> dict[str, Any]:
-    given = set(url.query)
-    if "PGCONNECT_TIMEOUT" in os.environ:  # the others have no variable
-        given.add("connect_timeout")
+def _add_defaults(name: str, _dialect: object, _entry: object, _arguments: object, options: dict[str, Any]) -> None:
     defaults = {**TIME_OUTS, "application_name": name}
-    return {option: value for option, value in defaults.items() if option not in given}
+    if "PGCONNECT_TIMEOUT" in os.environ:  # the other time-outs have no variable
+        del defaults["connect_timeout"]
+    for option, value in defaults.items():
+        options.setdefault(option, value)
 
 
 # ---- useless connections
