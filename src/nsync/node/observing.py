@@ -223,7 +223,10 @@ class Observing:
         pause = Pause(CHECK_S)
 
         async def step() -> Pause:
-            await asyncio.wait_for(self._check(outputs.set_gauges), self._stalled_s)
+            try:
+                await asyncio.wait_for(self._check(outputs.set_gauges), self._stalled_s)
+            except asyncio.TimeoutError:
+                raise asyncio.TimeoutError(f"{DOES_NOT_ANSWER} within {self._stalled_s:.0f} s") from None
             return pause
 
         return Job(step, ErrorPolicy("the checks for the metrics cannot run", pause, note=self._note_unchecked))

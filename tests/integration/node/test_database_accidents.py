@@ -16,7 +16,7 @@ ACCIDENTS = {
     "sessions end": Accident(Service.sessions_ended),
     "server restarts": Accident(Service.restarted, "does not answer: .*connection"),
     "packets vanish": Accident(Service.packets_vanished),
-    "standby is promoted": Accident(Service.failed_over, "takes no writes: .* read-only transaction"),
+    "standby is promoted": Accident(Service.failed_over, "takes no writes: .*(during recovery|read-only)"),
     "disk is full": Accident(Service.disk_full, "takes no writes: .*No space left", Service.move_to_small_disk),
 }
 IN_SYSTEM_TIER = ("sequences restart", "read-only spell")

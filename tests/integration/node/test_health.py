@@ -86,7 +86,7 @@ def metrics(site):
         return response.read().decode()
 
 
-@pytest.mark.parametrize("table", ["nsync_segment", "dids"], ids=["storing", "applying"])
+@pytest.mark.parametrize("table", [pytest.param("nsync_segment", marks=pytest.mark.long), "dids"])
 def test_a_failure_lasts_until_the_same_kind_of_write_has_worked(bed, cms, table):
     atlas = bed.site("atlas", ["atlas"])
     atlas.add_scope("atlas")
@@ -110,6 +110,7 @@ def test_a_failure_lasts_until_the_same_kind_of_write_has_worked(bed, cms, table
     wait_until(lambda: "the database takes writes again" in node.said(), node.said)
 
 
+@pytest.mark.long
 def test_a_write_that_hangs_without_an_error_is_reported(cms):
     node = serve_hastily(cms)
     with cms.engine.begin() as connection:
@@ -120,7 +121,7 @@ def test_a_write_that_hangs_without_an_error_is_reported(cms):
     wait_until(lambda: health(cms, "ready")[0] == 200 and "answers again" in node.said(), node.said)
 
 
-@pytest.mark.parametrize("kind", ["postgresql", "sqlite"])
+@pytest.mark.parametrize("kind", ["postgresql", pytest.param("sqlite", marks=pytest.mark.long)])
 def test_a_node_that_is_busy_with_one_changeset_is_ready(bed, request, kind):
     site = request.getfixturevalue("cms") if kind == "postgresql" else bed.site("cms", ["cms"])
     site.add_scope("cms")
