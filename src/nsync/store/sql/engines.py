@@ -36,6 +36,15 @@ TIME_OUTS = {
 }
 """The options of libpq that apply unless the URL has them. A long query is not ended, because the
 server's kernel answers the probes."""
+SERVER_TIME_OUTS = (
+    "SET tcp_user_timeout = '30s'; SET tcp_keepalives_idle = '10s'; SET tcp_keepalives_interval = '5s';"
+    " SET tcp_keepalives_count = 4"
+)
+"""The same for the server's end of a connection. Else a session that is cut off within a
+transaction keeps its locks for two hours."""
+
+POOL_NAME = "nsync"
+"""The end of the name of each pool's logger, which Rucio's pool does not share."""
 
 _READ_ONLY = "25006"
 _OPENED_BY = "nsync opened by"
@@ -51,7 +60,7 @@ _POOLS_OF_PARENT: list[Pool] = []
 def create(url: URL, name: str = "nsync", **options: Any) -> Engine:
     """Returns a new engine with these options of SQLAlchemy. `name` is the application_name of its
     sessions in PostgreSQL, unless the URL has one."""
-    engine = create_engine(url, **options)
+    engine = create_engine(url, pool_logging_name=POOL_NAME, **options)
     look_after(engine, name)
     return engine
 
@@ -68,6 +77,7 @@ def look_after(engine: Engine, name: str = "nsync") -> None:
         event.listen(engine, "checkout", _require_usable)
         event.listen(engine, "handle_error", _discard_read_only)
         pooler.allow_for(engine)
+        event.listen(engine, "connect", _set_server_time_outs)
 
 
 def is_in_memory(url: URL) -> bool:
@@ -81,6 +91,13 @@ def _add_defaults(name: str, _dialect: object, _entry: object, _arguments: objec
         del defaults["connect_timeout"]
     for option, value in defaults.items():
         options.setdefault(option, value)
+
+
+def _set_server_time_outs(driver: Any, entry: ConnectionPoolEntry) -> None:
+    """Behind a pooler the sessions belong to others too, and the pooler has its own options."""
+    if not pooler.is_pooled(entry):
+        driver.execute(SERVER_TIME_OUTS, prepare=False)
+        driver.commit()
 
 
 # ---- useless connections

@@ -21,7 +21,7 @@ def allow_for(engine: Engine) -> None:
     event.listen(engine, "connect", _look)
 
 
-def is_pooled(connection: Connection) -> bool:
+def is_pooled(connection: Connection | ConnectionPoolEntry) -> bool:
     """Tells whether a pooler is in front of the database. The engine must have passed
     `allow_for`."""
     return bool(connection.info.get(_IS_POOLED))
