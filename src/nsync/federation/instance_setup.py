@@ -174,7 +174,7 @@ class InstanceSetup:
     def __init__(self, directory: Optional[Path], dialogue: Dialogue) -> None:
         self.dialogue = dialogue
         self.engine: Engine = get_engine()
-        key = _configured("key")
+        key: str | Path | None = _configured("key")
         if directory is not None:
             key = directory.absolute() / "nsync.key"
         self.files: InstanceFiles = files_of(Path(Config().configfile), Path(key) if key else None)
