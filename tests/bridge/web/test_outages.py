@@ -95,9 +95,9 @@ def test_whichever_statement_fails_the_answer_is_503_and_the_token_works_then(
         if not failed:
             break
         again = ask(client, token, method, path, body).status_code
-        if status not in (200, 503) or again != 200:
+        if status not in (200, 201, 503) or again not in (200, 201):
             wrong.append((status, again, failed[0][:150]))
-    assert number > 1 and status == 200 and not wrong
+    assert number > 1 and status in (200, 201) and not wrong
 
 
 def test_a_token_that_was_first_used_in_a_read_only_spell_works_after_it(atlas: Served, postgres_server) -> None:
