@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import select
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from weakref import WeakSet
@@ -35,6 +36,15 @@ TIME_OUTS = {
 }
 """The options of libpq that apply unless the URL has them. A long query is not ended, because the
 server's kernel answers the probes."""
+SERVER_TIME_OUTS = (
+    "SET tcp_user_timeout = '30s'; SET tcp_keepalives_idle = '10s'; SET tcp_keepalives_interval = '5s';"
+    " SET tcp_keepalives_count = 4"
+)
+"""The same for the server's end of a connection. Else a session that is cut off within a
+transaction keeps its locks for two hours."""
+
+POOL_NAME = "nsync"
+"""The end of the name of each pool's logger, which Rucio's pool does not share."""
 
 _READ_ONLY = "25006"
 _OPENED_BY = "nsync opened by"
@@ -50,17 +60,24 @@ _POOLS_OF_PARENT: list[Pool] = []
 def create(url: URL, name: str = "nsync", **options: Any) -> Engine:
     """Returns a new engine with these options of SQLAlchemy. `name` is the application_name of its
     sessions in PostgreSQL, unless the URL has one."""
-    if url.drivername == "postgresql+psycopg":
-        engine = create_engine(url, connect_args=_connect_arguments(url, name), **options)
+    engine = create_engine(url, pool_logging_name=POOL_NAME, **options)
+    look_after(engine, name)
+    return engine
+
+
+def look_after(engine: Engine, name: str = "nsync") -> None:
+    """Does for `engine` what `create` promises. Does nothing the second time."""
+    if engine in _ENGINES or is_in_memory(engine.url):  # a child has its own copy of such a database
+        return
+    _ENGINES.add(engine)
+    if engine.dialect.driver == "psycopg":
+        engine.dispose()  # its connections have no time-outs
+        event.listen(engine, "do_connect", partial(_add_defaults, name))
         event.listen(engine, "connect", _note_process)
         event.listen(engine, "checkout", _require_usable)
         event.listen(engine, "handle_error", _discard_read_only)
         pooler.allow_for(engine)
-    else:
-        engine = create_engine(url, **options)
-    if not is_in_memory(url):  # a child has its own copy of such a database
-        _ENGINES.add(engine)
-    return engine
+        event.listen(engine, "connect", _set_server_time_outs)
 
 
 def is_in_memory(url: URL) -> bool:
@@ -68,12 +85,19 @@ def is_in_memory(url: URL) -> bool:
     return url.get_backend_name() == "sqlite" and url.database in (None, "", ":memory:")
 
 
-def _connect_arguments(url: URL, name: str) -> dict[str, Any]:
-    given = set(url.query)
-    if "PGCONNECT_TIMEOUT" in os.environ:  # the others have no variable
-        given.add("connect_timeout")
+def _add_defaults(name: str, _dialect: object, _entry: object, _arguments: object, options: dict[str, Any]) -> None:
     defaults = {**TIME_OUTS, "application_name": name}
-    return {option: value for option, value in defaults.items() if option not in given}
+    if "PGCONNECT_TIMEOUT" in os.environ:  # the other time-outs have no variable
+        del defaults["connect_timeout"]
+    for option, value in defaults.items():
+        options.setdefault(option, value)
+
+
+def _set_server_time_outs(driver: Any, entry: ConnectionPoolEntry) -> None:
+    """Behind a pooler the sessions belong to others too, and the pooler has its own options."""
+    if not pooler.is_pooled(entry):
+        driver.execute(SERVER_TIME_OUTS, prepare=False)
+        driver.commit()
 
 
 # ---- useless connections
