@@ -4,16 +4,21 @@ the end (R3.1-R6.7)."""
 from __future__ import annotations
 
 import math
+from itertools import permutations, product
 
 import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy.exc import OperationalError
 
 from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.rucio_bridge.materialise.attempt import Attempt
+from nsync.store.catalogue.rules_version import RULES_VERSION
+from nsync.store.sql import named_values
+from tests.support.bridge.storage import restart
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import Writer
 
@@ -522,17 +527,60 @@ def test_a_grantees_suspension_takes_effect_at_once(federation: list[Instance]) 
 
 
 def test_suspended_wins_over_a_concurrent_publication(federation: list[Instance]) -> None:
+    """Home and grantee each publish, with the later stamp and with the earlier one."""
     atlas, cms, _ = federation
-    atlas.publish_dataset(SHARED, "d1")
+    for number, ((publisher, suspender), later) in enumerate(product(permutations((atlas, cms)), (atlas, cms))):
+        name = f"d{number}"
+        atlas.publish_dataset(SHARED, name)
+        atlas.set_open_data(SHARED, name, state=SUSPENDED)
+        settle(federation)
+        suspender.set_open_data(SHARED, name, state=PUBLIC)  # Rucio suspends only what is PUBLIC
+        suspender.work()
+        for instance in federation:
+            instance.now_ms = max(one.now_ms for one in federation)
+        later.now_ms += 20_000
+        publisher.set_open_data(SHARED, name, state=PUBLIC)
+        suspender.set_open_data(SHARED, name, state=SUSPENDED)
+        assert publisher.work() == suspender.work() == 1
+        settle(federation)
+        assert [state(instance, name) for instance in federation] == ["S"] * 3
+        (conflict,) = atlas.conflicts()[Did(SHARED, name)]
+        suspended_at, published_at = (part.split()[1] for part in conflict.stamps.split(", "))
+        assert (published_at > suspended_at) == (later is publisher), "the stamps are in the intended order"
+
+
+def make_again_what_a_grantee_published(federation: list[Instance]) -> None:
+    atlas, cms, _ = federation
+    add_dataset(atlas, "d1", [])
     settle(federation)
-    atlas.set_open_data(SHARED, "d1", state=SUSPENDED)
-    settle(federation)
-    atlas.set_open_data(SHARED, "d1", state=PUBLIC)
+    cms.set_open(SHARED, "d1", False)
+    cms.add_open_data(SHARED, "d1")
     cms.set_open_data(SHARED, "d1", state=PUBLIC)
-    cms.work()
-    cms.set_open_data(SHARED, "d1", state=SUSPENDED)
     settle(federation)
-    assert [state(instance, "d1") for instance in federation] == ["S"] * 3
+    assert state(atlas, "d1") == "P"
+    atlas.edit("DELETE FROM dids_opendata WHERE name = 'd1'")  # Rucio erases no DID that has this row
+    atlas.delete_did(SHARED, "d1")
+    settle(federation)
+    add_dataset(atlas, "d1", [])
+    settle(federation)
+
+
+def test_a_new_dataset_is_not_public_because_a_grantee_had_published_its_name(federation: list[Instance]) -> None:
+    make_again_what_a_grantee_published(federation)
+    assert [(state(instance, "d1"), is_open(instance, "d1")) for instance in federation] == [("", True)] * 3
+
+
+def test_an_upgrade_takes_an_inherited_state_out_of_the_catalogue(federation: list[Instance]) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(SlotReader, "current", lambda self, key, slots: self.maximal(slots))
+        make_again_what_a_grantee_published(federation)
+    assert [state(instance, "d1") for instance in federation] == ["", "P", "P"]
+    for instance in federation:
+        with instance.session() as session:
+            named_values.write(session.connection(), RULES_VERSION, b"5")
+        restart(instance)
+    settle(federation)
+    assert [entry(instance, "d1").opendata for instance in federation] == [None] * 3
 
 
 def test_a_grantee_takes_back_a_close_that_the_home_has_not_acknowledged(federation: list[Instance]) -> None:

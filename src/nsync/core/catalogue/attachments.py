@@ -177,7 +177,7 @@ class _Attachments:
             if isinstance(entry, ScopeEntry) and entry.marks
         }
         slots = self.update.state.slots([*marked.values()])
-        return {scope: collections.marks(self.reader, slots.get(key, ())) for scope, key in marked.items()}
+        return {scope: collections.marks(self.reader, scope, slots.get(key, ())) for scope, key in marked.items()}
 
     # ---- mixed containers (R6.1)
 

@@ -27,7 +27,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.entries import Conflict, stamps_of
-from nsync.core.catalogue.readings import SlotReader
+from nsync.core.catalogue.readings import SlotReader, attachable_key, close_key, open_data_key
 from nsync.core.namespace.fields import CONTAINER, DATASET, FILE, Identity
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.crdt import Slot
@@ -77,10 +77,12 @@ def closed_collection(
     """Returns what holds for a closed collection, by the statements about open/closed (`closing`)
     and about its open-data state (`states`). None if nothing closes it any more: in a large change,
     its own entry may be derived after its attachments."""
-    closes = [slot for slot in reader.maximal(closing) if slot.value is True] or reader.maximal(states)
+    closing = reader.standing(close_key(did), closing)
+    closes = [slot for slot in reader.maximal(closing) if slot.value is True]
+    closed_by = closes or reader.current(open_data_key(did), states)
     home = reader.home(did.scope)
-    home_statements = [slot for slot in closing if not slot.retract and reader.organisation(slot.dot.author) == home]
-    return ClosedCollection(max(closes, key=lambda slot: slot.order), home_statements) if closes else None
+    home_statements = [slot for slot in closing if reader.organisation(slot.dot.author) == home]
+    return ClosedCollection(max(closed_by, key=lambda slot: slot.order), home_statements) if closed_by else None
 
 
 def attached_too_late(
@@ -100,9 +102,10 @@ def violated_mark(reader: SlotReader, maximal_slots: Sequence[Slot], marks: Sequ
     return next((mark for mark in marks if all(reader.saw(slot, mark) for slot in maximal_slots)), None)
 
 
-def marks(reader: SlotReader, slots: Sequence[Slot]) -> list[Slot]:
+def marks(reader: SlotReader, scope: str, slots: Sequence[Slot]) -> list[Slot]:
     """Returns the maximal statements that mark a scope as not attachable."""
-    return sorted((slot for slot in reader.maximal(slots) if slot.value is False), key=lambda slot: slot.order)
+    current = reader.current(attachable_key(scope), slots)
+    return sorted((slot for slot in current if slot.value is False), key=lambda slot: slot.order)
 
 
 def mark_conflict(reader: SlotReader, edge: Attachment, mark: Slot, statement: Slot) -> Conflict:

@@ -25,7 +25,7 @@ from nsync.core.catalogue.entries import (
     ScopeEntry,
     stamps_of,
 )
-from nsync.core.catalogue.readings import SlotReader, attachable_key
+from nsync.core.catalogue.readings import CLOSING_FIELDS, SlotReader, attachable_key
 from nsync.core.catalogue.state import CatalogueUpdate, Derived, Link, LinkEnd, State
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import (
@@ -43,16 +43,19 @@ from nsync.core.namespace.keys import (
 )
 from nsync.core.namespace.storage import shown_storage
 
-VERSION = 5
+VERSION = 6
 """The version of the rules. A catalogue that was derived by other rules must be derived
 again."""
 
 _OF_RSES = (fields.STORAGE, fields.PROTOCOLS, fields.ATTRIBUTES)
+_CANCELLED_BY_HOME = (*CLOSING_FIELDS, fields.ATTACHABLE)
+"""The fields in which, up to version 5, a Retract of the home silenced no other instance."""
 
 UNREAD_FIELDS = {
-    2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES, fields.WITHDRAWN),
-    3: (*_OF_RSES, fields.WITHDRAWN),
-    4: (fields.WITHDRAWN,),
+    2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES, fields.WITHDRAWN, *_CANCELLED_BY_HOME),
+    3: (*_OF_RSES, fields.WITHDRAWN, *_CANCELLED_BY_HOME),
+    4: (fields.WITHDRAWN, *_CANCELLED_BY_HOME),
+    5: _CANCELLED_BY_HOME,
 }
 """The earlier versions of the rules that differ from this one only by fields that they did
 not read, or read otherwise, with the beginnings of these fields. Only facts with such fields must
@@ -65,8 +68,6 @@ stated."""
 MARK_RULE = "of concurrent statements about a scope, 'not attachable' wins"  # R5.5
 
 _LINKS = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
-_CLOSING = (fields.CLOSED, fields.OPENDATA)
-"""The fields that decide whether a collection is closed."""
 
 
 def derive(state: State, reader: SlotReader, changed_keys: Collection[Key]) -> Derived:
@@ -147,7 +148,7 @@ class _Derivation:
     ) -> Iterable[Attachment]:
         """Returns the attachments that a close or reopen can concern, except in collections of
         `ends_changed`, whose attachments are all derived again."""
-        changed = {key.fact for key in changed_keys if isinstance(key, Attribute) and key.field in _CLOSING}
+        changed = {key.fact for key in changed_keys if isinstance(key, Attribute) and key.field in CLOSING_FIELDS}
         dids = [
             did
             for did in changed
@@ -184,17 +185,12 @@ class _Derivation:
             if home is None or not self.reader.standing(scope, slots.get(scope, ())):
                 self.update.put(scope, None, [])
                 continue
-            statements = slots.get(attachable_key(scope.scope), ())
-            marks = collections.marks(self.reader, statements)
+            key = attachable_key(scope.scope)
+            current = self.reader.current(key, slots.get(key, ()))
+            marks = collections.marks(self.reader, scope.scope, current)
             entry = ScopeEntry(home, tuple((mark.dot.author, mark.dot.seq) for mark in marks))
             resolve = f"the home of {scope} states again whether it is attachable"
-            conflicts = (
-                self.reader.value_conflicts(
-                    MARK_RULE, attachable_key(scope.scope), marks[-1], self.reader.maximal(statements), resolve
-                )
-                if marks
-                else []
-            )
+            conflicts = self.reader.value_conflicts(MARK_RULE, key, marks[-1], current, resolve) if marks else []
             self.update.put(scope, entry, conflicts)
 
     def _rses(self, rses: Sequence[Rse]) -> None:

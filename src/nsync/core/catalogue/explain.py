@@ -28,8 +28,7 @@ _REGISTERS = {
     (fields.DID, fields.OPENDATA): opendata.STATE_RULE,
     (fields.SCOPE, fields.ATTACHABLE): ATTACHABLE_RULE,
 }
-"""Attributes on which a Retract withdraws only its author's own statement, with the rule that
-decides."""
+"""The attributes in which another rule than the newest value decides, with that rule."""
 
 
 SUPERSEDED = "superseded"
@@ -121,11 +120,7 @@ class _Explaining:
         effective = [statement.slot for statement in self.statements if statement.ruling.effective]
         self.slots = sorted(latest_per_instance(effective, reader.past, self._same), key=lambda slot: slot.order)
         self.register_rule = _REGISTERS.get((key.fact_tag, key.field)) if isinstance(key, Attribute) else None
-        self.standing_slots = (
-            [slot for slot in self.slots if not slot.retract]
-            if self.register_rule
-            else list(reader.standing(key, self.slots))
-        )
+        self.standing_slots = list(reader.standing(key, self.slots))
         self.maximal_slots = list(reader.maximal(self.standing_slots))
         self.claims = earliest_per_instance([slot for slot in effective if not slot.retract], reader.past, self._same)
 
@@ -221,7 +216,7 @@ class _Explaining:
         if any(slot.value != compared[0].value for slot in compared):
             return identity.RULE if isinstance(self.key, Did) else self.register_rule or NEWEST_RULE
         is_retracted = len({slot.retract for slot in self.slots}) == 2
-        return STANDS_RULE if is_retracted and not self.register_rule else None
+        return STANDS_RULE if is_retracted else None
 
     # ---- what would change it
 

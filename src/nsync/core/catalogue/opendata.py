@@ -55,11 +55,11 @@ def unique_name(field: str, value: Any) -> UniqueName:
 
 def state(reader: SlotReader, did: Did, slots: Sequence[Slot]) -> tuple[Optional[str], list[Conflict]]:
     """Returns PUBLIC, SUSPENDED or None, and a conflict for each other maximal statement."""
-    maximal_slots = reader.maximal(slots)
+    key = Attribute(did, fields.OPENDATA)
+    maximal_slots = reader.current(key, slots)
     winner = max(maximal_slots, key=lambda slot: (slot.value, slot.order), default=None)
     if winner is None:
         return None, []
-    key = Attribute(did, fields.OPENDATA)
     return winner.value, reader.value_conflicts(
         STATE_RULE,
         key,
@@ -72,7 +72,7 @@ def state(reader: SlotReader, did: Did, slots: Sequence[Slot]) -> tuple[Optional
 def closed(reader: SlotReader, did: Did, slots: Sequence[Slot], state: Optional[str]) -> tuple[bool, list[Conflict]]:
     """Tells whether a collection is closed, and returns a conflict for each maximal reopen that has
     no effect."""
-    maximal_slots = reader.maximal(slots)
+    maximal_slots = reader.current(Attribute(did, fields.CLOSED), slots)
     closes, reopens = [slot for slot in maximal_slots if slot.value], [slot for slot in maximal_slots if not slot.value]
     if closes:
         resolve = f"the home of {did} reopens it, having seen the close"

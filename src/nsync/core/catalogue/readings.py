@@ -19,6 +19,9 @@ from nsync.crdt import Past, Slot, maximal, newest, standing
 
 NEWEST_RULE = "of concurrent values, the newest is shown"  # R3.5
 
+CLOSING_FIELDS = (fields.CLOSED, fields.OPENDATA)
+"""The fields that decide whether a collection is closed."""
+
 
 class ReadingContext(Protocol):
     """Tells who decides about statements, and what they had seen: `charter.permissions.Rulings`, or
@@ -57,7 +60,17 @@ class SlotReader:
         """Returns the Asserts about `key` that are in effect (R3.4)."""
         if len(slots) < 2:  # nobody silences the only statement
             return slots if slots and not slots[0].retract else ()
-        return standing(slots, self.past, partial(self._context.silences, key))
+        return standing(slots, self.past, partial(self._silences, key))
+
+    def _silences(self, key: Key, retract: Slot, asserted: Slot) -> bool:
+        if isinstance(key, Attribute) and key.field in CLOSING_FIELDS and isinstance(did := key.fact, Did):
+            # Otherwise the verb `remove` could reopen a collection, or end a suspension.
+            return self.organisation(retract.dot.author) == self.home(did.scope)
+        return self._context.silences(key, retract, asserted)
+
+    def current(self, key: Key, slots: Sequence[Slot]) -> Sequence[Slot]:
+        """Returns the maximal standing Asserts about `key`. They are concurrent."""
+        return self.maximal(self.standing(key, slots))
 
     def maximal(self, slots: Sequence[Slot]) -> Sequence[Slot]:
         """Returns the maximal Asserts.

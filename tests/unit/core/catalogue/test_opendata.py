@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
+import pytest
+
 from nsync.core.catalogue.opendata import CLOSE_RULE, STATE_RULE, UNIQUE_RULES
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Scope
-from nsync.core.namespace.ops import Assert, Retract
-from tests.support.stores.memory_federation import Federation, close, did, exists, field, publish
+from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant
+from tests.support.fixed_keys import NAMES
+from tests.support.stores.memory_federation import SHARED, Federation, attach, close, did, exists, field, publish
 
+LATER_MS = 1_700_000_010_000
+"""A time after all stamps with which a test begins."""
 CMS_DOI = "10.5072/CMS.1"
 """A DOI whose prefix belongs to cms."""
 
@@ -113,32 +120,70 @@ def test_who_loses_one_name_keeps_the_other() -> None:
 
 
 def test_of_public_and_suspended_at_once_suspended_wins_and_it_is_told() -> None:
+    """The suspension is the older statement, the newer one, and as old as the publication."""
+    for offset_ms, second in ((-1000, 29), (1000, 31), (0, 30)):
+        for publisher_name, suspender_name in permutations(NAMES, 2):
+            shared = Federation()
+            shared.begin("d1")
+            publisher, suspender = getattr(shared, publisher_name), getattr(shared, suspender_name)
+            publisher.now_ms, suspender.now_ms = LATER_MS, LATER_MS + offset_ms
+            publisher.say(publish("d1"))
+            suspender.say(publish("d1", fields.SUSPENDED))
+            shared.acknowledge()
+            assert shared.entry("d1").opendata == fields.SUSPENDED
+            assert shared.conflict(did("d1")) == (
+                STATE_RULE,
+                f"{suspender_name}: opendata SUSPENDED",
+                f"{publisher_name}: opendata PUBLIC",
+                "an instance that may publish sets PUBLIC again, having seen the suspension",
+                f"winner 2023-11-14T22:13:{second}.000Z, loser 2023-11-14T22:13:30.000Z",
+            )
+
+
+def test_a_publication_that_has_seen_the_suspension_replaces_it() -> None:
     shared = Federation()
     shared.begin("d1")
-    shared.atlas.say(publish("d1"))
     shared.belle2.say(publish("d1", fields.SUSPENDED))
     shared.sync()
-    assert shared.entry("d1").opendata == fields.SUSPENDED
-    conflict = shared.conflict(did("d1"))
-    assert conflict is not None
-    assert conflict == (
-        STATE_RULE,
-        "belle2: opendata SUSPENDED",
-        "atlas: opendata PUBLIC",
-        "an instance that may publish sets PUBLIC again, having seen the suspension",
-        "winner 2023-11-14T22:13:24.000Z, loser 2023-11-14T22:13:22.000Z",
-    )
     shared.atlas.say(publish("d1"))
     shared.sync()
     assert shared.entry("d1").opendata == fields.PUBLIC
     assert shared.atlas.state.conflicts == {}
 
 
-def test_of_a_close_and_a_reopen_at_once_the_close_wins_and_it_is_told() -> None:
+@pytest.mark.parametrize("offset_ms", [-1000, 0, 1000])
+def test_of_a_close_and_a_reopen_at_once_the_close_wins_and_it_is_told(offset_ms: int) -> None:
     shared = Federation()
     shared.begin("d1")
+    shared.atlas.now_ms, shared.belle2.now_ms = LATER_MS + offset_ms, LATER_MS
     shared.atlas.say(close("d1"))
     shared.belle2.say(close("d1", False))
     shared.sync()
     assert shared.entry("d1").closed is True
     assert shared.rule(did("d1")) == CLOSE_RULE
+
+
+@pytest.mark.parametrize("state", [fields.PUBLIC, fields.SUSPENDED])
+def test_a_did_that_the_home_removes_and_makes_again_inherits_no_state_of_a_grantee(state: str) -> None:
+    shared = Federation()
+    shared.begin("d1", "f1")
+    shared.cms.say(publish("d1", state))
+    shared.acknowledge()
+    assert shared.entry("d1").opendata == state
+    shared.atlas.say(Retract(did("d1")), Retract(publish("d1").key))
+    shared.atlas.say(exists("d1"), *attach("d1", "f1"))
+    assert (shared.entry("d1").opendata, shared.entry("d1").closed) == (None, False)
+    assert shared.content("d1") == {"f1"}
+
+
+def test_the_verb_remove_ends_neither_a_suspension_nor_a_close_of_the_home() -> None:
+    shared = Federation()
+    shared.atlas.publish([encode_grant(Grant("cms", SHARED, "", ("remove",), None))])
+    shared.begin("d1", "d2")
+    said = [publish("d1", fields.SUSPENDED), close("d2"), field("d2", "project", "mc")]
+    shared.atlas.say(*said)
+    shared.sync()
+    shared.cms.say(*(Retract(statement.key) for statement in said))
+    shared.acknowledge()
+    assert shared.entry("d1").opendata == fields.SUSPENDED
+    assert (shared.entry("d2").closed, shared.entry("d2").meta) == (True, ())
