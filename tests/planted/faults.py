@@ -44,7 +44,7 @@ from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.catalogue.statements import Statements
 from nsync.store.logs.branches import Branches
 from nsync.store.transaction import Transaction
-from tests.reference.state import MemoryState
+from tests.support.stores.memory_namespace import MemoryState
 
 Patch = pytest.MonkeyPatch
 
@@ -59,13 +59,13 @@ class Fault(NamedTuple):
 
 
 def function(original: Callable[..., Any], fake: Callable[..., Any]) -> Callable[[Patch], None]:
-    """Returns a function that replaces `original` by `fake` in every module of nsync and of the
-    reference implementation that has it."""
+    """Returns a function that replaces `original` by `fake` in every module of nsync that has it,
+    and where nsync runs in memory. The reference stays as it is."""
 
     def plant(patch: Patch) -> None:
         found = 0
         for module in [
-            module for name, module in sys.modules.items() if name.startswith(("nsync.", "tests.reference."))
+            module for name, module in sys.modules.items() if name.startswith(("nsync.", MemoryState.__module__))
         ]:
             for name, value in list(vars(module).items()):
                 if value is original:
@@ -196,6 +196,17 @@ def _oldest_hides(orders: Any, hidden: Any = cycles.hidden) -> Any:
 
 def _closed_by_closes_only(reader: SlotReader, did: Any, slots: Any, state: Any, closed: Any = opendata.closed) -> Any:
     return closed(reader, did, slots, None)
+
+
+def _newest_state(reader: SlotReader, did: Any, slots: Any) -> Any:
+    """Chooses another winner, and reports the conflicts as usual."""
+    key = Attribute(did, keys.OPENDATA)
+    current = reader.current(key, slots)
+    if not current:
+        return None, []
+    winner = max(current, key=lambda slot: slot.order)
+    resolve = "an instance that may publish sets PUBLIC again, having seen the suspension"
+    return winner.value, reader.value_conflicts(opendata.STATE_RULE, key, winner, current, resolve)
 
 
 def _youngest_decides(candidates: Any) -> Any:
@@ -446,11 +457,23 @@ FAULTS = (
     ),
     Fault(
         "the newest of two concurrent open-data states wins, not SUSPENDED",
-        function(
-            opendata.state,
-            lambda reader, did, slots: (max(reader.maximal(slots), key=lambda slot: slot.order).value, []),
-        ),
+        function(opendata.state, _newest_state),
         f"{OPEN_DATA}::test_of_public_and_suspended_at_once_suspended_wins_and_it_is_told",
+    ),
+    Fault(
+        "the newest open-data state is written into Rucio, not SUSPENDED",
+        function(opendata.state, _newest_state),
+        f"{CONCURRENCY}::test_suspended_wins_over_a_concurrent_publication",
+    ),
+    Fault(
+        "the home's removal leaves the open-data state that a grantee had set",
+        method(SlotReader, "current", lambda self, key, slots: self.maximal(slots)),
+        f"{CONCURRENCY}::test_a_new_dataset_is_not_public_because_a_grantee_had_published_its_name",
+    ),
+    Fault(
+        "of two statements with one stamp, the number decides and not the author",
+        method(Slot, "order", property(lambda slot: (slot.stamp, slot.dot.seq, slot.segment))),
+        "property.test_concurrent_changes::test_the_author_decides_between_equal_stamps",
     ),
     Fault(
         "no conflict reports a value that was overruled",

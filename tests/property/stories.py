@@ -32,7 +32,7 @@ from nsync.core.namespace.ops import (
 )
 from nsync.core.namespace.sheets import Holder, Location, Sheet, encode_sheet
 from nsync.signing import SigningKey
-from tests.reference.instance import MemoryInstance
+from tests.support.stores.memory_instance import MemoryInstance
 
 NAMES = ("atlas", "belle2", "cms", "ska")
 UNOWNED = "lhcb"

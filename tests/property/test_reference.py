@@ -1,20 +1,20 @@
-"""Tests of the reference implementation with histories of several authors: every order gives the
-same state, and a catalogue that is updated is equal to one that is computed anew."""
+"""Tests the catalogue in memory with histories of several authors: every order gives the same
+state, an updated catalogue equals one that is computed anew, and the reference agrees."""
 
 from __future__ import annotations
 
 import random
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment
+from tests.property.contests import contest
 from tests.property.histories import COLLECTION_HISTORIES, HISTORIES
-from tests.property.obvious import ObviousRules
+from tests.support.plugins.repetitions import times
 from tests.support.stores.database import reference_contents
+from tests.support.stores.outcomes import by_the_rules
 from tests.support.stores.reference_writers import everything, in_order, play
 
 
@@ -34,18 +34,14 @@ def test_incremental_catalogue_equals_recomputed(history: Any) -> None:
         assert writer.state.conflicts == conflicts
 
 
-@given(COLLECTION_HISTORIES)
-def test_attachments_show_by_the_text_of_the_rules(history: Any) -> None:
+@given(HISTORIES | COLLECTION_HISTORIES)
+def test_what_is_shown_and_reported_is_what_the_rules_say(history: Any) -> None:
     for writer in play(history).values():
-        assert {fact for fact in writer.state.catalogue if isinstance(fact, Attachment)} == ObviousRules(
-            writer.state
-        ).attachments()
+        assert writer.state.outcome == by_the_rules(writer.state.history)
 
 
-@given(COLLECTION_HISTORIES)
-def test_names_are_borne_by_the_text_of_the_rules(history: Any) -> None:
-    for writer in play(history).values():
-        shown = [(fact, entry) for fact, entry in writer.state.catalogue.items() if isinstance(entry, DidEntry)]
-        obvious = ObviousRules(writer.state)
-        assert {entry.doi.upper(): fact for fact, entry in shown if entry.doi is not None} == obvious.names(fields.DOI)
-        assert {entry.record: fact for fact, entry in shown if entry.record is not None} == obvious.names(fields.RECORD)
+@pytest.mark.parametrize("seed", range(times(10, 200)))
+def test_each_round_of_a_contest_ends_as_the_rules_say(seed: int) -> None:
+    for writers in contest(seed):
+        for writer in writers:
+            assert writer.state.outcome == by_the_rules(writer.state.history)

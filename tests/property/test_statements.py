@@ -13,9 +13,9 @@ from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Statement, encode_op
 from nsync.crdt.clock import Stamp
-from tests.reference.state import MemoryNamespace
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS, Writer
 from tests.support.stores.database import apply_all, contents, disposed, memory_engine, receive, reference_contents
+from tests.support.stores.memory_namespace import MemoryNamespace
 
 
 def signed(name: str, tip: Tip, ops: Sequence[bytes]) -> tuple[Segment, Tip]:

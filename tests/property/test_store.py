@@ -10,12 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from sqlalchemy import Engine
 
+from nsync.core.log.segment import Segment
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.store.logs.progress import conflicts
 from nsync.store.sql import long_keys
 from nsync.store.sql.stand_alone import create_tables, open_store
+from tests.property.contests import contest
 from tests.property.histories import HISTORIES
 from tests.support.fixed_keys import Writer
 from tests.support.plugins.repetitions import times
@@ -31,10 +33,9 @@ from tests.support.stores.database import (
 from tests.support.stores.reference_writers import everything, in_order, play
 
 
-def check(engine: Engine, history: object, rng: random.Random) -> None:
-    """Delivers `history` to the store in any order and grouping, some of it twice, and compares the
+def check(engine: Engine, segments: list[Segment], rng: random.Random) -> None:
+    """Delivers `segments` to the store in any order and grouping, some twice, and compares the
     result with the reference."""
-    segments = everything(play(history))
     expected = reference_contents(in_order(segments, rng).state)
     frames = [segment.frame for segment in segments]
     deliveries = frames + rng.sample(frames, len(frames) // 2)
@@ -55,7 +56,15 @@ def check(engine: Engine, history: object, rng: random.Random) -> None:
 @given(HISTORIES, st.randoms(use_true_random=False))
 def test_sql_equals_reference_in_any_order_and_grouping(history: object, rng: random.Random) -> None:
     with disposed(memory_engine()) as engine:
-        check(engine, history, rng)
+        check(engine, everything(play(history)), rng)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("seed", range(times(10, 100)))
+def test_sql_equals_reference_after_a_contest(seed: int) -> None:
+    *_, writers = contest(seed)
+    with disposed(memory_engine()) as engine:
+        check(engine, writers[0].log, random.Random(seed))
 
 
 @pytest.mark.postgres
@@ -63,7 +72,7 @@ def test_sql_equals_reference_in_any_order_and_grouping(history: object, rng: ra
 @given(HISTORIES, st.randoms(use_true_random=False))
 def test_sql_equals_reference_on_postgresql(postgres_engine: Engine, history: object, rng: random.Random) -> None:
     empty(postgres_engine)
-    check(postgres_engine, history, rng)
+    check(postgres_engine, everything(play(history)), rng)
 
 
 def long_name(rng: random.Random) -> str:

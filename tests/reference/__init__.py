@@ -1,2 +1,9 @@
-"""Implements the same rules in memory, in the obvious way. Tests compare the SQL store with
-them."""
+"""States the merge rules a second time, from the words of the documents, in the obvious and slow
+way. Tests compare the product with it.
+
+It takes names, values and the decoding of logs from nsync, but none of its merge: an import
+contract keeps `nsync.core.catalogue` and `nsync.store` out. From `nsync.crdt` come only tuples.
+
+    world        which statements are valid, and what each had seen (R3.1-R3.3, R4.5, R5.1-R5.6)
+    catalogue    what is shown, and which conflicts are reported (R3.4-R3.6, R3.8, R5.5, R6.1-R6.7)
+"""

@@ -1,10 +1,10 @@
-"""Computes what a set of segments means, in the obvious way. Tests compare the SQL store with it.
+"""Says which statements of a set of segments are valid, and what each had seen. "Row" means a row
+of docs/user/what_happens_when.md.
 
 Every question is answered from the segments, by the text of the rules. Pasts are sets of segments,
-and branches are chains of them. All statements are judged anew, and the effective ones are merged
-into a `SlotTable`: the state of the public set and map, which the SQL store does not use. Nothing
-is kept between two questions, except results. The cost is quadratic and more, so this is for
-examples and tests, with histories of some dozens of segments.
+and branches are chains of them. All statements are judged anew. Nothing is kept between two
+questions, except results. The cost is quadratic and more, so this is for histories of some dozens
+of segments.
 """
 
 from __future__ import annotations
@@ -12,15 +12,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 from itertools import chain
-from typing import Callable, NamedTuple, Optional
+from typing import Any, NamedTuple, Optional
 
 from nsync.core.charter.charter import Charter, Instance, Organisation
 from nsync.core.charter.permissions import EFFECTIVE, VOID, WAITING, Ruling
-from nsync.core.charter.verbs import REMOVE, closes, name_for_prefix, needs_acknowledgement, verbs_for
+from nsync.core.charter.verbs import REMOVE, name_for_prefix, verbs_for
 from nsync.core.log.segment import NO_HASH, Header, Segment
-from nsync.core.namespace.keys import Did, Key, Replica, Rse, fact_of, scope_of
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attribute, Did, Fact, Key, Replica, Rse, fact_of, scope_of
 from nsync.core.namespace.ops import Grant, OpContent, Retract, Revoke, decode_ops
-from nsync.crdt import Dot, Slot, SlotTable
+from nsync.crdt import Dot, Slot
 from nsync.crdt.clock import Stamp
 
 Hash = bytes
@@ -47,6 +48,11 @@ class LoggedStatement(NamedTuple):
     key: Key
     slot: Slot
     node: SegmentNode
+
+
+def age(slot: Slot) -> tuple[Any, ...]:
+    """R3.5: statements are ordered by stamp. Ties are broken by author id, seq and segment hash."""
+    return (slot.stamp, slot.dot.author, slot.dot.seq, slot.segment)
 
 
 def segment_node(segment: Segment, nodes: Mapping[Hash, SegmentNode]) -> SegmentNode:
@@ -79,12 +85,12 @@ class History:
     # ---- logs
 
     def log_of(self, author: bytes) -> list[SegmentNode]:
-        """Returns the segments of `author`'s log, on all branches."""
+        """Returns the segments of `author`'s log, on all branches (R4.5, rows 25 and 26)."""
         return [node for node in self.nodes.values() if node.header.author == author]
 
     def counted_segments(self, author: bytes) -> list[SegmentNode]:
         """Returns the segments of `author`'s log that are valid. Of a revoked key, these lead to
-        its ends, once all ends are here (R5.1)."""
+        its ends, once all ends are here (R5.1, row 27)."""
         key, log = self.charter.key_of(author), self.log_of(author)
         if key is None:
             return []
@@ -137,16 +143,22 @@ class History:
             statement, instance, scope, home, verbs_for(statement.key, statement.slot.retract, statement.slot.value)
         ):
             return Ruling(VOID, "no grant")
-        waits = needs_acknowledgement(statement.key, statement.slot.retract, statement.slot.value)
+        # Rows 13 and 15: a removal, a close and a publication wait for the home. All else does not.
+        field = statement.key.field if isinstance(statement.key, Attribute) else None
+        closes = field == fields.CLOSED and statement.slot.value is True
+        publishes = field == fields.OPENDATA and statement.slot.value == fields.PUBLIC
+        waits = statement.slot.retract or closes or publishes
         if waits and not any(statement.node.hash in node.past for node in self.segments_of(home)):
             return Ruling(WAITING, "for the home")
-        if closes(statement.key, statement.slot.value):
+        if closes:
             return Ruling(VOID, "the home closes it")
         return Ruling(EFFECTIVE, "granted")
 
     def _granted(
         self, statement: LoggedStatement, instance: Instance, scope: str, home: Organisation, verbs: Sequence[str]
     ) -> bool:
+        """R5.3, rows 16 and 17: the statement had seen a grant, and each revocation of that had
+        seen the statement."""
         contents = [
             (node, _dot(node, offset), content)
             for node in self.segments_of(home)
@@ -175,28 +187,52 @@ class History:
     # ---- what readings ask
 
     @cached_property
+    def valid_by_key(self) -> dict[Key, list[Slot]]:
+        """Returns all effective statements that were ever made about each key."""
+        found: dict[Key, list[Slot]] = {}
+        for statement, ruling in self.rulings:
+            if ruling.effective:
+                found.setdefault(statement.key, []).append(statement.slot)
+        return found
+
+    @cached_property
     def slots_by_key(self) -> dict[Key, list[Slot]]:
         """Returns the effective statements about each key that the same instance has not replaced
         since (R3.3)."""
-        return self._unreplaced(lambda later, earlier: self.saw(later.dot, earlier.dot), asserts_only=False)
+        return {key: self.last_of_each_instance(slots) for key, slots in self.valid_by_key.items()}
+
+    @cached_property
+    def fields_by_fact(self) -> dict[Fact, list[str]]:
+        """Returns the fields of each fact that have an effective statement."""
+        found: dict[Fact, list[str]] = {}
+        for key in self.valid_by_key:
+            if isinstance(key, Attribute):
+                found.setdefault(key.fact, []).append(key.field)
+        return found
 
     @cached_property
     def claims_by_did(self) -> dict[Did, list[Slot]]:
         """Returns the first effective claims of each DID by each instance (R3.6)."""
-        found = self._unreplaced(lambda earlier, later: self.saw(later.dot, earlier.dot), asserts_only=True)
-        return {key: claims for key, claims in found.items() if isinstance(key, Did)}
+        found = {}
+        for key, slots in self.valid_by_key.items():
+            claims = [slot for slot in slots if not slot.retract]
+            if isinstance(key, Did) and claims:
+                found[key] = [claim for claim in claims if not any(self._follows(claim, other) for other in claims)]
+        return found
 
-    def _unreplaced(self, replaces: Callable[[Slot, Slot], bool], asserts_only: bool) -> dict[Key, list[Slot]]:
-        """Returns the effective statements about each key that no other one of the same instance
-        replaces."""
-        name = self.charter.name_of
-        table: SlotTable[Key] = SlotTable(
-            lambda slot, other: replaces(slot, other) and name(slot.dot.author) == name(other.dot.author)
-        )
-        for statement, ruling in self.rulings:
-            if ruling.effective and not (asserts_only and statement.slot.retract):
-                table.add(statement.key, statement.slot)
-        return table.slots_by_key
+    def last_of_each_instance(self, slots: Sequence[Slot]) -> list[Slot]:
+        return [slot for slot in slots if not any(self._follows(other, slot) for other in slots)]
+
+    def _follows(self, later: Slot, earlier: Slot) -> bool:
+        return self.saw(later.dot, earlier.dot) and self.is_same_instance(later, earlier)
+
+    def instance_of(self, slot: Slot) -> Instance:
+        instance = self.charter.by_author(slot.dot.author)
+        assert instance is not None
+        return instance
+
+    def is_same_instance(self, one: Slot, other: Slot) -> bool:
+        return self.instance_of(one).name == self.instance_of(other).name
 
     def node_at(self, dot: Dot) -> SegmentNode:
         """Returns the segment that holds `dot`."""
@@ -208,7 +244,7 @@ class History:
             return earlier.seq < later.seq
         return self.node_at(earlier).hash in self.node_at(later).past
 
-    def _acknowledged(self, home: Optional[Organisation], slot: Slot) -> tuple[Stamp, bool]:
+    def first_seen(self, home: Optional[Organisation], slot: Slot) -> tuple[Stamp, bool]:
         """Returns the least stamp of a segment of `home` that makes the statement (False), or has
         it in its past (True)."""
         node = self.node_at(slot.dot)
@@ -219,7 +255,7 @@ class History:
     def position(self, key: Key, slot: Slot) -> tuple[object, ...]:
         """Returns when the home made a claim, or first saw it (R3.6)."""
         scope = scope_of(key)
-        return (*self._acknowledged(self.charter.home(scope) if scope is not None else None, slot), slot.order)
+        return (*self.first_seen(self.charter.home(scope) if scope is not None else None, slot), age(slot))
 
     @property
     def past(self) -> History:
@@ -229,14 +265,12 @@ class History:
     def doi_position(self, doi: str, slot: Slot) -> tuple[Stamp, bool]:
         """Returns when the organisation that decides about `doi` made the statement, or first saw
         it."""
-        return self._acknowledged(self.charter.doi_home(doi), slot)
+        return self.first_seen(self.charter.doi_home(doi), slot)
 
     def silences(self, key: Key, retract: Slot, asserted: Slot) -> bool:
         """Tells whether `retract` silences `asserted`, which it had seen (R3.4)."""
-        one, other = self.charter.by_author(retract.dot.author), self.charter.by_author(asserted.dot.author)
-        assert one is not None and other is not None
-        scope = scope_of(key)
-        if one.name == other.name:
+        one, scope = self.instance_of(retract), scope_of(key)
+        if self.is_same_instance(retract, asserted):
             return True
         home = self.charter.home(scope) if scope is not None else None
         if scope is None or home is None:

@@ -14,9 +14,9 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.signing import SigningKey, verify
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
-from tests.reference import instance
 from tests.support.simulator.federation import documents_of
 from tests.support.simulator.workload import sharing
+from tests.support.stores.memory_instance import MemoryInstance
 
 NAMES = ("atlas", "cms", "belle2")
 
@@ -63,13 +63,13 @@ GRANTS = sharing("atlas", NAMES[1:])
 """The first ops of atlas. They let cms and belle2 write in `atlas.shared`."""
 
 
-class Writer(instance.MemoryInstance):
+class Writer(MemoryInstance):
     """Runs an instance of this federation in memory."""
 
     def __init__(self, name: str, now_ms: int = 1_700_000_000_000) -> None:
         super().__init__(CHARTER, name, KEYS[name].sign, now_ms)
 
-    def fetch(self, other: instance.MemoryInstance) -> None:
+    def fetch(self, other: MemoryInstance) -> None:
         """Takes everything that `other` has, in the order in which `other` got it."""
         self.receive(other.log)
 

@@ -6,7 +6,7 @@ applies what it can.
 
 The orders form a graph. The state of an instance is what its logs hold. If two orders lead to the
 same state, they must lead to the same rows, and the rest is tried only once. Every state is
-compared with the reference and the model. At the end all instances must hold the same.
+compared with the reference. At the end all instances must hold the same.
 """
 
 from __future__ import annotations

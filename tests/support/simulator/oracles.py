@@ -1,8 +1,7 @@
 """Checks what must hold after the faults: the honest instances agree, and their result is correct.
 
 agreement    every row of every shared table is the same
-catalogue    catalogue and conflicts equal those of the reference for the same segments, and
-             the model finds no fault
+catalogue    catalogue and conflicts equal those of the reference for the same segments
 kept         what one of them acknowledged, all of them have
 shown        nothing that was visible anywhere has vanished, unless it was retracted
 released     no segment of an honest author still waits
@@ -14,12 +13,11 @@ from collections.abc import Mapping, Sequence
 
 from nsync.core.log.segment import segment_name
 from nsync.core.namespace.keys import Fact
-from tests.reference.state import MemoryNamespace
-from tests.support.simulator import model
+from tests.reference.world import History
 from tests.support.simulator.host import Host
 from tests.support.simulator.ledger import Ledger, require
-from tests.support.simulator.model import Model
 from tests.support.simulator.peer import Peer
+from tests.support.stores.outcomes import by_the_rules, outcome_of
 
 DIFFERENCES_SHOWN = 3
 
@@ -44,14 +42,9 @@ def check_catalogue(name: str, peer: Peer) -> None:
     """Raises BrokenPromise unless what `peer` shows follows from the segments that it has
     applied."""
     segments = sorted(peer.applied_segments(), key=lambda s: (s.header.stamp, s.header.author))  # a causal order
-    shown, conflicts = peer.catalogue()
-    reference = MemoryNamespace(peer.charter)
-    for segment in segments:
-        reference.apply(segment)
-    catalogue, clashes = reference.recomputed()
-    _compare(f"the catalogue of {name}", shown, catalogue)
-    _compare(f"the conflicts of {name}", conflicts, {fact: sorted(found) for fact, found in clashes.items()})
-    model.check(Model(reference.history), shown, conflicts)
+    found, wanted = outcome_of(*peer.catalogue()), by_the_rules(History(peer.charter, segments))
+    _compare(f"the catalogue of {name}", found.shown, wanted.shown)
+    _compare(f"the conflicts of {name}", found.reports, wanted.reports)
 
 
 def check_kept(ledger: Ledger, hosts: Sequence[Host]) -> None:

@@ -21,13 +21,13 @@ from tests.property.stories import (
     Story,
     play,
 )
-from tests.reference.state import MemoryNamespace
 from tests.support.stores.database import (
     apply_all,
     contents,
     receive,
     reference_contents,
 )
+from tests.support.stores.memory_namespace import MemoryNamespace
 
 
 def in_causal_order(segments: Sequence[Segment], rng: random.Random) -> list[Segment]:

@@ -23,8 +23,9 @@ from nsync.store.records import index as record_index
 from nsync.store.sql.stand_alone import create_tables
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Applied, Transaction, decode_batch
-from tests.reference.state import MemoryNamespace
 from tests.support.fixed_keys import CHARTER
+from tests.support.stores.memory_namespace import MemoryNamespace
+from tests.support.stores.outcomes import by_the_rules, outcome_of
 from tests.support.stores.stored_keys import keys_in
 
 
@@ -109,6 +110,8 @@ def contents(engine: Engine, charter: Charter = CHARTER) -> dict[str, Any]:
         keys = {one.key for raw in kept for one in decode_op(raw) if isinstance(one, (Assert, Retract))}
         clashing = keys_in(connection, schema.conflict)
         about = log.catalogue.about({key for key in keys if isinstance(key, Did)})
+        catalogue = all_entries(log.catalogue)
+        conflicts = log.catalogue.conflicts({fact for fact in clashing if not isinstance(fact, Attribute)})
         return {
             "slots": {key: plain(slots) for key, slots in log.catalogue.slots(keys).items()},
             "claims": {did: plain(found.claims) for did, found in about.items() if found.claims},
@@ -124,13 +127,15 @@ def contents(engine: Engine, charter: Charter = CHARTER) -> dict[str, Any]:
                 for said, ruling in log.catalogue.statements.history(key)
                 if ruling and ruling.standing == EFFECTIVE
             },
-            "catalogue": all_entries(log.catalogue),
-            "conflicts": log.catalogue.conflicts({fact for fact in clashing if not isinstance(fact, Attribute)}),
+            "outcome": outcome_of(catalogue, conflicts),
+            "catalogue": catalogue,
+            "conflicts": conflicts,
         }
 
 
 def reference_contents(state: MemoryNamespace) -> dict[str, Any]:
-    """Returns the same as `contents`, for a MemoryNamespace."""
+    """Returns the same as `contents`, by the reference. That knows no wording of conflicts, so
+    the last two parts are what nsync derives in memory."""
     history = state.history
     known = state.slots(state.slot_keys())
     dids = {key for key in state.stated_keys() if isinstance(key, Did)}
@@ -145,6 +150,7 @@ def reference_contents(state: MemoryNamespace) -> dict[str, Any]:
         },
         "heads": sorted(state.ends()),
         "effective": {(said.key, *plain([said.slot])) for said, ruling in history.rulings if ruling.effective},
+        "outcome": by_the_rules(history),
         "catalogue": catalogue,
         "conflicts": {fact: sorted(found) for fact, found in conflicts.items()},
     }

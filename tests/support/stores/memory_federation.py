@@ -10,6 +10,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Identity, Scope
 from nsync.core.namespace.ops import Assert, Retract
 from tests.support.fixed_keys import GRANTS, NAMES, Writer
+from tests.support.stores.outcomes import by_the_rules
 
 SHARED = "atlas.shared"
 KINDS = {"f": fields.FILE, "d": fields.DATASET, "c": fields.CONTAINER}
@@ -66,7 +67,8 @@ class Federation:
         self.sync()
 
     def sync(self) -> None:
-        """Lets all instances receive everything, and checks that they agree."""
+        """Lets all instances receive everything, and checks that they agree with each other and
+        with the reference."""
         for _ in range(2):
             for one in self.writers:
                 for other in self.writers:
@@ -78,6 +80,7 @@ class Federation:
         first, *others = [(writer.state.catalogue, writer.state.conflicts) for writer in self.writers]
         assert others == [first] * len(others)
         assert self.atlas.state.recomputed() == first
+        assert self.atlas.state.outcome == by_the_rules(self.atlas.state.history)
 
     def acknowledge(self) -> None:
         """Lets atlas receive everything, and then make a statement. So it acknowledges what the

@@ -14,7 +14,6 @@ from nsync.core.catalogue.state import Link, LinkEnd
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Scope
 from nsync.core.namespace.ops import Assert, Retract
-from tests.reference.state import MemoryState
 from tests.support.stores.memory_federation import (
     SHARED,
     Federation,
@@ -26,6 +25,7 @@ from tests.support.stores.memory_federation import (
     is_in,
     publish,
 )
+from tests.support.stores.memory_namespace import MemoryState
 
 # ---- mixed containers (R6.1)
 

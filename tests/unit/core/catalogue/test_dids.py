@@ -5,8 +5,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from nsync.core.catalogue import dids, identity
 from nsync.core.catalogue.entries import ReplicaEntry, entry_from_wire
 from nsync.core.catalogue.readings import NEWEST_RULE
@@ -14,6 +12,7 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attribute, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
 from tests.support.stores.memory_federation import Federation, did, exists, field
+from tests.support.stores.outcomes import by_the_rules
 
 ENERGY = f"{fields.JSON_PREFIX}energy"
 
@@ -81,13 +80,13 @@ def test_of_values_said_at_once_the_newest_shows_and_the_other_is_told() -> None
     assert shared.atlas.state.conflicts == {}
 
 
-def test_an_entry_shows_a_bounded_number_of_fields_and_tells_of_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dids, "META_FIELDS_MAX", 3)
+def test_an_entry_shows_a_bounded_number_of_fields_and_tells_of_the_others() -> None:
     shared = Federation()
     shared.begin("f1")
-    shared.atlas.say(*(field("f1", f"{fields.JSON_PREFIX}k{number}", "1") for number in range(5)))
-    shared.sync()
-    assert [name for name, _ in shared.entry("f1").meta] == [f"{fields.JSON_PREFIX}k{number}" for number in range(3)]
+    names = [f"{fields.JSON_PREFIX}k{number:04}" for number in range(1002)]
+    shared.atlas.say(*(field("f1", name, "1") for name in names))
+    assert shared.atlas.state.outcome == by_the_rules(shared.atlas.state.history)
+    assert [name for name, _ in shared.entry("f1").meta] == names[:1000]
     assert shared.rule(did("f1")) == dids.META_RULE
 
 

@@ -1,8 +1,8 @@
-"""Computes a whole namespace in memory, in the obvious way. Tests compare the SQL store with it.
+"""Runs nsync's `catalogue.derive` without a database, on the statements that the reference finds
+valid.
 
-Which statements are valid is computed again for each segment (`tests.reference.world`). `catalogue`
-is kept up to date by `catalogue.derive`, as in a store. `recomputed` derives everything from
-nothing but the statements.
+`catalogue` is kept up to date segment by segment, as in a store. `recomputed` derives everything
+from nothing but the statements. Both are results of the product: the oracle is `tests.reference`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, anchor_of
 from nsync.crdt import Slot
 from tests.reference.world import History
+from tests.support.stores.outcomes import Outcome, outcome_of
 
 EntriesByFact = dict[Fact, Entry]
 ConflictsByFact = dict[Fact, Sequence[Conflict]]
@@ -66,6 +67,11 @@ class MemoryNamespace:
     def conflicts(self) -> ConflictsByFact:
         """Returns what the rules hide, by fact."""
         return self.current.conflicts
+
+    @property
+    def outcome(self) -> Outcome:
+        """Returns the catalogue and the conflicts in the form of the reference."""
+        return outcome_of(self.catalogue, self.conflicts)
 
     def recomputed(self) -> tuple[EntriesByFact, ConflictsByFact]:
         """Returns the catalogue and the conflicts, derived again from all statements that count."""

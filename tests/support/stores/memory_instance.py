@@ -1,9 +1,8 @@
 """Runs an instance without a database: it applies segments to a MemoryNamespace, and signs
 changesets of its own.
 
-This is for trying things out, for examples and for tests. A changeset is made and applied as with
-the SQL store. Segments are not checked: if they come from peers, the caller decodes and checks
-them first (log.admission.check_segment).
+A changeset is made and applied as with the SQL store. Segments are not checked: if they come from
+peers, the caller decodes and checks them first (log.admission.check_segment).
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ from nsync.core.log.segment import EMPTY, NO_HASH, Dep, Segment, Sign, Tip, buil
 from nsync.core.namespace.ops import Statement, encode_op
 from nsync.crdt.clock import next_stamp
 from nsync.errors import ConfigError
-from tests.reference.state import MemoryNamespace
 from tests.reference.world import SegmentNode, segment_node
+from tests.support.stores.memory_namespace import MemoryNamespace
 
 
 class MemoryInstance:
