@@ -1,1 +1,1 @@
-"""Programs that maintain the documentation. They are not part of the package."""
+"""Programs that maintain the documentation and the tests. They are not part of the package."""
