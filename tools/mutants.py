@@ -21,18 +21,18 @@ from pathlib import Path
 
 MUTATED = ["src/nsync/crdt", "src/nsync/core/catalogue"]
 TESTS = [
-    "tests/unit/core/catalogue",
-    "tests/unit/core/namespace/test_large_values.py",
     "tests/unit/crdt",
     "tests/unit/test_crdt.py",
-    "tests/property/test_crdt.py",
-    "tests/property/test_reference.py",
-    "tests/property/test_laws.py",
+    "tests/unit/core/catalogue",
+    "tests/unit/core/namespace/test_large_values.py",
     "tests/property/test_concurrent_changes.py",
+    "tests/property/test_reference.py",
+    "tests/property/test_crdt.py",
+    "tests/property/test_laws.py",
 ]
 """The fast tests of the core, the quickest first."""
 SAMPLE = 300
-CPU_S_MAX, MEMORY_BYTES_MAX = 60, 2 << 30
+CPU_S_MAX, MEMORY_BYTES_MAX = 40, 2 << 30
 """These end a mutant that loops. Unlike a time-out, they do not depend on the load of the
 machine."""
 SESSION, CONFIG = "session.sqlite", "cosmic-ray.toml"
@@ -66,8 +66,7 @@ def _test_command() -> list[str]:
     """Leaves out tests/conftest.py, which takes seconds to import Rucio."""
     limits = ["prlimit", f"--cpu={CPU_S_MAX}", f"--as={MEMORY_BYTES_MAX}"]
     options = ["-xq", "--tb=no", "--noconftest", "-ppytest_timeout", "-ptests.support.plugins.repetitions"]
-    paths = [str(path) for pattern in TESTS for path in sorted(Path().glob(pattern))]
-    return [*limits, sys.executable, "-m", "pytest", *options, *paths]
+    return [*limits, sys.executable, "-m", "pytest", *options, "-mnot (system or long)", *TESTS]
 
 
 def _keep_sample(seed: int) -> None:

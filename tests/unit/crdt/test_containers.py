@@ -16,3 +16,31 @@ def test_a_version_may_say_that_nothing_of_an_author_is_known():
 def test_a_version_has_names_and_counts(version):
     with pytest.raises(TypeError, match="since"):
         ORSet().delta(since=version)
+
+
+@pytest.mark.parametrize("known", [1, 2, 3])
+def test_a_delta_that_overlaps_what_is_known_is_merged_once(known):
+    """A change that a copy has already, or has seen replaced, must not be stored again."""
+    sender, receiver = ORSet(), ORSet()
+    for element in range(3):
+        sender.add(element)
+        if element < known:
+            receiver.merge(sender)
+    whole = sender.delta()
+    for element in range(known):
+        receiver.remove(element)
+    before = receiver.copy()
+    before.merge(sender)
+    assert receiver.merge(whole) == set(range(known, 3))
+    assert receiver.delta().to_bytes() == before.delta().to_bytes()
+
+
+def test_a_delta_that_comes_again_changes_nothing():
+    sender, receiver = ORSet("abc"), ORSet()
+    receiver.merge(sender)
+    early = sender.version
+    sender.update("de")
+    for _ in range(2):
+        receiver.merge(sender.delta())
+        for since in (None, early):
+            assert receiver.delta(since).to_bytes() == sender.delta(since).to_bytes()

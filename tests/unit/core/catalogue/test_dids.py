@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from nsync.core.catalogue import dids, identity
 from nsync.core.catalogue.entries import ReplicaEntry, entry_from_wire
 from nsync.core.catalogue.readings import NEWEST_RULE
@@ -87,6 +89,7 @@ def test_an_entry_shows_a_bounded_number_of_fields_and_tells_of_the_others() -> 
     shared.atlas.say(*(field("f1", name, "1") for name in names))
     assert shared.atlas.state.outcome == by_the_rules(shared.atlas.state.history)
     assert [name for name, _ in shared.entry("f1").meta] == names[:1000]
+    assert shared.conflict(did("f1"))[1:3] == ("the first 1000 by name", "2 more, from json.k1000 on")
     assert shared.rule(did("f1")) == dids.META_RULE
 
 
@@ -150,3 +153,15 @@ def test_a_replica_is_of_what_its_instance_last_said_the_file_is() -> None:
     shared.sync()
     assert shared.shown(replica)
     assert shared.atlas.state.conflicts == {}
+
+
+@pytest.mark.parametrize("holder", ["atlas", "cms"])
+def test_a_replica_of_the_losing_content_is_hidden_whoever_holds_it(holder: str) -> None:
+    shared = Federation()
+    winner, loser = shared.belle2, getattr(shared, holder)
+    winner.say(exists("f1", size=1))
+    shared.acknowledge()
+    rse = Rse(holder, "DISK")
+    loser.say(exists("f1", size=2), Assert(rse, True), Assert(Replica(did("f1"), rse), "p"))
+    shared.sync()
+    assert shared.rule(Replica(did("f1"), rse)) == identity.RULE and not shared.shown(Replica(did("f1"), rse))

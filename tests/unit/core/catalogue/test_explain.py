@@ -5,17 +5,29 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.catalogue.explain import Explanation, RuledStatement, entries_needed, explain
+from nsync.core.catalogue.explain import STANDS_RULE, SUPERSEDED, Explanation, RuledStatement, entries_needed, explain
 from nsync.core.catalogue.readings import SlotReader, shown
 from nsync.core.charter.permissions import EFFECTIVE, VOID, WAITING, Ruling
-from nsync.core.namespace.keys import Attachment, Attribute, Key, Replica, fact_of
-from nsync.core.namespace.ops import Retract
+from nsync.core.namespace.keys import Attachment, Attribute, Key, Replica, Scope, fact_of
+from nsync.core.namespace.ops import Assert, Retract
 from tests.property.histories import COLLECTION_HISTORIES, HISTORIES
 from tests.support.fixed_keys import Writer
-from tests.support.stores.memory_federation import Federation, attach, close, detach, did, exists, field, is_in, publish
+from tests.support.stores.memory_federation import (
+    SHARED,
+    Federation,
+    attach,
+    close,
+    detach,
+    did,
+    exists,
+    field,
+    is_in,
+    publish,
+)
 from tests.support.stores.reference_writers import play
 
 
@@ -185,3 +197,24 @@ def shown_of(entry: DidEntry, field: str, found: str) -> str:
     catalogue, and `explain` shows nothing for it."""
     value = {**entry._asdict(), **dict(entry.meta)}.get(field)
     return "nothing" if value is None or (value is False and found == "nothing") else shown(value)
+
+
+@pytest.mark.parametrize("is_attachable", [True, False])
+def test_the_mark_of_a_scope_is_explained(is_attachable: bool) -> None:
+    shared, key = Federation(), Attribute(Scope(SHARED), "attachable")
+    shared.begin()
+    shared.atlas.say(Assert(key, is_attachable))
+    (found,) = explained(shared.atlas, key)
+    assert found.shows == str(is_attachable) and found.lines[0].standing == "stands, and is shown"
+
+
+def test_a_state_that_the_home_has_removed_is_told_as_silenced() -> None:
+    shared, suspension = Federation(), publish("d1", "SUSPENDED")
+    shared.begin("d1")
+    shared.cms.say(suspension)
+    shared.sync()
+    shared.atlas.say(Retract(suspension.key))
+    (found,) = explained(shared.atlas, suspension.key)
+    assert found.shows == "nothing" and found.rule == STANDS_RULE
+    assert standings(found) == [("cms", 1, "silenced by atlas 5"), ("atlas", 5, "silences cms 1")]
+    assert [line.outcome for line in found.lines] == [SUPERSEDED, EFFECTIVE]

@@ -42,6 +42,7 @@ def test_a_doi_is_its_delegates_whoever_was_first() -> None:
     conflict = shared.conflict(did("d1", "belle2"))
     assert conflict is not None and conflict.rule == UNIQUE_RULES[fields.DOI]
     assert conflict.winner == f"cms: {CMS_DOI} is cms:d2"
+    assert conflict.resolve == "give belle2:d1 a DOI of its own"
 
 
 def test_a_doi_that_its_delegate_gave_a_did_is_taken_by_nobody() -> None:

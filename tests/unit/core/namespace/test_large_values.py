@@ -64,6 +64,12 @@ def test_a_did_that_is_made_again_inherits_no_large_value(shared):
     assert shown(shared) == SMALL
 
 
+def test_a_claim_of_another_identity_ends_no_large_value(shared):
+    say(shared.atlas, document("a"))
+    shared.atlas.say(Assert(did("d1"), exists("c1").value))
+    assert shown(shared) == document("a")
+
+
 def test_of_concurrent_large_values_one_is_shown_whole(shared):
     say(shared.atlas, document("a"))
     say(shared.belle2, document("b", 70_000))
