@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import zlib
+
+import msgpack
 import pytest
 
 from nsync.crdt import ORSet
@@ -44,3 +47,14 @@ def test_a_delta_that_comes_again_changes_nothing():
         receiver.merge(sender.delta())
         for since in (None, early):
             assert receiver.delta(since).to_bytes() == sender.delta(since).to_bytes()
+
+
+def test_a_delta_cannot_rewrite_changes_that_are_known():
+    def adding(*elements):
+        writes = [[seq, 0, seq, element, msgpack.packb(None), []] for seq, element in enumerate(elements, 1)]
+        body = msgpack.packb([1, "set", [["author", 0, len(writes), writes]]])
+        return body + zlib.crc32(body).to_bytes(4, "big")
+
+    files = ORSet()
+    files.merge(adding("a", "b"))
+    assert files.merge(adding("x", "y", "c")) == {"c"} and files == {"a", "b", "c"}

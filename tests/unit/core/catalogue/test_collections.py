@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import permutations
 
 import pytest
 
@@ -42,6 +43,17 @@ def test_a_container_holds_what_its_oldest_attachment_holds() -> None:
     conflict = shared.conflict(is_in("c1", "c2"))
     assert conflict is not None and conflict.rule == MIXED_RULE
     assert conflict.winner == f"atlas: {did('c1')} holds datasets, since {is_in('c1', 'd2')}"
+
+
+def test_an_attachment_that_several_made_is_as_old_as_the_oldest() -> None:
+    for oldest, middle, newest in permutations(range(3)):
+        shared = Federation()
+        shared.begin("c1", "c2", "d1")
+        for place, child in ((oldest, "d1"), (middle, "c2"), (newest, "d1")):
+            shared.writers[place].now_ms = max(writer.now_ms for writer in shared.writers) + 1
+            shared.writers[place].say(*attach("c1", child))
+        shared.sync()
+        assert shared.content("c1") == {"d1"}
 
 
 def test_a_container_holds_the_others_once_the_oldest_are_gone() -> None:

@@ -3,6 +3,7 @@ R3.6)."""
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from nsync.core.catalogue.readings import NEWEST_RULE
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attribute, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
+from tests.support.fixed_keys import NAMES
 from tests.support.stores.memory_federation import Federation, did, exists, field
 from tests.support.stores.outcomes import by_the_rules
 
@@ -155,13 +157,13 @@ def test_a_replica_is_of_what_its_instance_last_said_the_file_is() -> None:
     assert shared.atlas.state.conflicts == {}
 
 
-@pytest.mark.parametrize("holder", ["atlas", "cms"])
-def test_a_replica_of_the_losing_content_is_hidden_whoever_holds_it(holder: str) -> None:
+@pytest.mark.parametrize(("first", "holder"), list(permutations(NAMES, 2)))
+def test_a_replica_of_the_losing_content_is_hidden_whoever_holds_it(first: str, holder: str) -> None:
     shared = Federation()
-    winner, loser = shared.belle2, getattr(shared, holder)
-    winner.say(exists("f1", size=1))
+    winner, loser = getattr(shared, first), getattr(shared, holder)
+    right, wrong = (Replica(did("f1"), Rse(name, "DISK")) for name in (first, holder))
+    winner.say(exists("f1", size=1), Assert(right.rse, True), Assert(right, "p"))
     shared.acknowledge()
-    rse = Rse(holder, "DISK")
-    loser.say(exists("f1", size=2), Assert(rse, True), Assert(Replica(did("f1"), rse), "p"))
+    loser.say(exists("f1", size=2), Assert(wrong.rse, True), Assert(wrong, "p"))
     shared.sync()
-    assert shared.rule(Replica(did("f1"), rse)) == identity.RULE and not shared.shown(Replica(did("f1"), rse))
+    assert shared.shown(right) and not shared.shown(wrong) and shared.rule(wrong) == identity.RULE

@@ -6,9 +6,9 @@ from itertools import permutations
 
 import pytest
 
-from nsync.core.catalogue.opendata import CLOSE_RULE, STATE_RULE, UNIQUE_RULES
+from nsync.core.catalogue.opendata import CLOSE_RULE, STATE_RULE, UNIQUE_RULES, claimed_name
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Scope
+from nsync.core.namespace.keys import Attribute, Did, Scope
 from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant
 from tests.support.fixed_keys import NAMES
 from tests.support.stores.memory_federation import SHARED, Federation, attach, close, did, exists, field, publish
@@ -106,6 +106,12 @@ def test_a_record_id_names_one_did() -> None:
     shared.sync()
     assert shared.entry("d1", "belle2").record == 7
     assert shared.atlas.state.conflicts == {}
+
+
+def test_only_the_doi_and_the_record_id_of_a_did_are_claims() -> None:
+    keys = [Attribute(did("d1"), name) for name in (fields.DOI, fields.RECORD, "project")]
+    keys += [Attribute(Scope("cms"), fields.DOI), Scope(fields.DOI), did("d1", fields.DOI)]
+    assert [claimed_name(key, "a") for key in keys] == [(fields.DOI, "A"), (fields.RECORD, "a"), None, None, None, None]
 
 
 def test_who_loses_one_name_keeps_the_other() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nsync.core.catalogue import large_fields
-from nsync.core.catalogue.readings import NEWEST_RULE
+from nsync.core.catalogue.readings import NEWEST_RULE, SlotReader
 from nsync.core.charter.verbs import verbs_for
 from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.keys import Attribute
@@ -62,6 +62,14 @@ def test_a_did_that_is_made_again_inherits_no_large_value(shared):
     shared.atlas.say(Retract(did("d1")))
     shared.atlas.say(exists("d1"))
     assert shown(shared) == SMALL
+
+
+def test_the_slots_of_a_field_have_its_large_value(shared):
+    say(shared.cms, document("a"))
+    shared.sync()
+    state, project = shared.atlas.state, Attribute(did("d1"), "project")
+    found = large_fields.slots_of(state.current, SlotReader(state.history), [DOCUMENT, project])
+    assert {key: {slot.value for slot in slots} for key, slots in found.items()} == {DOCUMENT: {SMALL, document("a")}}
 
 
 def test_a_claim_of_another_identity_ends_no_large_value(shared):
