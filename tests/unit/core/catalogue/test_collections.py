@@ -231,7 +231,7 @@ def test_closing_looks_at_nothing_that_the_close_has_seen() -> None:
         shared.atlas.say(close("d1", value))
         state = shared.atlas.state
         derived = derive(state.current, SlotReader(state.history), [close_key(did("d1"))])
-        assert len(derived.entries) == 1
+        assert len(derived.entries) == 1 and not derived.ends
     assert len(shared.content("d1")) == 101
 
 
