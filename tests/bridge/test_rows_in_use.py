@@ -25,6 +25,7 @@ from nsync.rucio_bridge.materialise import materialise, row_locks
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.worker import Turn
+from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.transactions import retry_conflicts
 from nsync.testbed.programs.rounds import ROUNDS
@@ -232,8 +233,9 @@ def test_locks_in_the_opposite_order_end_neither_transaction(members):
 
 
 @with_triggers
-def test_no_write_passes_over_a_row_that_rucio_is_updating(members):
+def test_no_write_passes_over_a_row_that_rucio_is_updating(members, monkeypatch):
     _, cms, _ = members
+    monkeypatch.setattr(lock_waits.Tries, "wait_ms", 60_000)  # Rucio commits within the wait
     write = BoundQuery(("scope", "name"), lambda sql: sql.update("dids", "events = 3", same("t", "scope", "name")))
     with waited_for(cms, "UPDATE dids SET access_cnt = 7"), cms.bridge.database.writing_rucio(snapshot=False) as tx:
         assert write.run(tx.connection, [(SCOPE, "d")]) == 1
@@ -352,7 +354,7 @@ def test_a_change_that_cannot_be_signed_yet_is_not_overwritten(members):
 @pytest.mark.parametrize("cause", ["not published yet", "locked the rows"])
 def test_a_changeset_that_is_retried_is_a_problem_and_others_go_on(members, monkeypatch, cause):
     atlas, cms, belle2 = members
-    monkeypatch.setattr(row_locks, "WAITS_MS", (1, 1))
+    monkeypatch.setattr(row_locks, "WAIT_S_MAX", 0)
     atlas.edit("UPDATE dids SET project = 'theirs' WHERE did_type = 'F'")
     send(atlas, cms)
     belle2.add_did("belle2", "other")

@@ -31,6 +31,7 @@ from nsync.store import schema
 from nsync.store.inheritance import ContentLink
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks, using_indexes
+from nsync.store.sql.transactions import retried
 
 CASES_MAX = 200
 """How many cases of each kind are stored."""
@@ -215,6 +216,7 @@ class ExposureSearch:
             found = search(tx)
             return ops, None if found == stored(tx.connection) else found
 
+    @retried
     def _write(self, found: ExposedData) -> None:
         with self._database.writing() as tx:
             store(tx.connection, found)

@@ -24,7 +24,7 @@ from nsync.rucio_bridge.operations.foreign_data import BroughtData, Removed
 from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
-from nsync.store.sql.transactions import writing
+from nsync.store.sql.transactions import retried, writing
 
 _FOR_A_DBA = """\
 -- Run this on the database {database}, as the role that owns Rucio's tables in the schema {schema}. The role of
@@ -85,6 +85,7 @@ def request_audit() -> None:
         audit.request(connection, "asked for by an operator")
 
 
+@retried
 def allow(what: str) -> bool:
     """Lets SCOPE or SCOPE:NAME pass `[nsync] publish_max`. Tells whether anything was held back.
     Raises ConfigError."""

@@ -126,6 +126,7 @@ class Bridge:
 
     # ---- what is shared
 
+    @retried
     def share(self, shared_scopes: Sequence[str]) -> None:
         """Shares exactly `shared_scopes`, the granted scopes, and public open data.
 
@@ -169,11 +170,16 @@ class Bridge:
         count = 0
         after: Optional[tuple[str, str]] = withdraw.BEGINNING
         while after is not None:
-            with self.database.writing_known_rucio("nothing is retracted") as tx:
-                ops, after = self.publisher.withdraw(tx, after, now_ms)
+            ops, after = self._withdraw_part(after, now_ms)
             count += ops
         return count
 
+    @retried
+    def _withdraw_part(self, after: tuple[str, str], now_ms: int) -> tuple[int, Optional[tuple[str, str]]]:
+        with self.database.writing_known_rucio("nothing is retracted") as tx:
+            return self.publisher.withdraw(tx, after, now_ms)
+
+    @retried
     def map_scopes(self, scope_map: Mapping[str, str]) -> None:
         """Shows foreign scopes under the local names in `scope_map`. Raises ConfigError if existing
         rows prevent it."""
@@ -185,15 +191,19 @@ class Bridge:
     def adopt(self, text: str, now_ms: int) -> None:
         """Stores the documents in `text`, and lets all known documents take effect (R5.1).
         Raises ConfigError if one of them is refused."""
-        with self.database.writing_rucio(changes_charter=True) as tx:
-            _, refused = documents.learn(tx.connection, KnownDocuments.read(text, self._verify))
-        if refused:
+        if refused := self._learn(KnownDocuments.read(text, self._verify)):
             raise ConfigError("; ".join(refused))
         self._worker.apply_documents(now_ms)
         with self.database.quick_read() as tx:
             charter = documents.in_effect(tx.connection) or self.charter
         self.database.me = _myself(charter, self.me)
         self.database.charter = self.peer_log.charter = charter
+
+    @retried
+    def _learn(self, known: KnownDocuments) -> Sequence[str]:
+        """Stores documents. Returns why some are refused."""
+        with self.database.writing_rucio(changes_charter=True) as tx:
+            return documents.learn(tx.connection, known)[1]
 
     # ---- publish and apply
 
@@ -327,18 +337,21 @@ class Bridge:
             dataset_replicas.remove(tx, [did])
             hiding.hide(tx, did, now_ms)
 
+    @retried
     def unhide(self, did: Did) -> None:
         """Lets the next retry show a hidden DID again. Raises ConfigError if it is not hidden."""
         with self.database.writing() as tx:
             if not parked.unhide(tx.session, did):
                 raise ConfigError(f"{did} is not hidden here; 'nsync did list --here hidden' lists the hidden DIDs")
 
+    @retried
     def accept(self, batch: str) -> None:
         """Accepts `batch` partially: the next retry writes each fact that fits, and the others stay
         parked (R7.6). Raises ConfigError if there is nothing to accept."""
         with self.database.writing() as tx:
             parked.accept(tx.session, batch)
 
+    @retried
     def publish_again(self, batch: str) -> int:
         """Lets the node publish again what of `batch` left the namespace, stays in this Rucio, and
         belongs to this organisation (R5.7). Returns how many facts that are. Raises ConfigError if

@@ -2,6 +2,9 @@
 
 Each step is one transaction: the logs, the catalogue and Rucio's rows change together. Nothing is
 kept in memory between two transactions, so the process may end at any moment.
+
+Each transaction that writes gives way to Rucio (`store.sql.lock_waits`): it fails if a lock is not
+free within a moment. So its caller runs it by `retry_conflicts`.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from nsync.store.backlog import StoredBacklog
 from nsync.store.backlog import load as load_backlog
 from nsync.store.inheritance import AnyLink, Inheritance
 from nsync.store.peer_log import require_charter
+from nsync.store.sql import lock_waits
 from nsync.store.sql.own_connection import OwnConnection
 from nsync.store.sql.transactions import begin_writing, reading
 from nsync.store.transaction import Transaction
@@ -37,7 +41,7 @@ LOG = logging.getLogger(__name__)
 
 _BEGIN_UNLOCKED = (
     "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB';"
-    " LOCK TABLE nsync_imported IN {mode} MODE"
+    " SET LOCAL lock_timeout = 0; LOCK TABLE nsync_imported IN {mode} MODE; {limit}"
 )
 """Begins a transaction that writes Rucio's rows without the write lock. Its lock on the table shows
 it to writers. Imports wait for each other by it, and a preview waits for nobody."""
@@ -150,7 +154,7 @@ class RucioDatabase:
 
     @contextmanager
     def writing(self) -> Iterator[RucioTransaction]:
-        """Begins a transaction that writes no rows of Rucio. An error rolls it back."""
+        """Begins a transaction for settings and for nsync's own tables. An error rolls it back."""
         with self._sessions.begin() as session:
             begin_writing(session.connection())
             require_charter(session.connection(), self.charter)
@@ -190,7 +194,7 @@ class RucioDatabase:
         write lock. It waits for other imports, and then sees one snapshot. An error rolls it back.
         """
         with self._in_one_moment() as session:
-            session.connection().exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_IMPORT))
+            session.connection().exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_IMPORT, limit=lock_waits.limit()))
             tx = self._transaction(session)
             self.require_known(tx, "nothing was imported")
             yield tx
@@ -202,7 +206,7 @@ class RucioDatabase:
         with self._in_one_moment() as session:
             connection = session.connection()
             if connection.dialect.name == "postgresql":
-                connection.exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_PREVIEW))
+                connection.exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_PREVIEW, limit=lock_waits.limit()))
             else:
                 begin_writing(connection)
             require_charter(connection, self.charter)
@@ -228,10 +232,9 @@ class RucioDatabase:
         if not self.is_known(tx):
             raise ConfigError(f"{otherwise}: {self.unknown_schema}")
 
-    def is_known(self, tx: Transaction, goes_on: bool = True) -> bool:
-        """Tells whether this Rucio has the schema that nsync is made for. `goes_on`: the caller
-        still uses `tx` if it has not."""
-        reason = unknown_schema(tx.connection, goes_on)
+    def is_known(self, tx: Transaction) -> bool:
+        """Tells whether this Rucio has the schema that nsync is made for."""
+        reason = unknown_schema(tx.connection)
         if reason is not None and reason != self.unknown_schema:
             LOG.error("%s", reason)
         self.unknown_schema = reason

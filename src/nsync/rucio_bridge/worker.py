@@ -237,7 +237,7 @@ class Worker:
         """Runs the first transaction."""
         poll = self.publisher.poll
         with self.database.writing_rucio() as tx:
-            if not self.database.is_known(tx, goes_on=False):
+            if not self.database.is_known(tx):
                 return IDLE
             began = time.monotonic()
             failpoint("work-locked")
@@ -295,7 +295,7 @@ class Worker:
 
     def _apply_some(self, tx: RucioTransaction, now_ms: int, turn: Turn) -> WorkReport:
         """Does the work of the second transaction."""
-        if not self.database.is_known(tx, goes_on=False):
+        if not self.database.is_known(tx):
             return IDLE
         began = time.monotonic()
         failpoint("work-locked")
@@ -385,7 +385,7 @@ def _unless_in_use(tx: RucioTransaction, write: Callable[[], T]) -> Optional[T]:
         with tx.session.begin_nested():
             tx.session.connection()  # only this sends the SAVEPOINT
             return write()
-    except (RowsInUse, DBAPIError) as error:
+    except Exception as error:  # Rucio wraps those of the database in its own
         if not failures.is_in_use(error):
             raise
     tx.forget()

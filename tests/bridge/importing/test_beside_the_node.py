@@ -19,9 +19,8 @@ from nsync import failpoints
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import ImportedRse, OpenDataValues
 from nsync.rucio_bridge.dry_run import dry_run
-from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.materialise import IMPORTING
-from nsync.store.sql import giving_way, transactions
+from nsync.store.sql import giving_way, lock_waits, transactions
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.importing import HTTPS, ImportSite
 from tests.support.bridge.parking import batches
@@ -39,8 +38,7 @@ _WAITING = "SELECT 1 FROM pg_locks WHERE NOT granted AND relation = 'nsync_kept'
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets a writer that would wait for the paused command fail soon."""
     monkeypatch.setattr(transactions, "WRITE_LOCK_WAIT_S_MAX", 2)
-    monkeypatch.setattr(transactions, "ROW_WAIT_S_MAX", 0.1)
-    monkeypatch.setattr(row_locks, "BESIDE_IMPORT_MS_MAX", 0)
+    monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 0)
 
 
 @contextmanager

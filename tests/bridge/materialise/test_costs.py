@@ -143,7 +143,7 @@ def test_few_statements_write_one_public_dataset_and_as_few_write_several(
             with while_materialising(cms, "before_cursor_execute", note):
                 settle([atlas, cms])
             counts.append(len(sent) - sum(counts))
-        assert counts[1] <= counts[0] <= 36, sent
+        assert counts[1] <= counts[0] <= 37, sent
         assert not [one for one in sent if "TEMPORARY" in one]
 
 

@@ -49,9 +49,12 @@ from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
-from nsync.store.sql.transactions import StaleSnapshot, begin_writing, is_key_violation, retry_conflicts
+from nsync.store.sql.transactions import StaleSnapshot, begin_writing_late, is_key_violation, retry_conflicts
 
 ITEMS, PARTS = schema.imported, schema.imported_part
+
+PATIENCE_S = 600
+"""How long an import waits for rows that others hold. Nothing waits for it meanwhile."""
 
 _Step = Callable[["_Import"], list[ImportOutcome]]
 
@@ -118,7 +121,7 @@ class Importer:
             return {Did(external(scope), name): kind for scope, name, kind in rows}
 
     def _run(self, step: _Step) -> list[ImportOutcome]:
-        return retry_conflicts(lambda: self._try(step))
+        return retry_conflicts(lambda: self._try(step), PATIENCE_S)
 
     def _try(self, step: _Step) -> list[ImportOutcome]:
         found: list[ImportOutcome] = []
@@ -143,7 +146,7 @@ class Importer:
         Otherwise the write lock keeps it unshared until the commit (R3.6)."""
         if not corrected:
             return
-        begin_writing(tx.connection)
+        begin_writing_late(tx.connection)
         with self.database.reading() as now:  # the snapshot of `tx` is older than the lock
             if shared := shared_identities(now, corrected):
                 raise StaleSnapshot(f"{min(shared)} was shared during the import, before it was corrected")

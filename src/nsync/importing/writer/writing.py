@@ -43,6 +43,7 @@ from nsync.rucio_bridge.tables import metadata, opendata
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of, utc_now
 from nsync.rucio_bridge.tables.rows import RSE_ID
 from nsync.rucio_bridge.tables.staging import Stage
+from nsync.store.sql.lock_waits import is_lock_timeout
 from nsync.store.sql.queries import using_indexes
 
 _WORDS = {fields.OPENDATA_META: "document", fields.DOI: "DOI", fields.RECORD: "record id", fields.OPENDATA: "state"}
@@ -393,6 +394,8 @@ class DaemonMessages:
                         at: dict[str, Any] = {"scope": InternalScope(did.scope), "name": did.name}
                         update_opendata_state(**at, state=OpenDataDIDState.PUBLIC, session=self._session)
                 except RucioException as error:
+                    if is_lock_timeout(error):
+                        raise
                     refused[did] = " ".join(str(error).split())
         return refused
 

@@ -20,6 +20,7 @@ from nsync.preservation.verify.request import VerifyRequest
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.peers import peer_table, running_nodes
+from nsync.store.sql.transactions import retried
 
 THREADS = 8
 POLL_S = 0.3
@@ -77,6 +78,7 @@ class Outside:
         ):
             yield ask
 
+    @retried
     def _note_bad(self, rse: LocalRse, copy: FileCopy, found: Probed) -> str:
         """Remembers an own bad replica. Returns what the operator is told of any."""
         if rse.fact.instance != self._database.me.name:
@@ -97,14 +99,19 @@ class Outside:
                     return True
         return False
 
+    @retried
+    def _ask_to_exchange(self, peers: Collection[str]) -> int:
+        """Returns how many ops this instance has signed."""
+        with self._database.writing() as tx:
+            for name in peers:
+                peer_table.ask_reset(tx.connection, name, wall_ms())
+            own_branch = tx.branches.own_branch(tx.me.author)
+            return 0 if own_branch is None else tx.branches.by_id[own_branch].last
+
     def exchange(self, peers: Collection[str], since_ms: int) -> set[str]:
         """Waits until these peers have all that this instance has signed, and all that they had
         signed by then is applied here. Returns those for which that has happened in time."""
-        with self._database.writing() as tx:
-            own_branch = tx.branches.own_branch(tx.me.author)
-            signed = 0 if own_branch is None else tx.branches.by_id[own_branch].last
-            for name in peers:
-                peer_table.ask_reset(tx.connection, name, wall_ms())
+        signed = self._ask_to_exchange(peers)
         began_s, done = time.monotonic(), set[str]()
         answers: dict[str, PeerRecord] = {}
         while self.let_node_work():

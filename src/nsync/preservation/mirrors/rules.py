@@ -25,7 +25,7 @@ from nsync.rucio_bridge.tables.scope_names import in_effect, swapped
 from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.rucio_bridge.worker import HOLD_MS_MAX
 from nsync.store import schema
-from nsync.store.sql.transactions import retried
+from nsync.store.sql.transactions import is_lock_timeout, retried
 
 LOG = logging.getLogger(__name__)
 
@@ -35,8 +35,6 @@ PAGE_ROWS = 200
 """How many rules are ended in one transaction at most."""
 
 NO_QUOTA = "there is not enough quota or space"
-_ROW_IS_LOCKED = "55P03"
-"""The state with which PostgreSQL refuses a row that a daemon has locked."""
 
 
 class EndedRules(NamedTuple):
@@ -154,12 +152,12 @@ def _with_rule(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Mi
         return row._replace(why=NO_QUOTA)
     except exception.DataIdentifierNotFound:
         return row._replace(why="it is parked or hidden in this Rucio; see 'nsync conflict list'")
-    except exception.RucioException as error:
-        return row._replace(why=" ".join(str(error).split()))
-    except OperationalError as error:
-        if getattr(error.orig, "sqlstate", None) != _ROW_IS_LOCKED:
+    except (exception.RucioException, OperationalError) as error:
+        if is_lock_timeout(error):
+            return row._replace(why="one of Rucio's daemons was working on its files")
+        if isinstance(error, OperationalError):
             raise
-        return row._replace(why="one of Rucio's daemons was working on its files")
+        return row._replace(why=" ".join(str(error).split()))
     is_locked = tx.session.execute(select(RULES.c.locked).where(RULES.c.id == made)).scalar_one()
     return row._replace(state=RULED, rule_id=made, is_made_locked=bool(is_locked), why="")
 

@@ -23,6 +23,7 @@ from nsync.preservation.verify.progress import CheckProgress, OpenRange, Verifie
 from nsync.preservation.verify.workers import VerifyWorker
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.store.sql.transactions import retried
 
 PAGE_FILES = 200
 PAGE_BYTES = 4 << 30
@@ -93,22 +94,29 @@ class SharedChecks:
         if check is not None and claim.files in check.ranges:
             self._save(tx, claim.job, check.with_ranges(claim.files, [claim.files._replace(worker=None)]), why)
 
+    @retried
+    def _claim(self, job: VerifyJob, free: OpenRange, claimed: OpenRange) -> Optional[CheckProgress]:
+        """Claims the beginning of a free range. Returns None if it is not free any more."""
+        rest = [] if claimed.last == free.last else [OpenRange(claimed.last, free.last)]
+        with self._database.writing() as tx:
+            stored = _stored(tx, job)
+            check = self._current(job, stored)
+            if free not in check.ranges:
+                return None
+            self._save(tx, job, check.with_ranges(free, [claimed, *rest]), stored.trouble)
+        return check
+
     def _claim_next(self, job: VerifyJob) -> Optional[Page]:
         """Reads a page without the write lock, and claims it unless another worker was faster."""
         while True:
             with self._database.reading() as tx:
-                check = self._seen[job.did, job.rse.id] = self._current(job, _stored(tx, job))
-                if (free := self._free_range(tx, check)) is None:
+                seen = self._seen[job.did, job.rse.id] = self._current(job, _stored(tx, job))
+                if (free := self._free_range(tx, seen)) is None:
                     return None
                 copies, last = _first_files(tx, job, free)
             claimed = OpenRange(free.after, last, self._worker.name)
-            rest = [] if last == free.last else [OpenRange(last, free.last)]
-            with self._database.writing() as tx:
-                stored = _stored(tx, job)
-                check = self._current(job, stored)
-                if free in check.ranges:
-                    self._save(tx, job, check.with_ranges(free, [claimed, *rest]), stored.trouble)
-                    break
+            if (check := self._claim(job, free, claimed)) is not None:
+                break
         with self._database.reading() as tx:  # after the claim, since signing addresses takes time
             known = frozenset(bad_copies.of(tx.connection, job.rse.id, [copy.did for copy in copies]))
             copies = local_copies.with_addresses(tx.session, copies)

@@ -23,6 +23,7 @@ from nsync.preservation.verify.request import VerifyRequest
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store import schema
+from nsync.store.sql.transactions import retried
 from nsync.wording import choices
 
 JOBS_MAX = 100_000
@@ -167,6 +168,7 @@ def _shares(tx: RucioTransaction, datasets: dict[Did, str]) -> dict[Did, dict[st
     return found
 
 
+@retried
 def _correct(
     database: RucioDatabase,
     scope: VerifyScope,

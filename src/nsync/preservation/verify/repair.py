@@ -7,7 +7,6 @@ that declares tests all conditions again.
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Collection, Generator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
@@ -31,7 +30,7 @@ from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.sql.queries import chunks
-from nsync.store.sql.transactions import retry_conflicts
+from nsync.store.sql.transactions import retried, retry_conflicts
 
 AT_ONCE = 16
 """How many files are repaired side by side. Their rows are read together, and should not be
@@ -39,7 +38,6 @@ old when they are declared."""
 BUSY_S_MAX = 30.0
 """How long a declaration is tried while a daemon holds the rule. In a large repair the
 finisher does so again and again."""
-BUSY_PAUSE_S = 0.1
 AGAIN = "'nsync verify' tries again"
 
 _REPORTED = (probe.MISSING, probe.DAMAGED)
@@ -136,8 +134,7 @@ class Repairer:
         found = yield self._pool.ask(at, own, must_read=True)
         if found is None or found.outcome not in FINDINGS:
             if found is not None and found.outcome == probe.RIGHT:
-                with self._database.writing_rucio() as tx:
-                    bad_copies.store(tx, at.id, [], ended=[own.did])
+                self._end_finding(at, own)
             return
         answers: dict[str, Optional[Probed]] = {}
         now_ms = self._now_ms()
@@ -163,6 +160,11 @@ class Repairer:
         with self._database.quick_read() as tx:
             return repair_limits.why_too_much(tx.connection, self._wanted, own.bytes, bad.checked_ms)
 
+    @retried
+    def _end_finding(self, at: LocalRse, own: FileCopy) -> None:
+        with self._database.writing_rucio() as tx:
+            bad_copies.store(tx, at.id, [], ended=[own.did])
+
     def _follow_up(self, at: LocalRse, own: FileCopy, before: BadCopy, others: list[_Other]) -> _Steps:
         """Reads all copies again after Rucio's transfer has failed. What was found before the
         declaration holds no more."""
@@ -170,6 +172,13 @@ class Repairer:
         answers: dict[str, Optional[Probed]] = {}
         is_right = found is not None and found.outcome == probe.RIGHT
         good = None if is_right else (yield from self._right_one(others, answers))
+        self._store_follow_up(at, own, before, is_right, good, self._why_none(own, others, answers))
+
+    @retried
+    def _store_follow_up(
+        self, at: LocalRse, own: FileCopy, before: BadCopy, is_right: bool, good: Optional[_Other], why: str
+    ) -> None:
+        """`why` says why no other replica is `good`."""
         with self._database.writing_known_rucio("nothing is repaired") as tx:
             now = local_copies.of_files(tx.session, [own.did]).get((at.id, own.did))
             if now is None or now.version != own.version or not now.is_given_up:
@@ -178,7 +187,6 @@ class Repairer:
                 declare_bad.take_back(tx, own)
                 bad_copies.store(tx, at.id, [], ended=[own.did])
                 return
-            why = self._why_none(own, others, answers)
             if good is not None:
                 again = " and ".join(
                     f"'rucio rule update {rule_id} --boost-rule'" for rule_id in declare_bad.locking_rules(tx, own)
@@ -225,20 +233,14 @@ class Repairer:
             return retry_conflicts(lambda: self._decide(own, refused, None, spoilt))
 
     def _patiently(self, transaction: Callable[[], Optional[BadCopy]]) -> Optional[BadCopy]:
-        """Repeats a transaction while its rows are busy. It waits between two of them: within one
-        it would hold up the node, and could deadlock with the daemon."""
-        until = time.monotonic() + (0 if self._was_refused else BUSY_S_MAX)
-        while True:
-            try:
-                stored = retry_conflicts(transaction)
-            except OperationalError:
-                if time.monotonic() >= until:
-                    self._was_refused = True
-                    raise
-                time.sleep(BUSY_PAUSE_S)
-            else:
-                self._was_refused &= stored is None or stored.standing != DECLARED
-                return stored
+        """Repeats a transaction while its rows are busy, unless the last one has waited in vain."""
+        try:
+            stored = retry_conflicts(transaction, patience_s=0 if self._was_refused else BUSY_S_MAX)
+        except OperationalError:
+            self._was_refused = True
+            raise
+        self._was_refused &= stored is None or stored.standing != DECLARED
+        return stored
 
     def _decide(self, own: FileCopy, bad: BadCopy, good: Optional[_Other], spoilt: list[_Other]) -> Optional[BadCopy]:
         """Declares, or stores why not. Returns None if the replica has changed since it was read:

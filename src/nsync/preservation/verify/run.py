@@ -152,6 +152,7 @@ class Verification:
 
     # ---- the run
 
+    @retried
     def _begin(self) -> None:
         with self._database.reading() as tx:
             if not self._database.is_known(tx):
@@ -177,6 +178,7 @@ class Verification:
         )
         self._worker.beat(tx.session)
 
+    @retried
     def _end(self) -> None:
         """Forgets this run. One that has checked everything also ends those that were left."""
         is_all = not (self._wanted.names or self._wanted.rses) and not self._wanted.is_continuous
@@ -185,6 +187,7 @@ class Verification:
             done = [run.key for run in left if self._wanted.by_reading or "--read" not in run.command.split()]
             progress.end_runs(tx.connection, [self._wanted.key, *done])
 
+    @retried
     def _tick(self) -> None:
         if self._now_ms() - self._ticked_ms >= TICK_MS:
             with self._database.writing() as tx:
@@ -212,13 +215,22 @@ class Verification:
 
     # ---- a round
 
+    @retried
+    def _begin_round(self, scope: plan.VerifyScope) -> None:
+        with self._database.writing() as tx:
+            progress.forget_what_is_not_public(tx.connection, but=scope.not_public)
+            self._worker.beat(tx.session)
+
+    @retried
+    def _beat(self) -> None:
+        with self._database.writing() as tx:
+            self._worker.beat(tx.session)
+
     def _round(self) -> VerifyReport:
         wanted, database = self._wanted, self._database
         with database.reading() as tx:
             scope = plan.scope_of(tx, wanted)
-        with database.writing() as tx:
-            progress.forget_what_is_not_public(tx.connection, but=scope.not_public)
-            self._worker.beat(tx.session)
+        self._begin_round(scope)
         with (
             Prober(wanted.by_reading, self._access) as chosen,
             Prober(True, self._access) as reading,
@@ -299,8 +311,7 @@ class Verification:
         scan.run(shared.pages_of(jobs, goes_on))
         while not self._wanted.is_continuous and (jobs := list(filter(goes_on, jobs))):
             time.sleep(OTHERS_S)
-            with self._database.writing() as tx:
-                self._worker.beat(tx.session)
+            self._beat()
             scan.run(shared.pages_of(jobs, goes_on))
 
     def _due(self, jobs: Iterator[VerifyJob], sums: _Sums, pool: ProbePool) -> Iterator[VerifyJob]:

@@ -28,6 +28,7 @@ from nsync.preservation.verify.request import VerifyRequest, VerifyWatcher
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables import replica_marks
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.store.sql.transactions import retried
 
 AHEAD_PER_THREAD = 8
 """How many files wait for each thread behind the first page."""
@@ -109,8 +110,7 @@ class Scan:
 
     def _finish(self, page: Page, asked: dict[Did, Future[Optional[Probed]]]) -> None:
         answers = {did: self._pool.answer(future) for did, future in reversed(asked.items())}
-        with self._database.writing_rucio() as tx:
-            judged = self._store(tx, page, answers)
+        judged = self._commit(page, answers)
         failpoint("verify-page")
         window = self._windows.get(page.rse.id, (page.rse, BadWindow()))[1]
         for did, is_right in judged.items():
@@ -118,6 +118,11 @@ class Scan:
         self._windows[page.rse.id] = (page.rse, window)
         self._decide(page.rse, window, is_last=False)
         self._tick()
+
+    @retried
+    def _commit(self, page: Page, answers: _Answers) -> dict[Did, bool]:
+        with self._database.writing_rucio() as tx:
+            return self._store(tx, page, answers)
 
     def _store(self, tx: RucioTransaction, page: Page, answers: _Answers) -> dict[Did, bool]:
         """Stores a page. Returns of each file that was judged whether it is right."""
@@ -177,6 +182,7 @@ class Scan:
             f" {options}'"
         )
 
+    @retried
     def _hold(self, rse: LocalRse, files: Sequence[Did], why: str) -> None:
         if not files:
             return

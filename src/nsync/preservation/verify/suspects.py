@@ -18,6 +18,7 @@ from nsync.preservation.verify.plan import VerifyScope
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.sql.queries import chunks
+from nsync.store.sql.transactions import retried
 
 REPORTED_MAX = 200
 """Limits the datasets whose reports one round takes up. Each names up to 200 files."""
@@ -43,6 +44,7 @@ def known(database: RucioDatabase, scope: VerifyScope, after: Optional[BadCopy] 
         yield from (list(some) for _, some in groupby(wanted, lambda copy: copy.rse_id))
 
 
+@retried
 def _update(database: RucioDatabase, listed: Sequence[BadCopy]) -> list[BadCopy]:
     found = []
     with database.writing_rucio() as tx:
@@ -99,10 +101,15 @@ def pages_of_reports(database: RucioDatabase, scope: VerifyScope, found: Collect
     for (did, rse_id), some in groupby(sorted(found), lambda suspect: suspect[:2]):
         if local_copies.never_asked(rse := scope.rses[rse_id]) is None:
             named = {Did(report.scope, report.name) for _, _, report in some}
-            with database.writing_rucio() as tx:
-                progress.mark_changed(tx.connection, rse_id, [did])
-                files = [file for file, datasets in bad_copies.datasets_of(tx, named).items() if did in datasets]
-            yield from _pages(database, rse, sorted(files), must_read=True)
+            yield from _pages(database, rse, sorted(_reopen(database, did, rse_id, named)), must_read=True)
+
+
+@retried
+def _reopen(database: RucioDatabase, dataset: Did, rse_id: str, named: set[Did]) -> list[Did]:
+    """Lets the result of a dataset be signed again. Returns those of the files that it holds."""
+    with database.writing_rucio() as tx:
+        progress.mark_changed(tx.connection, rse_id, [dataset])
+        return [file for file, datasets in bad_copies.datasets_of(tx, named).items() if dataset in datasets]
 
 
 def _pages(database: RucioDatabase, rse: LocalRse, files: Sequence[Did], must_read: bool) -> Iterator[Page]:

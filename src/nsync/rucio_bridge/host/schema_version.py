@@ -3,6 +3,9 @@ tables that it is tested with (R7.7).
 
 It does not ask for the revision of the schema: databases made by Rucio's own images have an empty
 `alembic_version`.
+
+On PostgreSQL it reads the catalogue. A query would lock each table that it names until its
+transaction ends, and a migration of Rucio would wait for that, or end in a deadlock.
 """
 
 from __future__ import annotations
@@ -66,50 +69,53 @@ COLUMNS = {
 """All columns of Rucio that nsync names in its own SQL, by table. `rules.deleted_at` is for Rucio's
 core: it shows that the database was migrated to the installed release."""
 
+_COLUMNS = release.own_columns(COLUMNS)
+
 _NAMED = " OR ".join(
-    f"EXISTS (SELECT {columns.replace(' ', ', ')} FROM {table} WHERE FALSE)"
-    for table, columns in release.own_columns(COLUMNS).items()
+    f"EXISTS (SELECT {columns.replace(' ', ', ')} FROM {table} WHERE FALSE)" for table, columns in _COLUMNS.items()
 )
-"""Names all columns and reads no row, so it fails if one is missing. It is ten times faster than a
-query of the database's own catalogue."""
+"""Names all columns and reads no row, so SQLite refuses it if one is missing."""
 
-_ASK = f"SELECT {_NAMED} {BY_KEY}"
-_IN_SAVEPOINT = f"SAVEPOINT nsync_columns; {_ASK}; RELEASE nsync_columns"
-"""Asks in one round trip, and so that an error does not end the transaction on PostgreSQL."""
+_WANTED = ", ".join(f"('{table}', '{{{columns.replace(' ', ',')}}}')" for table, columns in _COLUMNS.items())
+_FIRST_MISFIT = f"""
+    SELECT name, found IS NOT NULL, CAST(wanted AS text[]), present FROM (
+        SELECT name, found, wanted, ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = found AND attnum > 0)
+        FROM (VALUES {_WANTED}) w (name, wanted), to_regclass(name) found OFFSET 0
+    ) t (name, found, wanted, present)
+    WHERE NOT (CAST(wanted AS name[]) <@ present AND has_any_column_privilege(found, 'SELECT')) LIMIT 1 {BY_KEY}"""
+"""Finds a table that is missing, lacks a column, or may not be read."""
 
-_NO_SUCH = ("42", "no such")
-"""How the error for a missing column or table begins: its SQLSTATE on PostgreSQL, its text on
-SQLite."""
 
-
-def unknown_schema(connection: Connection, goes_on: bool = True) -> Optional[str]:
-    """Says why nsync must not write rows into this database; None if it has all the columns.
-
-    Without `goes_on`, the caller must end its transaction if there is a reason. The query is then
-    sent alone, so PostgreSQL prepares it, and parses it again only when a table has changed.
-    """
-    needs_savepoint = goes_on and connection.dialect.name == "postgresql"
-    try:
-        direct.run(connection, _IN_SAVEPOINT if needs_savepoint else _ASK)
-    except DBAPIError as error:
-        problem = str(error.orig).partition("\n")[0]
-        if not str(getattr(error.orig, "sqlstate", problem)).startswith(_NO_SUCH):
-            raise
-        if needs_savepoint:
-            connection.exec_driver_sql("ROLLBACK TO nsync_columns; RELEASE nsync_columns")
-        if getattr(error.orig, "sqlstate", None) == "42501":
-            return (
-                f"the database role lacks a right on Rucio's own tables ({problem}); their owner must run 'GRANT"
-                " SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA … TO …' again. Until then nsync exchanges"
-                " logs, but writes no rows"
-            )
-        if release.is_untested():
-            tested, fix = release.TESTED[-1], f"install an nsync that knows Rucio {release.installed()}"
-        else:
-            tested = release.installed()
-            fix = "after an upgrade of Rucio run its 'alembic upgrade head', or else correct [database] in rucio.cfg"
+def unknown_schema(connection: Connection) -> Optional[str]:
+    """Says why nsync must not write rows into this database; None if it has all the columns."""
+    if connection.dialect.name != "postgresql":
+        try:
+            direct.run(connection, f"SELECT {_NAMED}")
+        except DBAPIError as error:
+            if not str(error.orig).startswith("no such"):
+                raise
+            return _other_tables(str(error.orig))
+        return None
+    for table, exists, wanted, present in direct.tuples(connection, _FIRST_MISFIT):
+        if not exists:
+            return _other_tables(f'relation "{table}" does not exist')
+        if missing := [column for column in wanted if column not in present]:
+            return _other_tables(f'column "{missing[0]}" of {table} does not exist')
         return (
-            f"Rucio's tables are not those of release {tested}, as nsync knows them ({problem}); {fix}. Until then"
-            " nsync exchanges logs, but writes no rows"
+            f"the database role lacks a right on Rucio's own tables (permission denied for table {table}); their owner"
+            " must run 'GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA … TO …' again. Until then nsync"
+            " exchanges logs, but writes no rows"
         )
     return None
+
+
+def _other_tables(problem: str) -> str:
+    if release.is_untested():
+        tested, fix = release.TESTED[-1], f"install an nsync that knows Rucio {release.installed()}"
+    else:
+        tested = release.installed()
+        fix = "after an upgrade of Rucio run its 'alembic upgrade head', or else correct [database] in rucio.cfg"
+    return (
+        f"Rucio's tables are not those of release {tested}, as nsync knows them ({problem}); {fix}. Until then nsync"
+        " exchanges logs, but writes no rows"
+    )

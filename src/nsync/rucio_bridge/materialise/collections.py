@@ -62,7 +62,7 @@ class CollectionWriter:
         """Computes the sizes of closed collections again, and lets Rucio's judge evaluate the rules
         where content changed."""
         connection = self.session.connection()
-        closed = _CLOSED_ABOVE.rows(connection, self.stage.resized)
+        closed = CLOSED_ABOVE.rows(connection, self.stage.resized)
         counted = [
             *_COUNT_DATASETS.rows(connection, [(scope, name) for scope, name, kind in closed if kind == DATASET]),
             *_COUNT_CONTAINERS.rows(connection, [(scope, name) for scope, name, kind in closed if kind == CONTAINER]),
@@ -74,7 +74,8 @@ class CollectionWriter:
         self.stage.resized, self.stage.reevaluated = set(), set()
 
     def _queue_rule_evaluation(self) -> None:
-        _EVALUATE.run(self.session.connection(), sorted(self.stage.reevaluated))
+        queued = [row for row in self.stage.reevaluated if row[:2] not in self.stage.new_collections]
+        _EVALUATE.run(self.session.connection(), sorted(queued))
 
 
 def evaluate_attached(session: Session, collections: Collection[Did]) -> None:
@@ -97,7 +98,7 @@ _OPEN = BoundQuery(
     _DID, lambda sql: sql.update(DIDS.name, "is_open = TRUE, updated_at = :now", f"{_AT_DID} AND NOT t.is_open")
 )
 
-_CLOSED_ABOVE = BoundQuery(
+CLOSED_ABOVE = BoundQuery(
     _DID,
     lambda sql: (
         f"""

@@ -65,19 +65,20 @@ class Inserts:
         rows = [_did_row(did, entry, owners[did.scope, entry.origin], used) for did, entry in new.items()]
         statement = _new_dids(tuple(used), self.is_new, self.is_imported)
         self.written["dids"] += statement.run(self.session.connection(), rows)
+        self.stage.new_collections.update(row[:2] for row in rows if row[3] != keys.FILE)
 
     # ---- attachments
 
     def attach(self, edges: Collection[Attachment]) -> Optional[Attachment]:
         """Adds missing attachments as Rucio does: with the size and checksums of a file, but not of
-        a collection. Rucio's judge evaluates the rules of each parent once.
+        a collection. Rucio's judge evaluates the rules of each parent once, unless it is new.
 
         Returns an attachment one of whose ends is missing, if there is one.
         """
         if not edges:
             return None
         connection, rows = self.session.connection(), edge_rows(edges)
-        added = _ATTACH.rows(connection, rows)
+        added = _ATTACH.rows(connection, [(*row, row[:2] in self.stage.new_collections) for row in rows])
         for found in _LOOSE_EDGE.rows(connection, rows) if len(added) < len(rows) else ():
             return Attachment(Did(external(found[0]), found[1]), Did(external(found[2]), found[3]))
         self.written["attachments"] += len(added)
@@ -184,7 +185,7 @@ def _new_dids(used: tuple[str, ...], is_new: bool, is_imported: bool) -> BoundQu
 
 _AT_DID, _AT_CHILD = same("d", "scope", "name"), "d.scope = s.child_scope AND d.name = s.child_name"
 _ATTACH = BoundQuery(
-    EDGE,
+    (*EDGE, "is_new boolean"),
     lambda sql: (
         f"""
     INSERT INTO {CONTENTS.name} (
@@ -193,7 +194,7 @@ _ATTACH = BoundQuery(
     SELECT s.scope, s.name, s.child_scope, s.child_name,
         {", ".join(f"CASE WHEN d.did_type = 'F' THEN d.{name} END" for name in _OF_FILES)},
         {as_letter(CONTENTS.c.did_type, "p.did_type")}, {as_letter(CONTENTS.c.child_type, "d.did_type")},
-        TRUE, :now, :now
+        CASE WHEN NOT s.is_new THEN TRUE END, :now, :now
     FROM {sql.rows} {sql.join(DIDS.name, "p", same("p", "scope", "name"))} {sql.join(DIDS.name, "d", _AT_CHILD)}
     WHERE NOT {has_row(CONTENTS.name, "c", same("c", *EDGE))}
     RETURNING scope, name, (

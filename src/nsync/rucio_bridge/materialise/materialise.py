@@ -33,6 +33,7 @@ from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
 from nsync.store import withdrawn, withheld
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
+from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
 
 LOG = logging.getLogger(__name__)
@@ -146,10 +147,11 @@ class Materialise:
                 return False
             self.parking.park_all()
         except Exception as error:
-            if failures.has_waited(error) and self.tx.is_beside_import():
+            stays_locked = lock_waits.is_lock_timeout(error) and lock_waits.present().has_waited_long
+            if stays_locked and self.tx.is_beside_import():
                 return self._park_beside_import()
             # A snapshot may never get to write such rows. Parked ones are written without one.
-            is_in_use = self.tx.has_snapshot and is_conflict(error)
+            is_in_use = self.tx.has_snapshot and (stays_locked or is_conflict(error))
             if failures.is_passing(error) and not is_in_use:
                 raise
             if self._take_sheets_apart():

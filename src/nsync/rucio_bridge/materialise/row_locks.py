@@ -3,40 +3,115 @@
 A transaction without a snapshot sees what Rucio commits meanwhile. With these locks, a row stays as
 it was read until it is written, and nothing new can refer to a row that is about to go.
 
-Rucio's transactions lock several rows too, in any order. In a deadlock, PostgreSQL would end either
-theirs or the whole changeset. So all locks are taken in one step. If it has to wait, it releases
-them and begins again, which repeats no other work.
+Rucio's transactions lock several rows too, in any order, so to wait for one row while holding
+another risks a deadlock (ADR 34). This step never does: it passes over a row that is locked, and
+looks once more. Then it releases all, waits for that row alone, and begins again, which repeats no
+other work. If the transaction holds rows from before, all of it gives way (`lock_waits`).
+
+Users who never pause would keep a large batch from ever having all its rows. So as a last resort it
+queues for their table.
 
 An import keeps its rows for minutes, and for ever if it is stopped. Nothing waits for that.
 """
 
 from __future__ import annotations
 
+import logging
+import time
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate, chain
-from typing import Optional
+from itertools import chain
+from typing import NamedTuple, Optional
 
+from sqlalchemy import Connection
 from sqlalchemy.exc import OperationalError
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Did, Fact, Replica
+from nsync.core.namespace.keys import Attachment, Did, Fact, Replica, did_of
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
 from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.failures import RowsInUse
+from nsync.rucio_bridge.materialise.collections import CLOSED_ABOVE
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, edge_rows
+from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import Names, internal, names_of
-from nsync.store.sql.bound_rows import BoundQuery, same
-from nsync.store.sql.transactions import is_lock_timeout, waiting_at_most
+from nsync.store.catalogue.changed_runs import ChangedRun
+from nsync.store.sql import lock_waits
+from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, same
+from nsync.store.sql.queries import chunks
 
-WAITS_MS = (50,) * 20 + (200,) * 20 + (500,) * 20
-"""How long each try waits for one row. All are below PostgreSQL's usual `deadlock_timeout` of 1 s.
-Together they are 15 s, half of the time that others wait for nsync's write lock."""
-BESIDE_IMPORT_MS_MAX = 1000
-"""How long the tries take together while an import is at work."""
+LOG = logging.getLogger(__name__)
 
-_Locks = tuple[BoundQuery, Sequence[Names]]
+WAIT_S_MAX = 15.0
+"""How long the tries take together: half of the time that others wait for nsync's write lock."""
+ROW_WAIT_MS = 500
+"""How long it waits for a row at a time. A migration that waits meanwhile for a table which this
+transaction has read gets it before PostgreSQL's usual `deadlock_timeout` of 1 s."""
+TABLE_AFTER_S, TABLE_AFTER_TRIES = 8.0, 5
+"""After how many seconds it queues for a table, and after how many tries that had got the row which
+they waited for, and failed at another one. So one long transaction of Rucio is no reason."""
+TABLE_WAIT_MS = 2000
+"""How long it waits for that table, once. Rucio's writers queue behind it. An autovacuum gives the
+table up after `deadlock_timeout`."""
+
+_MUST_NOT_WAIT = """
+    WITH tables AS (
+        SELECT l.pid = pg_backend_pid() AS is_own, l.relation, l.mode, l.granted FROM pg_locks l
+        JOIN pg_class c ON c.oid = l.relation AND c.relkind IN ('r', 'p') AND NOT starts_with(c.relname, 'nsync_')
+        WHERE l.locktype = 'relation' AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    )
+    SELECT EXISTS (
+        SELECT FROM tables WHERE is_own
+        AND (mode <> 'AccessShareLock' OR relation IN (SELECT relation FROM tables WHERE NOT granted))
+    )"""
+"""Asks whether this transaction may hold a row of Rucio, or has read a table that somebody waits
+for. Whoever writes or locks a row has such a lock on its table."""
+
+
+class _MustGiveWay(RowsInUse):
+    """Ends the transaction as a lock time-out does, so that it is repeated."""
+
+    sqlstate = lock_waits.LOCK_NOT_AVAILABLE
+
+
+class _LockedRow(NamedTuple):
+    """Names a row that another transaction holds."""
+
+    table: str
+    address: str
+    """The condition that finds this row alone."""
+    strength: str
+
+
+class _Locks:
+    """Locks rows of some tables by bound keys."""
+
+    def __init__(self, keys: Sequence[str], on: str, strength: str, *tables: str) -> None:
+        """`on` finds the rows `t` for a key `s`."""
+        self._on, self._strength = on, strength
+        self._query = BoundQuery(keys, lambda sql: " UNION ALL ".join(self._of(sql, table) for table in tables))
+
+    def take(self, connection: Connection, keys: Sequence[Names]) -> tuple[int, Optional[_LockedRow]]:
+        """Locks the rows that are free. Returns how many rows exist, and one that is not free."""
+        found = self._query.rows(connection, keys)
+        if any(address for *_, address in found):  # also a row that has changed during the statement
+            time.sleep(lock_waits.WRITER_WAIT_MS / 1000)
+            found = self._query.rows(connection, keys)
+        locked = (_LockedRow(table, address, self._strength) for table, _, address in found if address)
+        return sum(count for _, count, _ in found), next(locked, None)
+
+    def _of(self, sql: KeyedSql, table: str) -> str:
+        row = f"{table} t WHERE {self._on}"
+        return f"""
+            SELECT '{table}', count(*), min('tableoid = ' || f.tableoid || ' AND ctid = ''' || f.ctid || '''') FILTER (
+                WHERE NOT EXISTS (SELECT FROM {row} AND t.ctid = f.ctid FOR {self._strength} SKIP LOCKED)
+            )
+            FROM {sql.rows} CROSS JOIN LATERAL (SELECT t.tableoid, t.ctid FROM {row} OFFSET 0) f"""
+
+
+_Wanted = Iterator[tuple[_Locks, Sequence[Names]]]
 
 
 def lock_changed(tx: RucioTransaction) -> bool:
@@ -44,19 +119,28 @@ def lock_changed(tx: RucioTransaction) -> bool:
     locks nothing, if an import may be holding them. Raises RowsInUse if others do."""
     if tx.has_snapshot:
         return True
-    for wait_ms, waited_ms in zip(WAITS_MS, accumulate(WAITS_MS)):
-        try:
-            _try(tx, wait_ms)
-            return True
-        except OperationalError as error:
-            if not is_lock_timeout(error):
-                raise
-        if waited_ms >= BESIDE_IMPORT_MS_MAX and tx.is_beside_import():
+    began_s, locked = time.monotonic(), _try(tx)
+    lost_at: Counter[str] = Counter()
+    may_lock_table = True
+    while locked is not None:
+        waited_s = time.monotonic() - began_s
+        if waited_s + lock_waits.present().paused_s >= lock_waits.LONG_WAIT_S and tx.is_beside_import():
             return False
-    raise RowsInUse(
-        f"other transactions have locked the rows of a changeset for {sum(WAITS_MS) / 1000:g} s; pg_stat_activity"
-        " shows them"
-    )
+        if waited_s >= WAIT_S_MAX:
+            raise RowsInUse(
+                f"other transactions have locked the rows of a changeset for {WAIT_S_MAX:g} s; pg_stat_activity shows"
+                " them"
+            )
+        if tx.connection.exec_driver_sql(_MUST_NOT_WAIT).scalar_one():
+            raise _MustGiveWay(f"another transaction holds the row of {locked.table} with {locked.address}")
+        first, wait_ms = f"SELECT FROM {locked.table} WHERE {locked.address} FOR {locked.strength}", ROW_WAIT_MS
+        if may_lock_table and waited_s >= TABLE_AFTER_S and sum(lost_at.values()) >= TABLE_AFTER_TRIES:
+            ((table, _),) = lost_at.most_common(1)
+            LOG.warning("the rows of a changeset are never free together; Rucio's writes to %s wait for it", table)
+            first, wait_ms, may_lock_table = f"LOCK TABLE {table} IN EXCLUSIVE MODE", TABLE_WAIT_MS, False
+        if _wait_for(tx.connection, first, wait_ms) and (locked := _try(tx, has_savepoint=True)) is not None:
+            lost_at[locked.table] += 1
+    return True
 
 
 def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
@@ -68,36 +152,79 @@ def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
     tx.catalogue.changes.clear()
 
 
-def _try(tx: RucioTransaction, wait_ms: int) -> None:
-    wanted = ((statement, rows) for statement, rows in _wanted(tx) if rows)
-    first = next(wanted, None)
-    if first is None:
-        return
-    with waiting_at_most(tx.connection, wait_ms):
-        for statement, rows in chain([first], wanted):
-            ((locked,),) = statement.rows(tx.connection, rows)
-            if locked and statement is _DIDS:
-                _OF_DIDS.rows(tx.connection, rows)
+def _wait_for(connection: Connection, lock: str, wait_ms: int) -> bool:
+    """Takes a first lock within a new savepoint. Returns False, and ends that, after a time-out."""
+    try:
+        connection.exec_driver_sql(f"{_BEGIN}; {lock_waits.limit(wait_ms)}; {lock}; {lock_waits.limit()}")
+    except OperationalError as error:
+        if not lock_waits.is_lock_timeout(error):
+            raise
+        connection.exec_driver_sql(_RELEASE_ALL)
+        return False
+    return True
 
 
-def _wanted(tx: RucioTransaction) -> Iterator[_Locks]:
+def _try(tx: RucioTransaction, has_savepoint: bool = False) -> Optional[_LockedRow]:
+    """Locks all rows, or else none. Then it returns one that is not free."""
+    for locks, keys in _wanted(tx):
+        for some in chunks(keys, KEYS_MAX):
+            if not has_savepoint:
+                tx.connection.exec_driver_sql(_BEGIN)
+                has_savepoint = True
+            count, locked = locks.take(tx.connection, some)
+            if count and locked is None and locks is _DIDS:
+                _, locked = _OF_DIDS.take(tx.connection, some)
+            if locked is not None:
+                tx.connection.exec_driver_sql(_RELEASE_ALL)
+                return locked
+    if has_savepoint:
+        tx.connection.exec_driver_sql(_KEEP_ALL)
+    return None
+
+
+def _wanted(tx: RucioTransaction) -> _Wanted:
     """Yields the locks in the order of Rucio's daemons: collections, rules, replicas, files."""
+    return chain(_of_collections(tx), _of_replicas(tx), _of_dids(tx))
+
+
+def _of_collections(tx: RucioTransaction) -> _Wanted:
     changes = tx.catalogue.changes
     for part in changes.parts(fields.ATTACHMENT):
         links = [link for link in part if isinstance(link, Attachment)]
         detached = [link for link in links if part[link] is None]
         emptied = {link.parent for link in detached}
         yield _PARENTS, sorted(map(names_of, emptied))
-        yield _COLUMNS, sorted(map(names_of, {link.parent for link in links} - emptied))
+        yield from _resized(tx, {link.parent for link in links})
         # The judge must add no lock after `keeping` has read which copies these rules protect.
         yield _RULES, sorted(map(names_of, emptied.union(tx.rows.held_by(emptied))))
         yield _CONTENTS, edge_rows(detached)
+        yield _REFERRED, [names_of(link.child) for link in links if part[link] is not None]
+    sheets = (tx.catalogue.packed.read_sheet(files)[0] for files in changes.sheets)
+    yield from _resized(tx, {holder.did for sheet in sheets for holder in sheet.holders})
+
+
+def _resized(tx: RucioTransaction, collections: set[Did]) -> _Wanted:
+    """Yields the locks for collections whose content changes, and for the sizes above them."""
+    names = set(map(names_of, collections))
+    closed = {(scope, name) for scope, name, _ in CLOSED_ABOVE.rows(tx.connection, names)}
+    yield _COLUMNS, sorted(names | closed)
+    yield _DATASET_LOCKS, sorted(closed)
+
+
+def _of_replicas(tx: RucioTransaction) -> _Wanted:
+    changes = tx.catalogue.changes
     for part in changes.parts(fields.REPLICA):
         yield _REPLICAS, _foreign_replicas(tx, part)
+        yield _REFERRED, [names_of(did_of(replica)) for replica, entry in part.items() if entry is not None]
     for run in changes.runs:
         if run.topic.rse is not None:
-            gone = [name for name, path in zip(*run.columns()) if path is None]
-            yield _REPLICAS, _foreign_replicas(tx, run.topic.facts(gone))
+            names, paths = run.columns()
+            yield _REPLICAS, _foreign_replicas(tx, run.topic.facts(names))
+            yield _REFERRED, [(internal(run.topic.scope), name) for name, path in zip(names, paths) if path is not None]
+
+
+def _of_dids(tx: RucioTransaction) -> _Wanted:
+    changes = tx.catalogue.changes
     for part in changes.parts(fields.DID):
         whole, columns = [], []
         for did, entry in part.items():
@@ -109,10 +236,20 @@ def _wanted(tx: RucioTransaction) -> Iterator[_Locks]:
                 columns.append(names_of(did))
         yield _DIDS, whole
         yield _COLUMNS, columns
+        yield _DATASET_REPLICAS, [names_of(did_of(did)) for did, entry in part.items() if entry is None]
     for run in changes.runs:
         if run.topic.column is not None:
-            scope = internal(run.topic.scope)
-            yield _DIDS if run.topic.is_json else _COLUMNS, [(scope, name) for name in run.columns()[0]]
+            yield from _of_column(tx, run)
+
+
+def _of_column(tx: RucioTransaction, run: ChangedRun) -> _Wanted:
+    scope, names = internal(run.topic.scope), run.columns()[0]
+    files = [(scope, name) for name in names]
+    yield _DIDS if run.topic.is_json else _COLUMNS, files
+    if not run.topic.is_json and run.topic.column in metadata.OF_FILES:  # their attachments have a copy
+        yield _ATTACHED, files
+    if run.topic.column == "events":  # their datasets have the sum
+        yield _COLUMNS, sorted(metadata.parents_of(tx.session, files))
 
 
 def _keeps_all_but_columns(was: Optional[Entry], entry: Optional[Entry]) -> bool:
@@ -132,17 +269,23 @@ def _foreign_replicas(tx: RucioTransaction, facts: Iterable[Fact]) -> list[Names
     return rows
 
 
+_BEGIN, _KEEP_ALL = "SAVEPOINT nsync_locks", "RELEASE SAVEPOINT nsync_locks"
+_RELEASE_ALL = f"ROLLBACK TO SAVEPOINT nsync_locks; {_KEEP_ALL}"
+
 _DID = ("scope", "name")
 _AT_DID = same("t", *_DID)
-_PARENTS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "UPDATE"))
-_DIDS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "UPDATE"))
-_COLUMNS = BoundQuery(_DID, lambda sql: sql.lock("dids", _AT_DID, "NO KEY UPDATE"))
+_PARENTS = _Locks(_DID, _AT_DID, "UPDATE", "dids")
+_DIDS = _Locks(_DID, _AT_DID, "UPDATE", "dids")
+_COLUMNS = _Locks(_DID, _AT_DID, "NO KEY UPDATE", "dids")
 """Still lets Rucio add rows that refer to these DIDs, such as replicas and requests."""
-_RULES = BoundQuery(_DID, lambda sql: sql.lock("rules", _AT_DID, "UPDATE"))
-_CONTENTS = BoundQuery(EDGE, lambda sql: sql.lock("contents", same("t", *EDGE), "UPDATE"))
-_REPLICAS = BoundQuery((*_DID, "rse_id"), lambda sql: sql.lock("replicas", AT_REPLICA, "UPDATE"))
+_REFERRED = _Locks(_DID, _AT_DID, "KEY SHARE", "dids")
+"""Takes the lock that the foreign key of a new row would take later."""
+_RULES = _Locks(_DID, _AT_DID, "UPDATE", "rules")
+_DATASET_LOCKS = _Locks(_DID, _AT_DID, "NO KEY UPDATE", "dataset_locks")
+_DATASET_REPLICAS = _Locks(_DID, _AT_DID, "UPDATE", "collection_replicas")
+_CONTENTS = _Locks(EDGE, same("t", *EDGE), "UPDATE", "contents")
+_ATTACHED = _Locks(_DID, "t.child_scope = s.scope AND t.child_name = s.name", "NO KEY UPDATE", "contents")
+_REPLICAS = _Locks((*_DID, "rse_id"), AT_REPLICA, "UPDATE", "replicas")
 _BESIDE_DIDS = [captured.table for captured in CAPTURED if captured.kind == DID and captured.table != "dids"]
-_OF_DIDS = BoundQuery(
-    _DID, lambda sql: " UNION ALL ".join(sql.lock(table, _AT_DID, "UPDATE") for table in _BESIDE_DIDS)
-)
+_OF_DIDS = _Locks(_DID, _AT_DID, "UPDATE", *_BESIDE_DIDS)
 """Locks the JSON and the open data of DIDs. Once the DIDs are locked, nobody can add such rows."""

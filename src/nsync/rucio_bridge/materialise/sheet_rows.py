@@ -26,7 +26,7 @@ from nsync.rucio_bridge.host.naming_rules import accepts_names
 from nsync.rucio_bridge.materialise.checks import EntryChecks, is_path_below
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from nsync.rucio_bridge.tables.lookup import internal, utc_now
+from nsync.rucio_bridge.tables.lookup import internal, names_of, utc_now
 from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS
 from nsync.rucio_bridge.tables.staging import DATASETS, FILES, as_column_value
@@ -152,7 +152,9 @@ class SheetRows:
         if not held:
             return
         self.datasets.update(did for _, did in held)
-        parent = self.inserts.stage.put(DATASETS, [(number, internal(did.scope), did.name) for number, did in held]).c
+        stage = self.inserts.stage
+        rows = [(number, *names_of(did), names_of(did) not in stage.new_collections or None) for number, did in held]
+        parent = stage.put(DATASETS, rows).c
         values = {
             **{field: stated[field] for field in _OF_FILES},
             "scope": parent.scope,
@@ -161,7 +163,7 @@ class SheetRows:
             "child_name": FILES.c.name,
             "did_type": literal(DIDType.DATASET, CONTENTS.c.did_type.type),
             "child_type": literal(DIDType.FILE, CONTENTS.c.child_type.type),
-            "rule_evaluation": true(),
+            "rule_evaluation": parent.rule_evaluation,
         }
         self.inserts.written["attachments"] += self._insert(CONTENTS, values, parent.sheet == FILES.c.sheet)
 

@@ -30,6 +30,7 @@ from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.tables.metadata import CONTENTS
 from nsync.rucio_bridge.tables.rows import DIDS
 from nsync.rucio_bridge.tables.staging import Stage
+from nsync.store.sql.transactions import retried
 
 COLLECTIONS_MAX, DIDS_MAX, LINKS_MAX = 100, 5000, 10_000
 """How many collections, DIDs and attachments one transaction deals with: about a second."""
@@ -69,9 +70,14 @@ class BroughtData:
         """Removes everything that nothing here holds."""
         self._in_parts(self._empty, COLLECTIONS_MAX, (DIDType.CONTAINER, DIDType.DATASET))
         self._in_parts(self._delete, DIDS_MAX, tuple(DIDType))
-        with self._database.writing_known_rucio("nothing is removed") as tx:
-            self._delete_owners(tx)
+        self._remove_owners()
         return self.done
+
+    @retried
+    def _remove_owners(self) -> None:
+        with self._database.writing_known_rucio("nothing is removed") as tx:
+            removed = self._delete_owners(tx)
+        self.done.removed.update(removed)
 
     def _in_parts(self, step: Step, size: int, types: Sequence[DIDType]) -> None:
         """Calls `step` for all DIDs of these types that nsync brought, in one transaction after
@@ -79,13 +85,21 @@ class BroughtData:
         after: Optional[tuple[Any, str]] = None
         is_last = False
         while not is_last:
-            with self._database.writing_known_rucio("nothing is removed") as tx:
-                page = self._page(tx, types, after, size)
-                removal = Removal(tx, Stage(tx.session))
-                if step(tx, removal, {Did(external(scope.internal), name) for scope, name in page}):
-                    after, is_last = page[-1] if page else None, len(page) < size
-            self.done.removed.update(removal.removed)
+            if (page := self._one_part(step, size, types, after)) is not None:
+                after, is_last = page[-1] if page else None, len(page) < size
             failpoint("brought-data-removed")
+
+    @retried
+    def _one_part(
+        self, step: Step, size: int, types: Sequence[DIDType], after: Optional[tuple[Any, str]]
+    ) -> Optional[list[tuple[Any, str]]]:
+        """Returns the page of DIDs, or None if `step` is not done with it."""
+        with self._database.writing_known_rucio("nothing is removed") as tx:
+            page = self._page(tx, types, after, size)
+            removal = Removal(tx, Stage(tx.session))
+            is_done = step(tx, removal, {Did(external(scope.internal), name) for scope, name in page})
+        self.done.removed.update(removal.removed)
+        return page if is_done else None
 
     def _page(
         self, tx: RucioTransaction, types: Sequence[DIDType], after: Optional[tuple[Any, str]], size: int
@@ -144,16 +158,18 @@ class BroughtData:
         self.done.left.update(min(holders) for holders in stay.values())
         return set(stay)
 
-    def _delete_owners(self, tx: RucioTransaction) -> None:
+    def _delete_owners(self, tx: RucioTransaction) -> Counter[str]:
         """Marks as deleted the RSEs and accounts of other organisations that have nothing more."""
+        removed: Counter[str] = Counter()
         for rse in list(tx.rows.all_rses()):
             is_foreign = account_of(rse.fact.instance) in {account.external for account in self._accounts}
             if is_foreign and not rse.deleted and rse_is_empty(rse.id, session=tx.session):
                 del_rse(rse.id, session=tx.session)
-                self.done.removed["rses"] += 1
+                removed["rses"] += 1
         for account in self._idle_accounts(tx):
             del_account(account, session=tx.session)
-            self.done.removed["accounts"] += 1
+            removed["accounts"] += 1
+        return removed
 
     def _idle_accounts(self, tx: RucioTransaction) -> Iterator[InternalAccount]:
         one = models.Account

@@ -263,8 +263,13 @@ def write_json(session: Session, changed: Mapping[Did, Mapping[str, Any]]) -> No
 
 def add_up_events(session: Session, files: Collection[Names]) -> None:
     """Computes the events of the collections that hold these files again."""
+    _ADD_UP_EVENTS.run(session.connection(), sorted(parents_of(session, files)))
+
+
+def parents_of(session: Session, files: Collection[Names]) -> set[Names]:
+    """Returns the collections that hold these files."""
     parents = look_up(session, "c.scope, c.name", f"{CONTENTS.name} c", ("c.child_scope", "c.child_name"), files)
-    _ADD_UP_EVENTS.run(session.connection(), sorted(set(map(tuple, parents))))
+    return set(map(tuple, parents))
 
 
 @lru_cache(maxsize=64)

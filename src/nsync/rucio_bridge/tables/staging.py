@@ -63,7 +63,7 @@ FILES = staged_table(
     *(Column(name, Uuid) if name == "guid" else _metadata(name) for name in COLUMNS),
 )
 """The new files of some sheets, each with the number of its sheet."""
-DATASETS = staged_table("sheet_datasets", *_number("sheet"), *_text("scope", "name"))
+DATASETS = staged_table("sheet_holders", *_number("sheet"), *_text("scope", "name"), Column("rule_evaluation", Boolean))
 """The datasets that hold the files of these sheets. Each file finds them by the key."""
 DATASETS.append_constraint(PrimaryKeyConstraint("sheet", "scope", "name"))
 
@@ -81,6 +81,10 @@ class Stage:
         self.reevaluated: set[Names] = set()
         """The collections whose content changed, each with the letter that tells Rucio's
         judge why to evaluate their rules."""
+        self.new_collections: set[Names] = set()
+        """The collections that this transaction has added. Their content leaves no work for the
+        judge: nobody else can have made a rule for them yet. A rule above reaches them through a
+        new attachment to an older collection, and the judge evaluates all that lies below that."""
 
     def put(self, table: Table, rows: Sequence[tuple[Any, ...]], columns: Sequence[str] = ()) -> Table:
         """Replaces the content of `table` by `rows`. Returns the table."""

@@ -20,6 +20,9 @@ REPEATABLE READ (`repeatable_read`), and so fails if it writes a row that Rucio 
 in whatever column. Any statement but SET, SHOW and LOCK TABLE takes the snapshot. So only these may
 come before the lock.
 
+Beside Rucio, a transaction that has the write lock waits only a moment for any other lock
+(`lock_waits`). So run it by `retry_conflicts`.
+
 What is committed must be durable, so on PostgreSQL `synchronous_commit` must not be off.
 """
 
@@ -41,7 +44,8 @@ from sqlalchemy.exc import OperationalError
 
 from nsync.errors import ConfigError
 from nsync.store import schema
-from nsync.store.sql import watch
+from nsync.store.sql import lock_waits, watch
+from nsync.store.sql.lock_waits import is_lock_timeout as is_lock_timeout
 from nsync.store.sql.stand_alone import WRITE_LOCK_WAIT_S_MAX, thread_lock
 from nsync.store.sql.watch import BY_INDEX, WriterWatch
 
@@ -52,11 +56,6 @@ was stopped or lost its network. Its transaction is rolled back.
 This is shorter than the others wait for the lock. A node that computes for longer is not idle
 (`watch`).
 """
-
-
-ROW_WAIT_S_MAX = 5.0
-"""How long the holder of the write lock waits for a row of Rucio. All other writers wait with it.
-This is longer than PostgreSQL takes to find a deadlock."""
 
 _LOCK = "LOCK TABLE {table} IN SHARE UPDATE EXCLUSIVE MODE"
 """Conflicts with itself, and with the SHARE ROW EXCLUSIVE that releases up to 0.4.0 take. It does
@@ -81,9 +80,16 @@ LOCK_KEY = "hashtextextended('nsync writes in ' || current_schema(), 0)"
 databases apart."""
 _TAKE = (
     "SHOW transaction_isolation; SHOW synchronous_commit; {settings}; {lock}; SELECT pg_advisory_xact_lock({key});"
-    " SET LOCAL lock_timeout = {row_wait_ms:.0f}"
+    " {limit}"
 )
 """Begins a writing transaction in one round trip."""
+_POLL = """
+    DO $$ BEGIN
+        FOR try IN 1..{tries} LOOP
+            BEGIN {lock} NOWAIT; RETURN; EXCEPTION WHEN lock_not_available THEN PERFORM pg_sleep({pause_s}); END;
+        END LOOP;
+        {lock} NOWAIT;
+    END $$"""
 _REPEATABLE_READ = "nsync repeatable read"
 """Marks a connection whose transactions run as REPEATABLE READ."""
 
@@ -91,7 +97,6 @@ CONFLICTS_MAX = 8
 """How many times a transaction is repeated after a conflict."""
 _CONFLICTS = ("40001", "40P01")
 """The codes of serialization_failure and deadlock_detected."""
-_LOCK_TIMEOUT = "55P03"
 _KEY_VIOLATIONS = ("23503", "23505")
 """The codes of foreign_key_violation and unique_violation."""
 
@@ -103,30 +108,30 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 def writing(engine: Engine) -> Iterator[Connection]:
     """Opens a connection with a transaction that may write or alter nsync's own tables."""
     with engine.connect() as connection, thread_lock(connection), connection.begin():
-        begin_writing(connection, row_wait_s=WRITE_LOCK_WAIT_S_MAX)
+        begin_writing(connection, wait_ms=round(WRITE_LOCK_WAIT_S_MAX * 1000))
         yield connection
 
 
-def begin_writing(connection: Connection, snapshot: bool = True, row_wait_s: Optional[float] = None) -> None:
+def begin_writing(connection: Connection, snapshot: bool = True, wait_ms: Optional[int] = None) -> None:
     """Waits for the write lock. Raises OperationalError after the time-out, and ConfigError if
     writes would not be safe.
 
     Without `snapshot`, this transaction of a `repeatable_read` connection runs as READ COMMITTED.
     It still remembers answers (`query_cache`), so it must lock the rows that it relies on.
-    `row_wait_s` replaces ROW_WAIT_S_MAX.
+    `wait_ms` is for a transaction that uses no table of Rucio, and so may wait for other locks.
     """
     if connection.dialect.name == "sqlite":
         connection.exec_driver_sql("BEGIN IMMEDIATE")
         watch.begin(connection, sees_one_moment=True)
     elif connection.dialect.name == "postgresql":
-        _take_write_lock(connection, snapshot, row_wait_s or ROW_WAIT_S_MAX)
+        _take_write_lock(connection, snapshot, wait_ms)
         repeatable_read = connection.info.get(_REPEATABLE_READ, False)
         writer = watch.begin(connection, repeatable_read, BY_INDEX)
         writer.is_read_committed = not (repeatable_read and snapshot)
         begin_keep_alive(connection, writer, IDLE_TRANSACTION_S_MAX)
 
 
-def _take_write_lock(connection: Connection, snapshot: bool, row_wait_s: float) -> None:
+def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[int]) -> None:
     repeatable_read = connection.info.get(_REPEATABLE_READ, False)
     lock = _LOCK.format(table=_lock_table())
     if not repeatable_read:
@@ -136,7 +141,7 @@ def _take_write_lock(connection: Connection, snapshot: bool, row_wait_s: float) 
     )
     if not snapshot:
         settings += "; SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
-    statements = _TAKE.format(settings=settings, lock=lock, key=LOCK_KEY, row_wait_ms=row_wait_s * 1000)
+    statements = _TAKE.format(settings=settings, lock=lock, key=LOCK_KEY, limit=lock_waits.limit(wait_ms))
     if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLANS_KEPT_S_MAX:
         connection.info[_PLANNED_AT] = time.monotonic()
         statements += "; DISCARD PLANS"  # after the lock, since it takes the snapshot
@@ -157,18 +162,13 @@ def _take_write_lock(connection: Connection, snapshot: bool, row_wait_s: float) 
         )
 
 
-@contextmanager
-def waiting_at_most(connection: Connection, wait_ms: int) -> Iterator[None]:
-    """Limits each wait for a lock, within a writing transaction on PostgreSQL. After a time-out the
-    transaction goes on without the locks that were taken here. Raises OperationalError."""
-    connection.exec_driver_sql(f"SAVEPOINT nsync_locks; SET LOCAL lock_timeout = {wait_ms}")
-    try:
-        yield
-    except OperationalError as error:
-        if is_lock_timeout(error):
-            connection.exec_driver_sql("ROLLBACK TO SAVEPOINT nsync_locks; RELEASE SAVEPOINT nsync_locks")
-        raise
-    connection.exec_driver_sql(f"RELEASE SAVEPOINT nsync_locks; SET LOCAL lock_timeout = {ROW_WAIT_S_MAX * 1000:.0f}")
+def begin_writing_late(connection: Connection) -> None:
+    """Takes the write lock in a transaction on PostgreSQL that holds rows of Rucio already. It asks
+    again and again and does not queue, so it cannot be part of a deadlock. The holder of the lock
+    soon gives these rows up or parks them."""
+    pause_s, lock = lock_waits.PAUSE_S_MIN, _LOCK.format(table=_lock_table())
+    connection.exec_driver_sql(_POLL.format(tries=round(WRITE_LOCK_WAIT_S_MAX / pause_s), lock=lock, pause_s=pause_s))
+    begin_writing(connection)
 
 
 @contextmanager
@@ -207,21 +207,36 @@ def repeatable_read(connection: Connection) -> Iterator[None]:
         connection.info.pop(_REPEATABLE_READ, None)
 
 
-def retry_conflicts(transaction: Callable[[], T]) -> T:
-    """Runs `transaction`, and repeats it if others changed the rows that it was about to write.
-    Returns its result. Raises OperationalError."""
-    for retries_left in reversed(range(CONFLICTS_MAX + 1)):
-        try:
-            return transaction()
-        except StaleSnapshot:
-            if not retries_left:
-                raise
-        except OperationalError as error:
-            if not is_conflict(error):
-                raise
-            if not retries_left:
-                raise TooManyConflicts(error.statement, error.params, error.orig or error) from error
-    raise AssertionError("it returns or raises")
+def retry_conflicts(transaction: Callable[[], T], patience_s: Optional[float] = None) -> T:
+    """Runs `transaction`, and repeats it if others hold the rows that it was about to write, or
+    have changed them. Returns its result. Raises OperationalError. `patience_s` replaces
+    `lock_waits.PATIENCE_S`."""
+    retries_left = CONFLICTS_MAX
+    with lock_waits.trying(patience_s) as tries:
+        while True:
+            try:
+                return transaction()
+            except StaleSnapshot:
+                if not retries_left:
+                    raise
+                retries_left -= 1
+            except OperationalError as error:
+                if is_conflict(error) and retries_left:
+                    retries_left -= 1
+                elif is_conflict(error):
+                    raise TooManyConflicts(error.statement, error.params, error.orig or error) from error
+                else:
+                    _give_way(tries, error)
+            except Exception as error:  # Rucio wraps those of the database in its own
+                _give_way(tries, error)
+
+
+def _give_way(tries: lock_waits.Tries, error: Exception) -> None:
+    """Returns when it is time for the next try. Otherwise it raises."""
+    if isinstance(error, StillLocked) or not is_lock_timeout(error):
+        raise error
+    if not tries.pause(error):
+        raise StillLocked(None, None, getattr(error, "orig", error)) from error
 
 
 def retried(transaction: Method) -> Method:
@@ -250,11 +265,6 @@ def is_conflict(error: Exception) -> bool:
     return _sqlstate(error) in _CONFLICTS
 
 
-def is_lock_timeout(error: Exception) -> bool:
-    """Tells whether a statement gave up waiting for a lock."""
-    return _sqlstate(error) == _LOCK_TIMEOUT
-
-
 def _sqlstate(error: Exception) -> Optional[str]:
     return getattr(getattr(error, "orig", None), "sqlstate", None)
 
@@ -267,6 +277,17 @@ class TooManyConflicts(OperationalError):
             f"a transaction was rolled back {CONFLICTS_MAX + 1} times, because others changed the same rows at the"
             f" same time ({self.orig}); it has changed nothing, and will be retried later. If this happens repeatedly,"
             " pg_stat_activity shows who changes the rows of shared DIDs all the time"
+        )
+
+
+class StillLocked(OperationalError):
+    """Reports a transaction that has given way until its patience was over."""
+
+    def __str__(self) -> str:
+        cause = " ".join(str(self.orig).split())[:300]
+        return (
+            f"a transaction was rolled back, because others keep rows or tables locked that it needs ({cause}); it has"
+            " changed nothing, so try again later. pg_stat_activity shows who is at work, such as a migration of Rucio"
         )
 
 

@@ -8,6 +8,9 @@
 A POST does all that the PUT will do, and undoes it. So what would be refused at the end is refused
 at the start. If everything is registered already, both answer `{"done": true}`. So a client that
 lost an answer sends the request again.
+
+Each transaction waits for the row of the dataset first. After that it gives way to Rucio's other
+work, and is repeated (`store.sql.lock_waits`).
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, Callable
+from typing import Any, Callable, TypeVar
 
 import flask
 from rucio.common.exception import (
@@ -26,13 +29,17 @@ from rucio.common.exception import (
     RSENotFound,
     RucioException,
 )
+from rucio.common.types import InternalScope
+from rucio.db.sqla import models
 from rucio.db.sqla.constants import DatabaseOperationType
 from rucio.db.sqla.session import db_session
 from rucio.web.rest.flaskapi.v1.common import request_auth_env
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync.failpoints import failpoint
 from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.store.sql import lock_waits
 from nsync.store.sql.queries import using_indexes
 from nsync.web.guests.request_filter import refusal
 from nsync.web.uploads import request, reservations
@@ -48,6 +55,10 @@ _STATUS = {
     DataIdentifierNotFound: 404,
     RSENotFound: 404,
 }
+
+_DID = models.DataIdentifier
+
+T = TypeVar("T")
 
 
 class _Undo(Exception):
@@ -86,22 +97,29 @@ def _reserve() -> tuple[dict[str, Any], int]:
     missing = _try(upload)
     if not missing.stored and not missing.loose:
         return _DONE, 200
-    with _writing() as session:
+
+    def keep(session: Session) -> Iterator[dict[str, Any]]:
         until_ms = reservations.begin(session, upload, missing)
         answer = {"until_ms": until_ms, "missing": list(map(request.did_of, missing.stored))}
         if request.body().get("is_part") is True:
             answer["part"] = reservations.keep_part(session, upload, until_ms)
+        yield answer
+
+    *_, answer = _giving_way(upload, keep)
     return answer, 201
 
 
 def _try(upload: Upload) -> Missing:
-    with suppress(_Undo), _writing() as session:
+    def rehearse(session: Session) -> Iterator[Missing]:
         registration = UploadRegistration(session, upload, request.bytes_before())
         missing = registration.prepare(upload.files)
         if missing.stored or missing.loose:
             registration.write(missing, is_trial=True)
             reservations.refuse_taken(session, upload, missing)
+        yield missing
         raise _Undo
+
+    *_, missing = _giving_way(upload, rehearse)
     return missing
 
 
@@ -128,22 +146,48 @@ def _progress(upload: Upload, parts: Sequence[str]) -> Iterator[dict[str, Any]]:
 def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
     """Registers the parts, or else the files of the request. Yields the number of files of each.
     Only one part is in memory."""
-    with _writing() as session:
+
+    def register_all(session: Session) -> Iterator[tuple[int, int]]:
         registration = UploadRegistration(session, upload)
-        for files in (reservations.part(session, upload.owner, part) for part in parts) if parts else [upload.files]:
+        all_files = (reservations.part(session, upload.owner, part) for part in parts) if parts else [upload.files]
+        for number, files in enumerate(all_files):
             missing = registration.prepare(files)
             if missing.stored or missing.loose:
                 reservations.end(session, upload.owner, missing.rse_id, files)
                 registration.write(missing, is_large=len(parts) > 1)
-            yield len(files)
+            yield number, len(files)
         failpoint("upload-rows")
+
+    counted = set()
+    for number, count in _giving_way(upload, register_all):
+        yield 0 if number in counted else count  # the client adds them up
+        counted.add(number)
+
+
+def _giving_way(upload: Upload, work: Callable[[Session], Iterator[T]]) -> Iterator[T]:
+    """Runs `work` in a transaction, and again while it does not get a lock. Yields what each try
+    yields."""
+    tries = lock_waits.Tries()
+    while True:
+        try:
+            with suppress(_Undo), _writing(upload, tries.wait_ms) as session:
+                yield from work(session)
+            return
+        except RucioException as error:
+            if not lock_waits.is_lock_timeout(error):
+                raise
+            if not tries.pause(error):
+                raise DatabaseException("others keep these files or their RSE locked; run the upload again") from error
 
 
 @contextmanager
-def _writing() -> Iterator[Session]:
+def _writing(upload: Upload, wait_ms: int) -> Iterator[Session]:
     with db_session(DatabaseOperationType.WRITE) as session:
         connection = session.connection()
-        if connection.dialect.name == "postgresql":  # it takes a plan that is avoided for a costly one
-            connection.exec_driver_sql("SET LOCAL jit = off")
+        if connection.dialect.name == "postgresql":
+            is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
+            session.execute(select(_DID.name).where(is_dataset).with_for_update())
+            # JIT takes a plan that is avoided for a costly one.
+            connection.exec_driver_sql(f"SET LOCAL jit = off; {lock_waits.limit(wait_ms)}")
         with searching_schema(connection), using_indexes(connection):
             yield session
