@@ -27,6 +27,7 @@ from tests.support.bridge.curating import key, set_open_data
 from tests.support.bridge.importing import HTTPS, ImportSite
 from tests.support.bridge.storage import changing, set_attribute
 from tests.support.databases.instances import ROOT
+from tests.support.scenarios import daemons
 
 pytestmark = pytest.mark.postgres
 
@@ -59,6 +60,7 @@ def _plain(site: ImportSite, row: Any) -> str:
 
 
 def assert_equal(site: ImportSite, stock: ImportSite) -> None:
+    daemons.judge_evaluator(site.home)  # a new collection is imported as the judge would leave it
     ours, theirs = rows_of(site), rows_of(stock)
     assert ours == theirs, "\n".join(("only imported:", *(ours - theirs), "only Rucio's:", *(theirs - ours)))
 

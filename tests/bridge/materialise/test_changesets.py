@@ -76,7 +76,7 @@ def test_a_changeset_is_written_part_by_part_as_it_is_whole(
         "SELECT name, rule_evaluation_action FROM updated_dids WHERE scope = 'atlas' ORDER BY name,"
         " rule_evaluation_action"
     )
-    assert belle2.query(updated) == cms.query(updated) == [("d0", "A"), ("d0", "D"), ("d1", "A")]
+    assert belle2.query(updated) == cms.query(updated) == [("d0", "D")]
 
 
 def test_what_does_not_fit_is_parked_whole_in_whatever_part_it_comes(

@@ -30,6 +30,7 @@ from nsync.web.uploads import reservations
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import FILES_MAX, PARTS_MAX, Upload
 from nsync.web.uploads.rows import RULE
+from tests.support.databases.crossing import crossed
 from tests.support.databases.instances import ROOT, Instance, everything
 from tests.support.databases.rucio_process import start_once
 from tests.support.fixed_keys import CHARTER
@@ -340,3 +341,15 @@ def place_of(at: Instance, name: str) -> Path:
     digest = hashlib.md5(f"{SHARED}:{name}".encode()).hexdigest()
     prefix = at.query("SELECT prefix FROM rse_protocols WHERE scheme = 'file'")[0][0]
     return Path(prefix, SHARED, digest[:2], digest[2:4], name)
+
+
+@pytest.mark.parametrize("held", ["dids WHERE name = 'open'", "rses"])
+def test_an_upload_gives_way_to_rucio_and_counts_each_file_once(atlas: Served, held: str) -> None:
+    if atlas[0].engine.dialect.name != "postgresql":
+        pytest.skip("SQLite has one writer at a time")
+    token, names = guest_token("cms", "atlas"), [f"crossed.{held[:4]}.{number}" for number in range(2)]
+    body = reserve_parts(atlas, token, *map(files, names))
+    with crossed(atlas[0], f"SELECT FROM {held} FOR UPDATE"):
+        lines = register(atlas, token, body)
+    assert sum(line.get("files", 0) for line in lines) == 2 and lines[-1] == {"done": True}
+    assert rows(atlas[0], names) == [2, 2, 2, 2]

@@ -33,7 +33,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store.peers.running_nodes import this_process
-from nsync.store.sql.transactions import StaleSnapshot
+from nsync.store.sql.transactions import StaleSnapshot, writing_unlocked
 from nsync.wording import choices, counted
 
 __all__ = ["RequestLimits", "RoundReport", "SourceChoice", "SourceLogin", "completed"]
@@ -175,7 +175,7 @@ class RemoteImport:
         not kept: its address is probably mistyped."""
         options, me = self.options, this_process()
         chosen = options.choice.stored(options.url, options.login.vo or "")
-        with self._engine.begin() as connection:
+        with writing_unlocked(self._engine) as connection:
             old = tables.find(connection, self._name, locks=True)
             record = old or SourceRecord(self._name, options.url, chosen)
             if record.choice != chosen:
@@ -201,7 +201,7 @@ class RemoteImport:
             with suppress(DBAPIError):
                 self._change(process="")
                 if self._is_new() and not options.dry_run:
-                    with self._engine.begin() as connection:
+                    with writing_unlocked(self._engine) as connection:
                         tables.forget(connection, self._name)
 
     def _is_new(self) -> bool:
@@ -222,7 +222,7 @@ class RemoteImport:
 
     def _change(self, **values: Any) -> None:
         if self._tried is None:
-            with self._engine.begin() as connection:
+            with writing_unlocked(self._engine) as connection:
                 tables.change(connection, self._name, **values)
 
 
@@ -244,7 +244,7 @@ def approve(database: RucioDatabase, name: str, dialogue: Dialogue) -> SourceRec
     if not any(record.waiting):
         raise ConfigError(f"no removal of {name} waits for approval")
     dialogue.confirm(f"Remove {record.waiting} here and at all members, of {record.holds}?")
-    with database.engine.begin() as connection:
+    with writing_unlocked(database.engine) as connection:
         tables.change(connection, name, approved=record.waiting)
     return record
 
@@ -261,7 +261,7 @@ def forget(database: RucioDatabase, name: str, removes: bool, dialogue: Dialogue
         going = [row.did for row in sorted(rows, key=lambda row: row.did_type != CONTAINER)]
         for start in range(0, len(going), REMOVED_MAX):
             outcomes += Importer(database, name).remove(going[start : start + REMOVED_MAX])
-    with database.engine.begin() as connection:
+    with writing_unlocked(database.engine) as connection:
         tables.drop_dids(connection, name, [outcome.did for outcome in outcomes if outcome.result != REFUSED])
         if all(outcome.result != REFUSED for outcome in outcomes):
             tables.forget(connection, name)

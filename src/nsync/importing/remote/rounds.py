@@ -27,6 +27,7 @@ from nsync.importing.remote.storage import SourceStorage
 from nsync.importing.remote.tables import Amount, SourceDid, total
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, ImportOutcome
+from nsync.store.sql.transactions import writing_unlocked
 from nsync.wording import counted
 
 FAILED, SKIPPED, WAITING = "failed", "skipped", "waiting"
@@ -366,7 +367,7 @@ class ImportRound:
 
     def _keep(self, write: Callable[..., None], values: Any) -> None:
         if values and not self._importer.dry_run:
-            with self._database.engine.begin() as connection:
+            with writing_unlocked(self._database.engine) as connection:
                 write(connection, self._importer.source, values)
 
 

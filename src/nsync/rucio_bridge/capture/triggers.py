@@ -100,8 +100,10 @@ def installation(connection: Connection, capturing: bool = True) -> dict[str, li
     sql = {"": [_drop(connection, name) for name in there if name not in names]}
     for trigger in made:
         if there.get(trigger.name) != trigger.text:
-            sql.setdefault(trigger.table, []).extend([_drop(connection, trigger.name)] if trigger.name in there else [])
-            sql[trigger.table].extend(trigger.statements)
+            # Dropping comes first: it needs the stronger lock, and to wait for that with the weaker
+            # one could deadlock.
+            dropped = [_drop(connection, trigger.name)] if trigger.name in there else []
+            sql[trigger.table] = [*dropped, *sql.get(trigger.table, ()), *trigger.statements]
     renewed = {trigger.name for trigger in made if there.get(trigger.name) != trigger.text}
     for partition, statement in partitions.installation(connection, made, renewed):
         sql.setdefault(partition, []).append(statement)
@@ -125,15 +127,8 @@ def install(connection: Connection) -> None:
 
 
 def install_at(connection: Connection, table: str) -> None:
-    """Brings the triggers of one table up to date. Raises OperationalError if it is locked for
-    long."""
-    is_postgresql = connection.dialect.name == "postgresql"
-    if is_postgresql:
-        before = connection.exec_driver_sql("SHOW lock_timeout").scalar_one()
-        connection.exec_driver_sql(f"SET LOCAL lock_timeout = {LOCK_WAIT_MS_MAX}")
+    """Brings the triggers of one table up to date, within a transaction of the bridge."""
     _execute(connection, installation(connection).get(table, ()))
-    if is_postgresql:
-        connection.execute(select(func.set_config("lock_timeout", before, True)))
 
 
 def remove(connection: Connection) -> None:
@@ -149,7 +144,8 @@ def install_live(engine: Engine, capturing: bool = True) -> int:
     """
     with engine.connect() as connection:
         tables = installation(connection, capturing)
-    for statements in tables.values():
+    obsolete = [[statement] for statement in tables.get("", ())]  # they are on several tables
+    for statements in (*obsolete, *(statements for table, statements in tables.items() if table)):
         _in_turn(engine, statements, "triggers were installed")
     return len(tables)
 

@@ -26,6 +26,7 @@ from nsync.rucio_bridge.tables import rse_rows
 from nsync.rucio_bridge.tables.lookup import external
 from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.store.sql.bound_rows import FETCHED_ROWS
+from nsync.store.sql.lock_waits import is_lock_timeout
 
 LOG = logging.getLogger(__name__)
 
@@ -67,6 +68,8 @@ def _add_triggers(tx: RucioTransaction) -> None:
         with tx.connection.begin_nested():
             triggers.install_at(tx.connection, release.RECORD_TABLE)
     except DBAPIError as error:
+        if is_lock_timeout(error):
+            raise
         reason = str(error.orig).partition("\n")[0]
         LOG.warning("record ids are not captured (%s); run 'nsync bridge install'", reason)
 

@@ -112,6 +112,16 @@ def writing(engine: Engine) -> Iterator[Connection]:
         yield connection
 
 
+@contextmanager
+def writing_unlocked(engine: Engine) -> Iterator[Connection]:
+    """Opens a transaction for rows of nsync that the write lock does not guard. It must
+    use no table of Rucio, since it waits for its rows."""
+    with engine.begin() as connection:
+        if connection.dialect.name == "postgresql":
+            connection.exec_driver_sql(lock_waits.limit(round(WRITE_LOCK_WAIT_S_MAX * 1000)))
+        yield connection
+
+
 def begin_writing(connection: Connection, snapshot: bool = True, wait_ms: Optional[int] = None) -> None:
     """Waits for the write lock. Raises OperationalError after the time-out, and ConfigError if
     writes would not be safe.

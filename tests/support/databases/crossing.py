@@ -1,0 +1,46 @@
+"""Lets a transaction of Rucio take its locks in the opposite order to a writer of nsync."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from sqlalchemy import text
+
+from nsync.store.sql.lock_waits import Tries
+from tests.support.databases.instances import Instance
+from tests.support.waiting import wait_until
+
+DEADLOCK_TIMEOUT_S = 1.0
+ALL_ROWS = "; ".join(f"SELECT FROM {table} FOR UPDATE" for table in ("dids", "contents", "replicas", "rules"))
+
+
+@contextmanager
+def crossed(instance: Instance, first: str, then: str = ALL_ROWS) -> Iterator[None]:
+    """Runs `first`. When the writer within the block waits or has given way, it runs `then` and
+    rolls back. That fails if the writer keeps what `then` needs."""
+    blocked = "SELECT 1 FROM pg_stat_activity WHERE :pid = ANY(pg_blocking_pids(pid))"
+
+    def finish() -> None:
+        try:
+            wait_until(lambda: pause.called or instance.query(blocked, pid=pid), "the writer needs what is held")
+            # By then a writer that stays in the cycle has made its one look for a deadlock, and found none.
+            if not pause.called:
+                time.sleep(DEADLOCK_TIMEOUT_S + 0.2)
+            rucio.execute(text(then))
+        finally:
+            rucio.rollback()
+
+    with (
+        instance.engine.connect() as rucio,
+        patch.object(Tries, "pause", autospec=True, side_effect=Tries.pause) as pause,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        pid = rucio.execute(text("SELECT pg_backend_pid()")).scalar()
+        rucio.execute(text(first))
+        finishing = thread.submit(finish)
+        yield
+        finishing.result()
