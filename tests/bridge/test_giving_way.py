@@ -1,9 +1,10 @@
-"""Tests that no writer of nsync keeps a row of Rucio while it waits for another lock (R7.3, ADR 34).
+"""Tests that no writer of nsync keeps a row of Rucio while it waits for a lock (R7.3, ADR 34).
 
 In each case a transaction of Rucio holds something that nsync needs. Once nsync has met that, the
 transaction asks for all other rows, and must get them although nsync has not ended.
 """
 
+import re
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ import pytest
 from rucio.db.sqla.constants import DIDType
 from sqlalchemy import event, text
 
+from nsync.cli.main import user_text
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
 from nsync.importing.writer.items import OpenDataValues
@@ -119,19 +121,19 @@ def test_a_changeset_that_waits_for_a_row_lets_a_migration_have_the_tables_that_
 
 
 @contextmanager
-def never_free_together(cms):
-    """Lets two users take turns at two files. Each ends only when the other has begun, or cannot."""
+def never_free_together(cms, take):
+    """Lets two users take turns at two files. Each ends when the other has begun, or cannot."""
     stop = threading.Event()
 
     def take_turns():
         with cms.engine.connect() as holder, cms.engine.connect() as waiter, ThreadPoolExecutor(1) as thread:
             name, other = "d.f0", "d.f1"
-            holder.execute(text(TOUCH.format(name)))
+            holder.execute(text(take.format(name)))
             begun.set()
             while not stop.wait(0.02):
                 if cms.query("SELECT 1 FROM pg_locks WHERE NOT granted"):
-                    taking = thread.submit(waiter.execute, text(TOUCH.format(other)))
-                    queued = "SELECT 1 FROM pg_locks WHERE NOT granted AND mode = 'RowExclusiveLock'"
+                    taking = thread.submit(waiter.execute, text(take.format(other)))
+                    queued = "SELECT 1 FROM pg_locks WHERE NOT granted AND mode IN ('RowExclusiveLock', 'RowShareLock')"
                     wait_until(lambda: taking.done() or cms.query(queued), "the next user begins")  # noqa: B023
                     holder.commit()
                     taking.result()
@@ -148,14 +150,27 @@ def never_free_together(cms):
         running.result()
 
 
-def test_a_changeset_whose_rows_are_never_free_together_queues_for_their_table(members, monkeypatch, caplog):
+@pytest.mark.parametrize(
+    ("take", "keeps_table"),
+    [(TOUCH, False), ("SELECT FROM dids WHERE name = '{0}' FOR UPDATE; " + TOUCH.format("{0}"), True)],
+    ids=["users who write", "users who lock first"],
+)
+def test_a_changeset_whose_rows_are_never_free_together_arrives(members, monkeypatch, caplog, take, keeps_table):
     atlas, cms = members
     monkeypatch.setattr(row_locks, "TABLE_AFTER_S", 0)
     atlas.edit("UPDATE dids SET project = 'new' WHERE did_type = 'F'")
     send(atlas, cms)
-    with never_free_together(cms):
+    strong = "SELECT 1 FROM pg_locks WHERE relation = 'dids'::regclass AND mode IN ('ShareLock', 'ExclusiveLock')"
+    while_writing = []
+
+    def look(point):
+        if point == "rows-dids":
+            while_writing.extend(cms.query(f"{strong} AND locktype = 'relation'"))
+
+    with never_free_together(cms, take), watched(look):
         cms.work()
     assert len(corrected(cms)) == len(FILES) and "Rucio's writes to dids wait" in caplog.text
+    assert bool(while_writing) == keeps_table
 
 
 def test_one_long_transaction_is_no_reason_to_lock_a_table(members, monkeypatch, caplog):
@@ -210,9 +225,10 @@ def test_a_writer_that_gives_up_says_why(members, begin):
         with getattr(cms.bridge.database, begin)() as tx:
             tx.connection.execute(text(TOUCH.format("d")))
 
-    with cms.engine.connect() as user, pytest.raises(StillLocked, match=r"dids.*changed nothing.*pg_stat_activity"):
+    with cms.engine.connect() as user, pytest.raises(StillLocked) as raised:
         user.execute(text(TOUCH.format("d")))
         retry_conflicts(write, patience_s=0.05)
+    assert re.search(r"dids.*changed nothing.*pg_stat_activity", user_text(raised.value))
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Tests that Rucio's migrations run through beside a busy node, which waits and then goes on (R7.7)."""
+"""Tests that Rucio's migrations run through beside a busy node, which then goes on (R7.7)."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 import pytest
@@ -74,8 +75,8 @@ def alembic(instance: RucioInstance, *arguments: str) -> None:
 def test_migrations_run_through_and_the_node_goes_on() -> None:
     with testbeds.open_directory() as directory:
         planned = layout.plan(directory, 2, "postgresql")
-        sharing = tuple(one._replace(shared_scopes=(one.name,)) for one in planned.instances)
-        with testbeds.running(planned._replace(instances=sharing)) as bed:
+        sharing = tuple(replace(one, shared_scopes=(one.name,)) for one in planned.instances)
+        with testbeds.running(replace(planned, instances=sharing)) as bed:
             atlas, cms = bed.instances
             testbeds.rucio(atlas, "scope", "add", "atlas", "--account", "root")
             with again_and_again(lambda: run_sql(atlas, ADD_DATASET), lambda: ask_health(cms)):

@@ -27,7 +27,7 @@ def crossed(instance: Instance, first: str, then: str = ALL_ROWS) -> Iterator[No
     def finish() -> None:
         try:
             wait_until(lambda: pause.called or instance.query(blocked, pid=pid), "the writer needs what is held")
-            # By then a writer that stays in the cycle has made its one look for a deadlock, and found none.
+            # A writer that goes on waiting has then made its one look for a deadlock.
             if not pause.called:
                 time.sleep(DEADLOCK_TIMEOUT_S + 0.2)
             rucio.execute(text(then))

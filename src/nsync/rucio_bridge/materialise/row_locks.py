@@ -9,7 +9,7 @@ looks once more. Then it releases all, waits for that row alone, and begins agai
 other work. If the transaction holds rows from before, all of it gives way (`lock_waits`).
 
 Users who never pause would keep a large batch from ever having all its rows. So as a last resort it
-queues for their table.
+holds back the writers of their table (`_try_without_writers`).
 
 An import keeps its rows for minutes, and for ever if it is stopped. Nothing waits for that.
 """
@@ -20,11 +20,12 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
-from sqlalchemy.exc import OperationalError
+from sqlalchemy.exc import DBAPIError, OperationalError
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
@@ -50,11 +51,13 @@ ROW_WAIT_MS = 500
 """How long it waits for a row at a time. A migration that waits meanwhile for a table which this
 transaction has read gets it before PostgreSQL's usual `deadlock_timeout` of 1 s."""
 TABLE_AFTER_S, TABLE_AFTER_TRIES = 8.0, 5
-"""After how many seconds it queues for a table, and after how many tries that had got the row which
-they waited for, and failed at another one. So one long transaction of Rucio is no reason."""
+"""After how many seconds it locks a table, and after how many tries that had got the row which they
+waited for, and failed at another one. So one long transaction of Rucio is no reason."""
 TABLE_WAIT_MS = 2000
-"""How long it waits for that table, once. Rucio's writers queue behind it. An autovacuum gives the
-table up after `deadlock_timeout`."""
+"""How long it waits for that table. Rucio's writers queue behind it. An autovacuum gives the table
+up after `deadlock_timeout`."""
+GATE_S_MAX = 20
+"""After how many seconds PostgreSQL lets these writers go on, even if this process has stopped."""
 
 _MUST_NOT_WAIT = """
     WITH tables AS (
@@ -133,12 +136,13 @@ def lock_changed(tx: RucioTransaction) -> bool:
             )
         if tx.connection.exec_driver_sql(_MUST_NOT_WAIT).scalar_one():
             raise _MustGiveWay(f"another transaction holds the row of {locked.table} with {locked.address}")
-        first, wait_ms = f"SELECT FROM {locked.table} WHERE {locked.address} FOR {locked.strength}", ROW_WAIT_MS
         if may_lock_table and waited_s >= TABLE_AFTER_S and sum(lost_at.values()) >= TABLE_AFTER_TRIES:
-            ((table, _),) = lost_at.most_common(1)
-            LOG.warning("the rows of a changeset are never free together; Rucio's writes to %s wait for it", table)
-            first, wait_ms, may_lock_table = f"LOCK TABLE {table} IN EXCLUSIVE MODE", TABLE_WAIT_MS, False
-        if _wait_for(tx.connection, first, wait_ms) and (locked := _try(tx, has_savepoint=True)) is not None:
+            if _try_without_writers(tx, lost_at.most_common(1)[0][0]):
+                return True
+            may_lock_table = False
+            continue
+        row = f"SELECT FROM {locked.table} WHERE {locked.address} FOR {locked.strength}"
+        if _wait_for(tx.connection, row, ROW_WAIT_MS) and (locked := _try(tx, has_savepoint=True)) is not None:
             lost_at[locked.table] += 1
     return True
 
@@ -150,6 +154,25 @@ def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
     if not lock_changed(tx):
         raise RowsInUse("an import is at work, and these rows are locked; run this again when it has ended")
     tx.catalogue.changes.clear()
+
+
+def _try_without_writers(tx: RucioTransaction, table: str) -> bool:
+    """Locks all rows while Rucio cannot write to `table`. Tells whether that has worked."""
+    LOG.warning("the rows of a changeset are never free together; Rucio's writes to %s wait while it locks them", table)
+    # A table stays locked until the transaction ends. So another one locks it, only for this step.
+    with tx.connection.engine.connect() as gate:
+        gate.exec_driver_sql(f"SET LOCAL idle_in_transaction_session_timeout = '{GATE_S_MAX}s'")
+        if not _wait_for(gate, f"LOCK TABLE {table} IN SHARE MODE", TABLE_WAIT_MS):
+            return False
+        locked = _try(tx)
+        with suppress(DBAPIError):  # its time may be over
+            gate.rollback()
+    if locked is None or locked.table != table:
+        return locked is None
+    # That mode admits Rucio's SELECT FOR UPDATE. A stronger one admits only its own holder.
+    LOG.warning("that was not enough; Rucio's writes to %s wait until the changeset is written", table)
+    has_table = _wait_for(tx.connection, f"LOCK TABLE {table} IN EXCLUSIVE MODE", TABLE_WAIT_MS)
+    return has_table and _try(tx, has_savepoint=True) is None
 
 
 def _wait_for(connection: Connection, lock: str, wait_ms: int) -> bool:

@@ -42,7 +42,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.exc import OperationalError
 
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, NsyncError
 from nsync.store import schema
 from nsync.store.sql import lock_waits, watch
 from nsync.store.sql.lock_waits import is_lock_timeout as is_lock_timeout
@@ -290,7 +290,7 @@ class TooManyConflicts(OperationalError):
         )
 
 
-class StillLocked(OperationalError):
+class StillLocked(OperationalError, NsyncError):
     """Reports a transaction that has given way until its patience was over."""
 
     def __str__(self) -> str:
