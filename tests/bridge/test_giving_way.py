@@ -21,7 +21,7 @@ from nsync.importing.writer.items import OpenDataValues
 from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.materialise import row_locks
-from nsync.store.sql import lock_waits
+from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import StillLocked, retry_conflicts, writing
 from tests.support.bridge.curating import set_meta
 from tests.support.bridge.drift import diff
@@ -250,6 +250,14 @@ def test_only_work_that_is_lost_over_no_row_lets_a_writer_wait_longer(members, m
         user.execute(text(held))
         retry_conflicts(write)
     assert limits[0] == "5ms" and (limits[1] != "5ms") == waits_longer
+
+
+def test_the_long_wait_for_the_write_lock_is_not_repeated(members, monkeypatch):
+    _, cms = members
+    monkeypatch.setattr(transactions, "WRITE_LOCK_WAIT_S_MAX", 0.05)
+    monkeypatch.setattr(lock_waits.Tries, "pause", lambda *_: pytest.fail("it tries again"))
+    with writing(cms.engine), pytest.raises(StillLocked, match="lock timeout"):
+        cms.bridge.rebuild(cms.now_ms)
 
 
 # ---- tables

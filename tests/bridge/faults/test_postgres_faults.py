@@ -12,19 +12,19 @@ import math
 import random
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, Callable
+from contextlib import ExitStack, suppress
+from typing import Any
 
 import pytest
 from sqlalchemy import make_url, text
 from sqlalchemy.exc import DBAPIError, OperationalError
 
-from nsync import failpoints
 from nsync.rucio_bridge import worker
 from nsync.store.logs import retries
-from nsync.store.sql import transactions
+from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import LOCK_KEY
 from tests.support.bridge.crash_jobs import receive_and_work, transactions_done
+from tests.support.databases.crossing import crossed
 from tests.support.databases.instances import cycle
 from tests.support.databases.killed_processes import (
     NOW_MS,
@@ -290,6 +290,7 @@ def drop_connections(both: PairWithUsers) -> None:
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets the bridge wait for a lock for only a short time."""
     monkeypatch.setattr(transactions, "WRITE_LOCK_WAIT_S_MAX", WAIT_S)
+    monkeypatch.setattr(lock_waits, "PATIENCE_S", WAIT_S)
 
 
 def test_somebody_writes_for_longer_than_it_waits(both: PairWithUsers, short: None) -> None:
@@ -390,55 +391,11 @@ def test_a_snapshot_whose_rows_always_change(both: PairWithUsers, changing: list
     check_equal(both)
 
 
-def test_a_deadlock_with_a_transaction_of_rucio(both: PairWithUsers, changing: list[bytes]) -> None:
-    """Rucio has locked the dataset replica and wants to change the attachment. The bridge has
-    deleted the attachment and wants to delete the dataset replica."""
+def test_no_deadlock_with_a_transaction_of_rucio(both: PairWithUsers, changing: list[bytes]) -> None:
+    """Rucio has locked the dataset replica and then wants the attachment. The bridge must delete
+    both."""
     done = observed(both.twin, receive_and_publish, changing)
-    name, failures = f"torn{both.count}", []
-    with both.survivor.engine.connect() as rucio:
-        thread = threading.Thread(target=lambda: _touch_attachment(rucio, name, failures))
-
-        def begin() -> None:
-            if thread.ident is None:
-                # The transaction that notices the deadlock is ended. It must be that of the bridge.
-                rucio.execute(text("SET LOCAL deadlock_timeout = '60s'"))
-                rucio.execute(text(TOUCH), {"name": name})
-
-        def cross() -> None:
-            if thread.ident is None:
-                thread.start()
-
-        with each_time("apply-state-moved", begin) as passed, each_time("rows-detached", cross):
-            receive_and_publish(both.survivor, changing)
-        thread.join()
-    assert failures == [] and len(passed) > 1, "the bridge has begun its transaction again"
-    assert transactions_done(done, both.survivor, failpoint("deadlock")) == len(done.states) - 1
+    with crossed(both.survivor, TOUCH.replace(":name", f"'torn{both.count}'")):
+        receive_and_publish(both.survivor, changing)
+    assert transactions_done(done, both.survivor, failpoint("crossed")) == len(done.states) - 1
     check_equal(both)
-
-
-def _touch_attachment(rucio: Any, name: str, failures: list[BaseException]) -> None:
-    try:
-        rucio.execute(
-            text("UPDATE contents SET updated_at = now() WHERE scope = 'atlas' AND name = :name"), {"name": name}
-        )
-        rucio.commit()
-    except BaseException as error:
-        failures.append(error)
-
-
-@contextmanager
-def each_time(name: str, then: Callable[[], None]) -> Iterator[list[str]]:
-    """Calls `then` each time that the failpoint `name` is passed. Yields a list that grows each
-    time."""
-    passed: list[str] = []
-    outer = failpoints._watch
-
-    def look(found: str) -> None:
-        if outer is not None:
-            outer(found)
-        if found == name:
-            passed.append(found)
-            then()
-
-    with failpoints.watched(look):
-        yield passed

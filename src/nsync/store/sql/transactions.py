@@ -134,7 +134,12 @@ def begin_writing(connection: Connection, snapshot: bool = True, wait_ms: Option
         connection.exec_driver_sql("BEGIN IMMEDIATE")
         watch.begin(connection, sees_one_moment=True)
     elif connection.dialect.name == "postgresql":
-        _take_write_lock(connection, snapshot, wait_ms)
+        try:
+            _take_write_lock(connection, snapshot, wait_ms)
+        except OperationalError as error:
+            if wait_ms is None and is_lock_timeout(error):  # it has waited long, so it is not repeated
+                raise StillLocked(None, None, error.orig or error) from error
+            raise
         repeatable_read = connection.info.get(_REPEATABLE_READ, False)
         writer = watch.begin(connection, repeatable_read, BY_INDEX)
         writer.is_read_committed = not (repeatable_read and snapshot)
@@ -291,7 +296,7 @@ class TooManyConflicts(OperationalError):
 
 
 class StillLocked(OperationalError, NsyncError):
-    """Reports a transaction that has given way until its patience was over."""
+    """Reports a transaction that has waited or given way until its patience was over."""
 
     def __str__(self) -> str:
         cause = " ".join(str(self.orig).split())[:300]
