@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import socket
 import threading
 import time
 from collections.abc import Awaitable, Sequence
@@ -19,9 +21,9 @@ from functools import partial
 from typing import Callable, Optional, TypeVar
 
 from rucio.core import heartbeat
-from rucio.daemons.common import HeartbeatHandler
 from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
 from nsync import metrics
 from nsync.clocks import wall_ms
@@ -77,7 +79,8 @@ class Observing:
         self._status_reader = status_reader
         self.outage_log = OutageLog()
         self._node_thread = threading.current_thread()
-        self._heartbeat: Optional[HeartbeatHandler] = None
+        self._hostname: Optional[str] = None
+        """The host in the heartbeat, once one was written."""
         self._attempts = attempts
         # Slow checks must not delay the record, nor a waiting record the checks.
         self.recorder = ThreadPoolExecutor(1, "nsync-record")
@@ -104,20 +107,22 @@ class Observing:
         return Job(step, on_error, repeats_in_run_once=True)
 
     def _beat(self) -> None:
-        if self._heartbeat is None:
-            handler = HeartbeatHandler(EXECUTABLE, BEAT_S)
-            handler.hb_thread = self._node_thread  # the same for each beat, whichever thread sends it
-            heartbeat.sanity_check(executable=EXECUTABLE, hostname=handler.hostname)  # removes dead daemons here
-            self._heartbeat = handler
-        settings = self._settings
-        self._heartbeat.live(force_renew=True, payload=f"{settings.me.name} at {settings.host}:{settings.port}")
+        """Does what Rucio's HeartbeatHandler does, which takes no session."""
+        settings, hostname = self._settings, self._hostname or socket.getfqdn()
+        payload = f"{settings.me.name} at {settings.host}:{settings.port}"
+        with Session(self._engine) as session, session.begin():
+            if self._hostname is None:
+                heartbeat.sanity_check(EXECUTABLE, hostname, session=session)  # removes dead daemons here
+            heartbeat.live(EXECUTABLE, hostname, os.getpid(), self._node_thread, payload=payload, session=session)
+        self._hostname = hostname
 
     def end_heartbeat(self) -> None:
         """Takes the node out of Rucio's table, since it stops regularly."""
-        if self._heartbeat is None:
+        if self._hostname is None:
             return
         try:
-            self._heartbeat.__exit__(None, None, None)
+            with Session(self._engine) as session, session.begin():
+                heartbeat.die(EXECUTABLE, self._hostname, os.getpid(), self._node_thread, session=session)
         except Exception as error:
             LOG.warning("the heartbeat of this node stays in Rucio's table: %s", error)
 

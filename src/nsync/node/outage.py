@@ -16,11 +16,13 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy.exc import DBAPIError, OperationalError
 
+from nsync.rucio_bridge.host import process
+from nsync.store.sql.engines import POOL_NAME
+
 LOG = logging.getLogger(__name__)
 
 REMIND_S = 300.0
 
-_LOGGERS = ("nsync.", "sqlalchemy.pool.")
 _NO_CONNECTION = ("08", "57P")
 """Begins the SQLSTATEs of a connection that has failed, and of a server that stops or starts."""
 _NO_WRITES = ("25006", "53100")
@@ -56,7 +58,7 @@ class OutageLog(logging.Filter):
     @contextmanager
     def in_force(self) -> Iterator[None]:
         """Filters what nsync and its pool of connections log."""
-        names = [name for name in logging.root.manager.loggerDict if name.startswith(_LOGGERS) and name != LOG.name]
+        names = [name for name in logging.root.manager.loggerDict if _is_of_node(name) and name != LOG.name]
         for name in names:
             logging.getLogger(name).addFilter(self)
         try:
@@ -110,3 +112,10 @@ def outage_of(error: Optional[BaseException]) -> Optional[Outage]:
         return Outage(TAKES_NO_WRITES, reason)
     is_away = isinstance(error, OperationalError) and state.startswith(_NO_CONNECTION)
     return Outage(DOES_NOT_ANSWER, reason) if is_away else None
+
+
+def _is_of_node(logger: str) -> bool:
+    """Tells whether a logger is the node's to filter. In a daemon of Rucio, its pool's is not."""
+    if logger.startswith("sqlalchemy.pool."):
+        return process.is_own() or logger.endswith(f".{POOL_NAME}")
+    return logger.startswith("nsync.")

@@ -331,7 +331,7 @@ def accept(session: Session, batch: str) -> int:
     writes those that fit. Returns how many there are. Raises ConfigError if there is nothing to
     accept."""
     query = select(func.count(), func.min(_PARKED.kind)).where(_PARKED.batch == batch)
-    facts, kind = session.execute(query).tuples().one()
+    facts, kind = session.execute(query).one()
     if not facts:
         raise ConfigError(f"nothing is parked as {batch!r}; 'nsync conflict list' lists the parked batches")
     if BatchKind(kind) is not BatchKind.WHOLE:

@@ -8,31 +8,27 @@ It runs in Rucio's server and has only Rucio's session. The charter by which it 
 is stored there. It only reads: its answers are derived, so nobody can set, delete or search them.
 It says nothing about a DID that is not shared.
 
-Rucio imports this module while it is being imported itself. So from Rucio's core only the interface
-of plugins may be imported here.
+Each server and daemon of Rucio imports this module while it is being imported itself, and does not
+start after an error. So from Rucio only the interface of plugins is imported here, and the rest of
+nsync at the first question.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
-from functools import lru_cache
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NoReturn, Optional
 
 from rucio.common.exception import InvalidMetadata
 from rucio.core.did_meta_plugins.did_meta_plugin_interface import DidMetaPlugin
-from sqlalchemy import Connection
-
-from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace.keys import Did, fact_of
-from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.host.engine import searching_schema
-from nsync.rucio_bridge.tables import scope_names
-from nsync.store import documents, migrations
-from nsync.store.transaction import Transaction
+from sqlalchemy.exc import OperationalError
 
 if TYPE_CHECKING:
     from rucio.common.types import InternalScope
     from sqlalchemy.orm import Session
+
+LOG = logging.getLogger(__name__)
 
 NAME = "NSYNC"
 
@@ -47,10 +43,22 @@ class NsyncDidMeta(DidMetaPlugin):  # type: ignore[misc]  # Rucio's classes are 
 
     def get_metadata(self, scope: InternalScope, name: str, *, session: Optional[Session] = None) -> dict[str, Any]:
         """Returns origin, home, version and conflicts of a shared DID, and why it is parked.
-        Returns nothing for another DID."""
+        Returns nothing for another DID. If nsync is broken, `nsync_error` says so: Rucio asks all
+        plugins at once, and the answers of the others must not be lost."""
         assert session is not None, "Rucio's core passes its session"
-        with searching_schema(session.connection()):
-            return provenance(session.connection(), Did(str(scope.external), name))
+        connection = session.connection()
+        # After an error, PostgreSQL lets Rucio's transaction go on only from a savepoint.
+        savepoint = connection.begin_nested() if connection.dialect.name == "postgresql" else nullcontext()
+        try:
+            with savepoint:
+                from nsync.rucio_bridge import plugin_answers
+
+                return plugin_answers.about(connection, str(scope.external), name)
+        except OperationalError:
+            raise  # an outage, which Rucio reports
+        except Exception:
+            LOG.exception("the plugin %s cannot answer; run 'nsync doctor'", NAME)
+            return {"nsync_error": "nsync cannot answer here; the log of this server says why"}
 
     def set_metadata(
         self,
@@ -86,45 +94,10 @@ class NsyncDidMeta(DidMetaPlugin):  # type: ignore[misc]  # Rucio's classes are 
         return False
 
 
+NsyncDidMeta.__abstractmethods__ = frozenset()  # or a Rucio whose plugins have one more method would not start
+
+
 def _refuse(what: str) -> NoReturn:
     raise InvalidMetadata(
         f"plugin {NAME} only shows values of the shared namespace: {what}. Metadata are set with Rucio's other plugins"
     )
-
-
-def provenance(connection: Connection, did: Did) -> dict[str, Any]:
-    """Returns what the plugin returns about `did`. Its scope has the name that it has in this
-    Rucio."""
-    if migrations.current(connection) != _revision():
-        return {}
-    charter = documents.in_effect(connection)
-    if charter is None:
-        return {}
-    with scope_names.in_effect(connection):
-        did = Did(scope_names.swapped(did.scope), did.name)
-    state = Transaction(connection, charter).catalogue
-    entry = state.entries([did]).get(did)
-    reason = parked.reasons(connection, [did]).get(did)
-    if not isinstance(entry, DidEntry) and reason is None:
-        return {}
-    home = state.charter.home(did.scope)
-    conflicts = state.conflicts([did]).get(did, [])
-    about = state.about([did])[did].slots
-    newest = max(
-        (slot for key, slots in about.items() if fact_of(key) == did for slot in slots),
-        key=lambda slot: slot.order,
-        default=None,
-    )
-    return {
-        "nsync_origin": entry.origin if isinstance(entry, DidEntry) else None,
-        "nsync_home": home.name if home is not None else None,
-        "nsync_version": f"{state.charter.name_of(newest.dot.author)} {newest.dot.seq}" if newest is not None else None,
-        "nsync_conflicts": len(conflicts),
-        "nsync_conflict_rules": sorted({conflict.rule for conflict in conflicts}),
-        "nsync_parked": reason,
-    }
-
-
-@lru_cache
-def _revision() -> Optional[str]:
-    return migrations.newest()

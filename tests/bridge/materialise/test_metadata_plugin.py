@@ -74,3 +74,36 @@ def test_rucios_core_tells_where_a_did_comes_from_and_nothing_can_be_set(cms: In
     for how in ("set", "bulk", "delete", "list"):
         assert "plugin NSYNC only shows values of the shared namespace" in found[how]
     assert "No plugin manages" in found["core_set"] and found["manages"] is False
+
+
+BROKEN = """
+import abc, importlib, json, sys
+from rucio.common.types import InternalScope
+from rucio.core import did
+from rucio.db.sqla.session import get_session
+from sqlalchemy import text
+
+loaded = sorted(name for name in sys.modules if name.startswith("nsync"))
+session = get_session()()
+
+def ask():
+    return did.get_metadata(InternalScope("atlas"), "d1", plugin="ALL", session=session)
+
+sys.modules["nsync.store"] = None
+answers = [ask()]
+del sys.modules["nsync.store"]
+if session.bind.dialect.name == "postgresql":
+    session.execute(text("ALTER TABLE dev.nsync_kept RENAME TO lost"))
+    answers.append(ask())
+plugin = sys.modules["nsync.rucio_bridge.plugin"]
+plugin.DidMetaPlugin.of_a_later_rucio = abc.abstractmethod(lambda self: None)
+plugin.DidMetaPlugin.__abstractmethods__ |= {"of_a_later_rucio"}
+importlib.reload(plugin).NsyncDidMeta()
+still_works = session.execute(text("SELECT 1")).scalar()
+print(json.dumps([loaded, all(one["name"] == "d1" and "nsync_error" in one for one in answers), still_works]))
+"""
+
+
+def test_with_a_broken_nsync_rucio_starts_and_its_other_plugins_answer(cms: Instance, tmp_path: Path) -> None:
+    found = ask(cms, tmp_path, BROKEN, metadata={"plugins": "nsync.rucio_bridge.plugin.NsyncDidMeta"})
+    assert found == [["nsync", "nsync.rucio_bridge", "nsync.rucio_bridge.plugin"], True, 1]

@@ -16,6 +16,8 @@ import gc, json, logging, os, signal, socket, sys, warnings
 import rucio.core.did, rucio.core.rule, rucio.daemons.common
 from rucio.common.config import get_config
 from rucio.db.sqla.session import get_engine
+from sqlalchemy import event
+from sqlalchemy.orm import Session
 
 def state():
     engine = get_engine()
@@ -45,7 +47,10 @@ get_engine().connect().close()
 before = state()
 from nsync import Namespace, daemon
 daemon.settings()
+during_run = []
+event.listen(Session, "after_begin", lambda *_: during_run.append(changes(before).get("logging")))
 daemon.run(once=True)
+assert during_run and not any(during_run), during_run
 with Namespace.of_rucio(live=True) as namespace:
     assert namespace["atlas:d1"].opendata == "PUBLIC"
     while_open = changes(before)

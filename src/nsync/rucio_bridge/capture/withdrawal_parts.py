@@ -132,7 +132,7 @@ def waiting_for(connection: Connection, reason: str) -> set[Did]:
 def remaining(connection: Connection) -> dict[str, int]:
     """Returns how many parts wait, for each reason that has any."""
     query = select(_MARK.reason, func.count()).where(_MARK.reason.in_(REASONS)).group_by(_MARK.reason)
-    counts = dict(connection.execute(query).tuples().all())
+    counts = dict(map(tuple, connection.execute(query)))
     return {reason: counts[reason] for reason in REASONS if reason in counts}
 
 

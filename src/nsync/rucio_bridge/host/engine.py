@@ -62,10 +62,6 @@ def get_engine() -> Engine:
     return engine
 
 
-def use_node_pool(engine: Engine) -> None:
-    """Does nothing: `get_engine` has the pool of a node. Delete it with its call in node.py."""
-
-
 def any_engine() -> Engine:
     """Returns the same engine, whatever its dialect, after it has opened the database once. Raises
     ConfigError."""

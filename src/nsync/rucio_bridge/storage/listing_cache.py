@@ -23,6 +23,7 @@ from rucio.common.config import config_get
 from rucio.core import rse_expression_parser
 from rucio.db.sqla import models
 from sqlalchemy import Connection, select, text
+from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.host import release
@@ -72,7 +73,9 @@ def _unless_stamped(what: str, stamp: str, forget: Callable[[], None]) -> None:
 
 
 def _forget_rses(connection: Connection) -> None:
-    if expression := config_get("opendata", "rse_expression", raise_exception=False, default=None):
+    with Session(connection) as session:  # without it, Rucio takes an outage for a missing option
+        expression = config_get("opendata", "rse_expression", raise_exception=False, default=None, session=session)
+    if expression:
         rse_expression_parser.REGION.delete(_sha256(expression))
     rse.RSE_REGION.delete_multi(
         [f"rse_info_{rse_id}" for rse_id in connection.execute(select(models.RSE.id)).scalars()]

@@ -36,7 +36,7 @@ def refuse_foreign(session: Session, rse: str) -> None:
     unavailable"."""
     query = select(_ATTRIBUTE.key, _ATTRIBUTE.value).join(_RSE, _RSE.id == _ATTRIBUTE.rse_id)
     query = query.where(_RSE.rse == rse, ~_RSE.deleted, _ATTRIBUTE.key.in_((ORIGIN, SHARED_NAME)))
-    said: dict[str, Optional[str]] = dict(session.execute(query).tuples().all())
+    said: dict[str, Optional[str]] = dict(map(tuple, session.execute(query)))
     if said.get(ORIGIN) is not None:
         at = shared_rse("", rse, said[ORIGIN], said.get(SHARED_NAME))
         raise AccessDenied(

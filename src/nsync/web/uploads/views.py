@@ -31,14 +31,13 @@ from rucio.common.exception import (
 )
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import DatabaseOperationType
-from rucio.db.sqla.session import db_session
 from rucio.web.rest.flaskapi.v1.common import request_auth_env
 from sqlalchemy import select
+from sqlalchemy.exc import DatabaseError, TimeoutError
 from sqlalchemy.orm import Session
 
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.rucio_bridge.host.engine import upload_engine
 from nsync.store.sql import lock_waits
 from nsync.store.sql.queries import using_indexes
 from nsync.web.guests.request_filter import refusal
@@ -182,12 +181,16 @@ def _giving_way(upload: Upload, work: Callable[[Session], Iterator[T]]) -> Itera
 
 @contextmanager
 def _writing(upload: Upload, wait_ms: int) -> Iterator[Session]:
-    with db_session(DatabaseOperationType.WRITE) as session:
-        connection = session.connection()
-        if connection.dialect.name == "postgresql":
-            is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
-            session.execute(select(_DID.name).where(is_dataset).with_for_update())
-            # JIT takes a plan that is avoided for a costly one.
-            connection.exec_driver_sql(f"SET LOCAL jit = off; {lock_waits.limit(wait_ms)}")
-        with searching_schema(connection), using_indexes(connection):
-            yield session
+    """Begins a transaction. As in Rucio's own, an error of the database is a DatabaseException."""
+    try:
+        with Session(upload_engine()) as session, session.begin():
+            connection = session.connection()
+            if connection.dialect.name == "postgresql":
+                is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
+                session.execute(select(_DID.name).where(is_dataset).with_for_update())
+                # JIT takes a plan that is avoided for a costly one.
+                connection.exec_driver_sql(f"SET LOCAL jit = off; {lock_waits.limit(wait_ms)}")
+            with using_indexes(connection):
+                yield session
+    except (DatabaseError, TimeoutError) as error:
+        raise DatabaseException(str(error)) from error

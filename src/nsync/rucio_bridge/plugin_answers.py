@@ -1,0 +1,53 @@
+"""Reads what Rucio's metadata plugin NSYNC says about a DID (rucio_bridge.plugin)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import Connection
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace.keys import Did, fact_of
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.rucio_bridge.tables import scope_names
+from nsync.store import documents, migrations
+from nsync.store.transaction import Transaction
+
+
+def about(connection: Connection, scope: str, name: str) -> dict[str, Any]:
+    """Returns the plugin's answer, within a transaction of Rucio. `scope` has the name that it has
+    in this Rucio."""
+    with searching_schema(connection):
+        return _provenance(connection, Did(scope, name))
+
+
+def _provenance(connection: Connection, did: Did) -> dict[str, Any]:
+    if migrations.current(connection) != migrations.newest():
+        return {}
+    charter = documents.in_effect(connection)
+    if charter is None:
+        return {}
+    with scope_names.in_effect(connection):
+        did = Did(scope_names.swapped(did.scope), did.name)
+    state = Transaction(connection, charter).catalogue
+    entry = state.entries([did]).get(did)
+    reason = parked.reasons(connection, [did]).get(did)
+    if not isinstance(entry, DidEntry) and reason is None:
+        return {}
+    home = state.charter.home(did.scope)
+    conflicts = state.conflicts([did]).get(did, [])
+    about = state.about([did])[did].slots
+    newest = max(
+        (slot for key, slots in about.items() if fact_of(key) == did for slot in slots),
+        key=lambda slot: slot.order,
+        default=None,
+    )
+    return {
+        "nsync_origin": entry.origin if isinstance(entry, DidEntry) else None,
+        "nsync_home": home.name if home is not None else None,
+        "nsync_version": f"{state.charter.name_of(newest.dot.author)} {newest.dot.seq}" if newest is not None else None,
+        "nsync_conflicts": len(conflicts),
+        "nsync_conflict_rules": sorted({conflict.rule for conflict in conflicts}),
+        "nsync_parked": reason,
+    }
