@@ -581,6 +581,18 @@ def test_an_upgrade_takes_an_inherited_state_out_of_the_catalogue(federation: li
         restart(instance)
     settle(federation)
     assert [entry(instance, "d1").opendata for instance in federation] == [None] * 3
+    assert "P" not in [state(instance, "d1") for instance in federation]
+
+
+def test_a_row_is_not_public_after_its_did_was_made_again_in_one_changeset(federation: list[Instance]) -> None:
+    atlas, cms, _ = federation
+    atlas.publish_dataset(SHARED, "d1")
+    settle(federation)
+    d1 = Did(SHARED, "d1")
+    atlas.publish(Assert(d1, Identity("D")), Retract(Attribute(d1, "opendata")), Retract(Attribute(d1, "closed")))
+    cms.fetch(atlas)
+    cms.work()
+    assert entry(cms, "d1").opendata is None and state(cms, "d1") != "P"
 
 
 def test_a_grantee_takes_back_a_close_that_the_home_has_not_acknowledged(federation: list[Instance]) -> None:

@@ -10,9 +10,11 @@ import pytest
 from rucio.common import config as rucio_config
 from rucio.db.sqla import session as rucio_session
 from sqlalchemy import Engine, NullPool
+from sqlalchemy.exc import OperationalError
 
 from nsync.rucio_bridge.host import engine as host
 from nsync.rucio_bridge.host import process
+from nsync.web.guests import accounts
 from tests.support.programs.postgres import SCHEMA
 
 pytestmark = pytest.mark.postgres
@@ -114,6 +116,16 @@ def test_only_nsyncs_sessions_have_its_name_and_its_settings(configure: Configur
     paths = [ask(engine, "SHOW search_path") for engine in (host.get_engine(), host.server_engine(), rucios)]
     assert [path.startswith(SCHEMA) for path in paths] == [True, True, False]
     assert (rucios.pool, options_of(rucios), listeners_of(rucios), rucios.get_execution_options()) == before
+
+
+def test_a_reader_does_not_wait_for_a_table_of_a_migration(configure: Configure) -> None:
+    """It would keep the tables that it has read, which the migration may need next."""
+    with configure().connect() as migration:
+        migration.exec_driver_sql("LOCK TABLE pg_description")
+        with pytest.raises(OperationalError, match="lock timeout"):
+            ask(host.get_engine(), "SELECT count(*) FROM pg_description")
+        with pytest.raises(OperationalError, match="lock timeout"), accounts.reading() as session:
+            session.connection().exec_driver_sql("SELECT count(*) FROM pg_description")
 
 
 def test_a_daemons_own_section_applies(configure: Configure, postgres_url: str, monkeypatch) -> None:

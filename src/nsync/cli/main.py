@@ -206,6 +206,8 @@ def user_text(error: Exception) -> Optional[str]:
             f"the database refused this: {text.partition(' LINE ')[0]}. If the tables belong to another role, its"
             " administrator must run the SQL that 'nsync bridge install --dry-run' prints (or 'remove --dry-run')"
         )
+    if "LockNotAvailable" in names:
+        return f"{text}; another transaction, such as a migration of Rucio, holds a table. Run this again later"
     if names & _OF_THE_DATABASE:
         return f"the database refused this: {text}; run 'nsync doctor' to check the installation"
     if isinstance(error, OSError) and error.filename is not None:

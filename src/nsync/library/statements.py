@@ -207,12 +207,12 @@ def opendata(
 def _close_if_open(tx: Transaction, me: Instance, did: Did) -> Iterator[Statement]:
     """Only a close accepts the content (R6.2). A second one would accept late attachments too."""
     reader, slots = SlotReader(tx.catalogue.rulings), tx.catalogue.slots([close_key(did), open_data_key(did)])
-    closing = reader.maximal(slots.get(close_key(did), ()))
+    closing = reader.current(close_key(did), slots.get(close_key(did), ()))
     if any(slot.value for slot in closing):
         return
     # Open data stay closed after a reopening (R6.5). Whoever reopened them wants to add something.
     has_reopened = any(reader.name(slot.dot.author) == me.name for slot in closing)
-    if has_reopened or not reader.maximal(slots.get(open_data_key(did), ())):
+    if has_reopened or not reader.current(open_data_key(did), slots.get(open_data_key(did), ())):
         yield close(did)
 
 

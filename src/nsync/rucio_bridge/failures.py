@@ -63,11 +63,6 @@ def is_in_use(error: Exception) -> bool:
     return isinstance(error, RowsInUse) or is_conflict(error) or is_lock_timeout(error)
 
 
-def has_waited(error: BaseException) -> bool:
-    """Tells whether a statement gave up waiting for a row or a key, also within Rucio's code."""
-    return any(isinstance(cause, Exception) and is_lock_timeout(cause) for cause in _causes(error))
-
-
 def first_line(error: BaseException) -> str:
     """Returns the first line of the text of an error. The others hold values, such as the time."""
     cause = error.orig if isinstance(error, exc.DBAPIError) else error

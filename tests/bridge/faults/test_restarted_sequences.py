@@ -27,3 +27,25 @@ def test_changes_from_before_and_after_the_restart_arrive(either):
     settle(either)
     assert cms.names("atlas") >= {"published", "waiting", "with_low_numbers"} and common_rows(*either)
     assert atlas.query("SELECT nextval('nsync_outbox_id_seq') > 1000") == [(True,)]
+
+
+def test_a_trigger_steps_over_the_rows_that_wait_in_the_outbox(either):
+    """Without a node nobody else corrects the sequences. An audit would come only after a pause."""
+    atlas, cms, _ = either
+    settle(either)
+    restart_sequences(atlas)
+    atlas.publish_dataset("atlas", "waiting")
+    restart_sequences(atlas)
+    atlas.publish_dataset("atlas", "colliding")
+    assert atlas.query("SELECT reason FROM nsync_audit") == []
+    settle(either)
+    assert cms.names("atlas") >= {"waiting", "colliding"} and common_rows(*either)
+
+
+def test_a_trigger_steps_over_the_audits_that_wait(either):
+    atlas, _, _ = either
+    settle(either)
+    for _ in range(2):
+        restart_sequences(atlas)
+        atlas.edit("TRUNCATE dids_opendata_meta")
+    assert atlas.query("SELECT reason FROM nsync_audit") == [("dids_opendata_meta was emptied by TRUNCATE",)] * 2

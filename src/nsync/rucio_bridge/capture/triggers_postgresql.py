@@ -44,19 +44,30 @@ as many rows as there were then."""
 _BODY = """
 BEGIN
   IF {origin} THEN RETURN NULL; END IF;
-  BEGIN
-    {into};
-  EXCEPTION WHEN OTHERS THEN
-    RAISE WARNING 'nsync: a change of % was not captured: %', TG_RELID::regclass, SQLERRM
-      USING HINT = 'nsync doctor; a full audit will find the change';
+  FOR attempt IN 1..3 LOOP
     BEGIN
-      INSERT INTO {schema}.nsync_audit (reason) VALUES (left(TG_NAME || ': ' || SQLERRM, 1000));
+      IF attempt > 1 THEN
+        {catch_up}
+      END IF;
+      {into};
+      EXIT;
     EXCEPTION WHEN OTHERS THEN
-      RAISE WARNING 'nsync: there is no mark for a full audit: %', SQLERRM USING HINT = 'run: nsync bridge install';
+      CONTINUE WHEN SQLSTATE = '23505' AND attempt < 3;
+      RAISE WARNING 'nsync: a change of % was not captured: %', TG_RELID::regclass, SQLERRM
+        USING HINT = 'nsync doctor; a full audit will find the change';
+      BEGIN
+        INSERT INTO {schema}.nsync_audit (reason) VALUES (left(TG_NAME || ': ' || SQLERRM, 1000));
+      EXCEPTION WHEN OTHERS THEN
+        RAISE WARNING 'nsync: there is no mark for a full audit: %', SQLERRM USING HINT = 'run: nsync bridge install';
+      END;
+      EXIT;
     END;
-  END;
+  END LOOP;
   RETURN NULL;
 END"""
+"""After a duplicate key the function advances the sequences, and tries again: they have restarted,
+and no node has noticed it yet (`store.sql.sequences`)."""
+_CATCH_UP = "PERFORM setval('{table}_id_seq', greatest((SELECT max(id) FROM {table}), nextval('{table}_id_seq')));"
 
 
 class Trigger(NamedTuple):
@@ -95,7 +106,8 @@ def _trigger(schema: str, prefix: str, table: CapturedTable, event: str, referen
         f"CREATE TRIGGER {name} AFTER {event} ON {schema}.{table.table}{referencing} "
         f"FOR EACH STATEMENT EXECUTE FUNCTION {schema}.{name}()"
     )
-    body = _BODY.format(schema=schema, origin=_ORIGIN, into=into)
+    catch_up = " ".join(_CATCH_UP.format(table=f"{schema}.{ours}") for ours in ("nsync_outbox", "nsync_audit"))
+    body = _BODY.format(schema=schema, origin=_ORIGIN, into=into, catch_up=catch_up)
     # PostgreSQL keeps only the text of the function, so that holds a hash of all the rest.
     body += f"\n-- {blake2b((make + _SETTINGS + body).encode(), digest_size=8).hexdigest()}\n"
     function = (

@@ -27,7 +27,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, NoSuchModuleError
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.host import process
 from nsync.rucio_bridge.host.server_file import not_set
-from nsync.store.sql import engines, single_statements
+from nsync.store.sql import engines, lock_waits, single_statements
 
 OLDEST = 14
 """The oldest PostgreSQL that the tests run with."""
@@ -157,11 +157,15 @@ def _like_rucios(url: URL, name: str, options: dict[str, Any]) -> Engine:
 
 def _lift_time_limit(connection: Connection) -> None:
     """Switches the role's time limits off for this transaction, as pg_dump does. They are meant for
-    requests of users. A changeset that exceeds one would fail at each try."""
+    requests of users. A changeset that exceeds one would fail at each try.
+
+    It limits the waits for locks instead, so that no reader stands in the way of a migration. A
+    writer sets its own limit (`lock_waits`).
+    """
     if single_statements.is_single(connection):
         return
     has_both = (connection.dialect.server_version_info or ()) >= (17,)
-    sql = "SET LOCAL statement_timeout = 0"
+    sql = f"SET LOCAL statement_timeout = 0; {lock_waits.limit(lock_waits.READER_WAIT_MS)}"
     if has_both:
         sql += "; SET LOCAL transaction_timeout = 0"
     connection.exec_driver_sql(sql)

@@ -114,7 +114,9 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
     """Writes the state, names and document of DIDs whose rows exist."""
     moved = [(did, entry, row or _EMPTY) for did, entry, row in _dids(desired, actual) if entry is not None]
     stated = {did: _LETTERS[entry.opendata] for did, entry, row in moved if entry.opendata not in (None, row.opendata)}
-    _put(session, OPEN.name, "state", stated)
+    # A DID that was removed and made again is no longer PUBLIC, though its row has stayed.
+    ended = [did for did, entry, row in moved if entry.opendata is None and row.opendata == fields.PUBLIC]
+    _put(session, OPEN.name, "state", {**stated, **dict.fromkeys(ended, OpenDataDIDState.DRAFT.value)})
     add_drafts(session, [did for did, entry, _ in moved if entry.opendata is None and _open(entry) != _NOTHING])
     for column in UNIQUE_COLUMNS:
         names = [(did, getattr(entry, column.field), getattr(row, column.field, None)) for did, entry, row in moved]

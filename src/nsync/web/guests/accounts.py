@@ -34,7 +34,7 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError, NotAuthorised
 from nsync.rucio_bridge.host.engine import server_engine
 from nsync.store import documents, migrations, token_key
-from nsync.store.sql import named_values
+from nsync.store.sql import lock_waits, named_values
 from nsync.store.token_key import TokenKey
 from nsync.web.guests import tokens
 from nsync.web.guests.tokens import Visitor
@@ -56,7 +56,8 @@ another one waits longer, so that it gets the error."""
 TOO_LONG = "the query takes too long; name a scope, and how the names begin"
 SETTINGS = (
     f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'; SET LOCAL jit = off; "
-    "SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL plan_cache_mode = force_custom_plan"
+    "SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL plan_cache_mode = force_custom_plan; "
+    f"{lock_waits.limit(lock_waits.READER_WAIT_MS)}"
 )
 """The settings of a transaction. To compile a query or to start workers for it takes longer
 than the short queries here."""
