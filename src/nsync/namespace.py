@@ -32,7 +32,7 @@ from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, Transpor
 from nsync.library import arguments, duties, guards, packing, reading
 from nsync.library.arguments import Name
 from nsync.library.changes import ChangeStream
-from nsync.library.content import Listing, Page, pages
+from nsync.library.content import ContentPage, Listing, pages
 from nsync.library.database import LibraryDatabase
 from nsync.library.publishing import Publication
 from nsync.library.reading import FileReplica
@@ -353,7 +353,7 @@ class Namespace:
         KeyError."""
         return chain.from_iterable(self._pages(did, files=True))
 
-    def _pages(self, did: Name, files: bool) -> Iterator[Page]:
+    def _pages(self, did: Name, files: bool) -> Iterator[ContentPage]:
         with self._database.reading() as tx:
             root, entry = _shown(tx, did)
             if files and entry.identity.type == fields.FILE:

@@ -24,10 +24,10 @@ from nsync.store.sql.fact_set import FactSet
 PAGE_LINKS = 500
 """How many attachments one transaction reads."""
 
-Page = list[tuple[Did, DidEntry]]
+ContentPage = list[tuple[Did, DidEntry]]
 
 
-def pages(database: LibraryDatabase, listing: Listing, first: Page) -> Iterator[Page]:
+def pages(database: LibraryDatabase, listing: Listing, first: ContentPage) -> Iterator[ContentPage]:
     """Yields the page `first` of a listing, and reads the others as they are asked for."""
     yield first
     while listing.has_more:
@@ -54,7 +54,7 @@ class Listing:
         """Tells whether there may be another page."""
         return bool(self._holders)
 
-    def next_page(self, catalogue: Catalogue) -> Page:
+    def next_page(self, catalogue: Catalogue) -> ContentPage:
         """Returns the next DIDs with their entries. The page may be empty."""
         self._note_changes(catalogue)
         links = self._next_links(catalogue)

@@ -74,7 +74,7 @@ def after_fork(engine: Engine, is_snapshot: bool) -> ForkProblems:
 # ---- errors
 
 _FOR_THE_OPERATOR = ("3D", "3F", "42", "XX")
-"""The classes of PostgreSQL's errors that no retry mends: a missing database, schema, table or
+"""The classes of PostgreSQL's errors that no retry fixes: a missing database, schema, table or
 right, and damage."""
 _FOR_THE_OPERATOR_IN_SQLITE = ("no such ", "malformed", "not a database", "readonly")
 

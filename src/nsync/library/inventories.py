@@ -32,7 +32,7 @@ from nsync.store.transaction import Transaction
 DIFFERENCE_FACTS_MAX = 50_000
 """How many DIDs and links are kept in memory for a difference."""
 
-Link = Union[Attachment, Constituent]
+HeldLink = Union[Attachment, Constituent]
 _RECORD = schema.record.c
 
 
@@ -111,9 +111,9 @@ class _Difference:
         self._catalogue, self._me = catalogue, me
         self._shares: dict[Did, Optional[DidShare]] = {}
         """The changed DIDs as they were before; None for one that was not shown."""
-        self._flipped: set[Link] = set()
+        self._flipped: set[HeldLink] = set()
         """The links that are shown now and were not, or the other way round."""
-        self._of_new_files: set[Link] = set()
+        self._of_new_files: set[HeldLink] = set()
         """The links that came in sheets. They were not shown before, whatever has followed."""
 
     def add(self, record: FeedRecord) -> bool:
@@ -161,10 +161,10 @@ class _Difference:
                         parts[root].append(_negated(_sum(link, self._shares.get(link.child, share))))
         return self._with_own_values(parts)
 
-    def _concerned_links(self, now: _Holders, before: _Holders) -> Optional[set[Link]]:
+    def _concerned_links(self, now: _Holders, before: _Holders) -> Optional[set[HeldLink]]:
         """Returns the links that may add something else to an own inventory than before."""
 
-        def is_counted(link: Link) -> bool:
+        def is_counted(link: HeldLink) -> bool:
             return bool(now.roots(did_of(link)) or before.roots(did_of(link)))
 
         links = level = set(filter(is_counted, self._flipped))
@@ -199,7 +199,7 @@ class _Difference:
 class _Holders:
     """Finds what holds a DID, if the links `flipped` were shown the other way round."""
 
-    def __init__(self, catalogue: Catalogue, me: Instance, flipped: Iterable[Link]) -> None:
+    def __init__(self, catalogue: Catalogue, me: Instance, flipped: Iterable[HeldLink]) -> None:
         self._catalogue, self._me = catalogue, me
         self._flipped: dict[Did, set[Did]] = defaultdict(set)
         for link in flipped:
@@ -221,7 +221,7 @@ class _Holders:
         return self._roots[holder]
 
 
-def _sum(link: Optional[Link], share: Optional[DidShare]) -> Inventory:
+def _sum(link: Optional[HeldLink], share: Optional[DidShare]) -> Inventory:
     """Returns what a DID adds with its link; the collection itself has none."""
     assert share is not None, "the ends of a shown link are shown"
     total = InventorySum()
