@@ -12,6 +12,7 @@ import pytest
 from sqlalchemy import Engine, make_url
 from sqlalchemy.exc import DBAPIError
 
+from nsync.errors import ConfigError
 from nsync.store.sql import direct, engines
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.stand_alone import open_store
@@ -130,13 +131,19 @@ def test_a_child_opens_its_own_session_after_a_fork_that_ran_no_hook(engine, mon
     assert ask(engine, SESSION) == parents
 
 
-def test_a_child_opens_a_sqlite_file_again_and_keeps_a_database_in_memory(tmp_path) -> None:
+def test_a_child_is_kept_out_of_its_parents_sqlite_file_and_keeps_a_database_in_memory(tmp_path) -> None:
     on_disk, in_memory = open_store(f"sqlite:///{tmp_path}/nsync.db"), open_store("sqlite://")
     for engine in (on_disk, in_memory):
         with engine.begin() as connection:
             connection.exec_driver_sql("CREATE TEMPORARY TABLE of_this_connection (n)")
     tables = "SELECT count(*) FROM sqlite_temp_master"
-    assert holds_in_child(lambda: (ask(on_disk, tables), ask(in_memory, tables)) == (0, 1))
+
+    def in_child():
+        with pytest.raises(ConfigError, match="after a fork"):
+            ask(on_disk, tables)
+        return ask(in_memory, tables) == 1
+
+    assert holds_in_child(in_child)
     for engine in (on_disk, in_memory):
         assert ask(engine, tables) == 1
         engine.dispose()
