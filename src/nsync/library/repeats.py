@@ -96,7 +96,8 @@ def shown_for_good(tx: Transaction, me: Instance, facts: Collection[Fact]) -> se
     home."""
     shown = tx.catalogue.entries(facts)
     foreign = [fact for fact in shown if not tx.charter.is_home(me, scope_of(fact) or "")]
-    return {*shown} - {key for key, slot in tx.catalogue.waiting_statements(me, foreign).items() if slot.retract}
+    removed = {key for key, slot in tx.catalogue.waiting_statements(me, foreign).items() if slot.retract}
+    return {fact for fact in shown if fact not in removed}
 
 
 def without_reattachments(tx: Transaction, me: Instance, ops: list[bytes], is_retry: bool) -> list[bytes]:
