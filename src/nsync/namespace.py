@@ -29,7 +29,7 @@ from nsync.core.namespace.fields import JSON_PREFIX
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
-from nsync.library import arguments, duties, guards, packing, reading
+from nsync.library import arguments, clock_guard, duties, guards, packing, reading
 from nsync.library.arguments import Name
 from nsync.library.changes import ChangeStream
 from nsync.library.content import Listing, Page, pages
@@ -40,7 +40,7 @@ from nsync.library.statements import Said, attach, container, dataset, detach, f
 from nsync.net import EgressProxy
 from nsync.records.doi import keys as doi_keys
 from nsync.signing import SigningKey, verify
-from nsync.store import feed, migrations, schema
+from nsync.store import feed, migrations, restating, schema
 from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
 from nsync.store.logs.progress import Progress
@@ -177,7 +177,8 @@ class Namespace:
         Each statement sees those before it. It is safe to repeat a call, also with `strict`.
 
         Statements without effect cause a NoEffectWarning. With `strict` they raise NoEffect, and
-        nothing is signed. Also raises ConfigError, and RejectedSegment if no peer would accept one.
+        nothing is signed. The warning also tells if a wrong stamp keeps the peers waiting. Also
+        raises ConfigError, and RejectedSegment if no peer would accept a statement.
         """
         me, key = self._database.signer()
         packed = packing.pack(said, me.name)  # before the lock, since a stream may read the namespace
@@ -187,7 +188,11 @@ class Namespace:
             me, key = self._database.signer()  # again, by the charter that is in effect now
             publication = Publication(tx, me, wall_ms())
             name = publication.run(packed, key.sign, strict)
+            why_peers_wait = clock_guard.why_peers_wait(tx, me)
         self._database.wake_gossip()
+        if why_peers_wait is not None:
+            reasons = [f"all of it at the peers, since {why_peers_wait}"]
+            warnings.warn(NoEffectWarning(f"{name} is published", reasons, 1), stacklevel=2)
         if (told := publication.without_effect).count:
             warnings.warn(NoEffectWarning(f"{name} is published", told.reasons, told.count), stacklevel=2)
         return name
@@ -263,6 +268,9 @@ class Namespace:
         """Replaces the key of a member of `join`, as is needed after a restore. All that the old
         one has signed stays valid, so every peer is asked first, by `self.gossip(**gossip)`.
 
+        If a wrong clock has stamped a change far ahead, the new key states it and all later ones
+        again, so that the peers need not wait. For that, no peer has to answer.
+
         Raises TransportError if a peer does not answer, and ConfigError.
         """
         from nsync.library import joining
@@ -270,16 +278,24 @@ class Namespace:
         if self._files is None or self._database.gossip is not None:
             raise ConfigError("only a namespace of Namespace.join can rotate its key, and not while it gossips")
         with self.gossip(**gossip) as running:
-            if errors := [report.error for report in running.sync() if report.error]:
+            errors = [report.error for report in running.sync() if report.error]
+        if (reason := self._database.held_back) is not None:
+            raise ConfigError(f"the key was not rotated: {reason}")
+        with self._database.writing() as tx:
+            me, _ = self._database.signer()
+            if (way := restating.plan(tx, me, wall_ms())) is not None:
+                joining.go_back(tx, self._files, me, way)
+            elif errors:
                 raise TransportError(
                     f"the key was not rotated, since a peer may have more that it signed: {'; '.join(errors)}"
                 )
-        with self._database.writing() as tx:
-            joining.list_new_key(tx, self._files, self._database.signer()[0])
+            else:
+                joining.list_new_key(tx, self._files, me)
         self.log.charter, self._database.key = tx.charter, joining.newest_key(tx.charter, self._files)
 
     def problems(self) -> list[str]:
-        """Returns what this instance must correct, by what its peers have reported last."""
+        """Returns what this instance must correct, by its logs and by what its peers have reported
+        last."""
         with self._database.reading() as tx:
             return duties.problems(tx, self.instance or "")
 

@@ -279,7 +279,7 @@ FAULTS = (
     ),
     Fault(
         "segments name no deps",
-        method(Transaction, "_choose_deps", lambda self, end: []),
+        method(Transaction, "_choose_deps", lambda self, end, seen: []),
         f"{CONCURRENCY}::test_a_grantees_publication_takes_effect_once_the_home_acknowledged_it",
     ),
     Fault(

@@ -277,7 +277,7 @@ LOG_FAULTS = (
     ),
     Fault(
         "segments name no deps",
-        method(Transaction, "_choose_deps", lambda self, end: []),
+        method(Transaction, "_choose_deps", lambda self, end, seen: []),
         f"{STORIES}[segments arrive in any order and often]",
     ),
     # ---- branches and rights

@@ -44,6 +44,9 @@ def rotate(
     received all that it signed. If a peer does not answer, the old key stays valid, and the same
     command revokes it later.
 
+    If a wrong clock has stamped a change far ahead ('stamp-ahead' in 'nsync status'), the old key
+    is revoked at once from before that change. The new key states it and all later ones again.
+
     With --stolen, the old key is revoked immediately. The command shows each branch of its log
     first. Without --stolen, --keep and --drop create no new key: they correct a revocation of your
     organisation.

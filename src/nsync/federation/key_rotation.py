@@ -8,6 +8,7 @@ and goes on where it was interrupted:
     a file KEY.new is left from an earlier run  yes, by that one  when the peers have its whole log
     another key is valid beside the one in use  no                when the peers have its whole log
     anything, and the key was stolen            yes               at once, by the same manifest
+    anything, and an own stamp is far ahead     yes               at once, from before that stamp
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple, Optional
 
 from nsync import files
+from nsync.clocks import wall_ms
 from nsync.core.charter import amendments, documents
 from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Place, author_id
@@ -25,18 +27,21 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.listed_keys import lapsed_revocations
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.federation import revocations, stored
+from nsync.federation import revocations, stored, wrong_stamp
 from nsync.federation.branch_ends import applied_ends, branch_ends
 from nsync.federation.signing import Signing, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
+from nsync.instance.open import bridge_of
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import KEY_CHECK_S, SigningKey
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_progress import peer_progress
+from nsync.store.restating import WayBack
 from nsync.store.transaction import Transaction
+from nsync.wording import counted
 
 ANSWER_S_MAX = 60.0
 """Limits the wait for the peers before an old key is revoked."""
@@ -66,6 +71,10 @@ def rotate(
     if (keep or drop) and not stolen:
         return Rotation(revocations.correct(keys.settings, keep, drop, signing, dialogue))
     kept = revocations.by_author(keys.settings.charter, keys.settings.me.keys, keep)
+    # A lapsed revocation is repeated first, or what it had voided would be stated again.
+    if not keys.lapsed and (way := wrong_stamp.find(keys.settings, stolen, dialogue)) is not None:
+        keys.go_back(way, kept)
+        return Rotation(keys.signed)
     old = keys.valid_beside(keys.settings.key)
     if stolen or keys.fresh_file.exists() or not old:
         old = keys.replace(stolen, kept)
@@ -116,7 +125,7 @@ class _Keys:
         self._key_file = files.behind_links(settings.key_file)
         self.fresh_file = self._key_file.with_name(f"{self._key_file.name}.new")
         self.signed: list[DocumentState] = []
-        self._lapsed = lapsed_revocations(stored.known(self._engine), settings.me.organisation)
+        self.lapsed = lapsed_revocations(stored.known(self._engine), settings.me.organisation)
 
     def valid_beside(self, key: SigningKey) -> list[bytes]:
         """Returns the other public keys of this instance that are not revoked."""
@@ -130,23 +139,47 @@ class _Keys:
     def replace(self, stolen: bool, kept: Ends) -> list[bytes]:
         """Lists a new key in the manifest, and then puts it in the place of the key file. Returns
         the old public keys."""
-        if not self.fresh_file.exists():
-            SigningKey.generate().save(self.fresh_file)
-        fresh = SigningKey.load(self.fresh_file)
+        fresh = self._fresh_key()
         old = self.valid_beside(fresh)
         with self._changing() as (known, entry):
-            new = documents.key_entry(known.federation, self.settings.me.name, fresh)
-            if any(listed_key["key"] == new["key"] and "ends" in listed_key for listed_key in entry["keys"]):
-                raise ConfigError(f"{self.fresh_file} is left from an earlier run, and is revoked; remove it")
-            entry["keys"] = [*(listed_key for listed_key in entry["keys"] if listed_key["key"] != new["key"]), new]
+            self._list(fresh, known, entry)
             if stolen:
                 self._show_branches(old)
                 amendments.close_keys(entry, self._last_positions(old, signed_here=True))
                 amendments.close_keys(entry, kept)
+        self._use_fresh_key()
+        return old
+
+    def go_back(self, way: WayBack, kept: Ends) -> None:
+        """Replaces the key, and revokes the old ones from before a wrong stamp."""
+        fresh, me, known = self._fresh_key(), self.settings.me, stored.known(self._engine)
+        entry = amendments.instance_entry(known, me.name, me.organisation)
+        self._list(fresh, known, entry)
+        way = way._replace(ends={old: ends for old, ends in way.ends.items() if old != author_id(fresh.public)})
+        way.revoke_in(entry, known.charter().by_name(me.name) or me)
+        amendments.close_keys(entry, kept)
+        made = [amendments.manifest_with(known, me.organisation, entry)]
+        signed = sign(known, made, self._signing, self.settings.root_key, self._dialogue)
+        count = wrong_stamp.go_back(bridge_of(self.settings), way, signed, fresh, wall_ms(), self.settings.is_new)
+        self._use_fresh_key()
+        self._dialogue.note(f"the new key has stated {counted(count, 'changeset')} again")
+        self.signed += stored.states(stored.save(self._engine, signed, self.settings.key_file), made)
+
+    def _fresh_key(self) -> SigningKey:
+        if not self.fresh_file.exists():
+            SigningKey.generate().save(self.fresh_file)
+        return SigningKey.load(self.fresh_file)
+
+    def _list(self, fresh: SigningKey, known: KnownDocuments, entry: dict[str, Any]) -> None:
+        new = documents.key_entry(known.federation, self.settings.me.name, fresh)
+        if any(listed_key["key"] == new["key"] and "ends" in listed_key for listed_key in entry["keys"]):
+            raise ConfigError(f"{self.fresh_file} is left from an earlier run, and is revoked; remove it")
+        entry["keys"] = [*(listed_key for listed_key in entry["keys"] if listed_key["key"] != new["key"]), new]
+
+    def _use_fresh_key(self) -> None:
         files.take_place(self.fresh_file, self._key_file)
         failpoint("key-replaced")
         self._dialogue.note(f"{self.settings.key_file} is the new key; nodes on other machines need this file too")
-        return old
 
     def revoke(self, old: Sequence[bytes]) -> None:
         """Revokes keys at the ends of their logs. Repeats that if a node has signed more with one
@@ -181,6 +214,6 @@ class _Keys:
         with self._engine.connect() as connection:
             ends = applied_ends(connection, self.settings.charter, signed_here)
             own = applied_ends(connection, self.settings.charter, signed_here=True)
-        for key in self._lapsed:
+        for key in self.lapsed:
             ends[key.author] = [*(key.ends or ()), *own.get(key.author, ())]
         return {author: ends.get(author, []) for author in map(author_id, keys)}

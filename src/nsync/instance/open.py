@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Optional
 
-from nsync.clocks import wall_ms
 from nsync.errors import some_of
 from nsync.instance import config, saved_charter
+from nsync.instance.clock_guard import clock_problem_here
 from nsync.instance.config import PublicSettings, Settings
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
@@ -19,9 +19,7 @@ from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import verify
 from nsync.store import charter_upgrade, documents, migrations
-from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
-from nsync.transport.peer_state import clock_problem_from
 
 LOG = logging.getLogger(__name__)
 
@@ -51,7 +49,7 @@ def prepare_documents(bridge: Bridge, key_file: Path) -> None:
 def bridge_of(settings: Settings) -> Bridge:
     """Returns the bridge to the database in rucio.cfg. Raises ConfigError.
 
-    Everything that signs gets its bridge here. It signs nothing if the table of peers shows that
+    Everything that signs gets its bridge here. It signs nothing if the peers' clocks show that
     the clock here is wrong (R3.7). A node then keeps this up to date by its own measurements.
     """
     bridge = Bridge(
@@ -72,7 +70,7 @@ def bridge_of(settings: Settings) -> Bridge:
     )
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)
-        bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
+    bridge.publisher.held_back = clock_problem_here(bridge.engine, settings)
     return bridge
 
 

@@ -21,10 +21,12 @@ from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Instance, author_id
 from nsync.errors import ConfigError, DamagedSegment, TransportError
 from nsync.library import guards
+from nsync.library.clock_guard import ClockGuard
 from nsync.signing import SigningKey
 from nsync.store import documents
 from nsync.store.catalogue import rules_version
 from nsync.store.peer_log import PeerLog
+from nsync.store.peers import peer_table
 from nsync.store.records import index as record_index
 from nsync.store.sql import named_values, transactions
 from nsync.store.transaction import Transaction
@@ -64,8 +66,7 @@ class LibraryDatabase:
         self.rucio_instance: Optional[str] = None
         """The name of the instance, if this is the database of its Rucio."""
         self.closed = threading.Event()
-        self.held_back: Optional[str] = None
-        """Why nothing may be signed for now; the gossip sets it (R3.7)."""
+        self.clock = ClockGuard()
         self.gossip: Optional[AbstractContextManager[object]] = None
         """The gossip that runs on this database."""
         self.gossip_failure: Optional[Exception] = None
@@ -157,6 +158,11 @@ class LibraryDatabase:
     def instance(self) -> Optional[str]:
         """Returns the name of the instance that this database belongs to, if it is known."""
         return self.rucio_instance if self.key is None else self.log.charter.name_of(author_id(self.key.public))
+
+    @property
+    def held_back(self) -> Optional[str]:
+        """Says why nothing may be signed by the clock here (R3.7)."""
+        return self.clock.problem(lambda: self.read(lambda tx: peer_table.load(tx.connection)))
 
     def signer(self) -> tuple[Instance, SigningKey]:
         """Returns the instance that publishes here, with its key. Raises ConfigError."""

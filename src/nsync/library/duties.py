@@ -18,7 +18,7 @@ from nsync.core.log.heads import PeerWord, heads_digest
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Scope
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, encode_op
-from nsync.library import inventories
+from nsync.library import clock_guard, inventories
 from nsync.library.database import LibraryDatabase
 from nsync.store import feed, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
@@ -98,7 +98,7 @@ def word(tx: Transaction) -> PeerWord:
 
 def problems(tx: Transaction, instance: str) -> list[str]:
     """Returns what `nsync status` at the peers asks of this instance."""
-    found, me = [], tx.charter.by_name(instance)
+    found, me = clock_guard.stamp_problems(tx, instance), tx.charter.by_name(instance)
     if me is not None and len(tx.branches.of(me.author)) > 1:
         found.append(
             "two databases have signed with this key, as after a restore; stop the other one, and rotate the key"

@@ -34,7 +34,6 @@ from nsync.transport.http import tls
 from nsync.transport.http.client import over_http
 from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.listener import Listener
-from nsync.transport.peer_state import clock_problem
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.ports import AsyncLog
 
@@ -184,8 +183,6 @@ class Gossiping:
             else:
                 self._started.set_exception(error)
         finally:
-            if self._database.gossip in (None, self):  # else it could not start beside another one
-                self._database.held_back = None
             self._ended.set_result([])
 
     async def _run_until_given_up(self) -> None:
@@ -285,7 +282,7 @@ class _Session:
         try:
             if self._gossip.status():
                 await wait_for_event(self._gossip.all_met, MEET_S_MAX)
-            self._database.held_back = clock_problem(self._gossip.clock_ahead_ms())
+            self._database.clock.note(self._gossip.clock_ahead_ms())
             tasks += [asyncio.ensure_future(self._repeat_steps()), asyncio.ensure_future(serve(self))]
             ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in ended:
@@ -335,7 +332,7 @@ class _Session:
     async def _work(self) -> None:
         """Applies all that waits, does the duties, and sends the peers what was published."""
         in_writer = partial(asyncio.get_running_loop().run_in_executor, self._writer)
-        self._database.held_back = clock_problem(self._gossip.clock_ahead_ms())
+        self._database.clock.note(self._gossip.clock_ahead_ms())
         while await in_writer(self._apply_some):
             self._gossip.applied()
         own_heads = await in_writer(self._do_duties)

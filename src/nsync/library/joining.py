@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Engine
 
+from nsync.clocks import wall_ms
 from nsync.core.charter import amendments, documents, requests, splits
 from nsync.core.charter.charter import Charter, Instance, author_id, organisation_of
 from nsync.core.charter.documents import Document
@@ -29,6 +30,8 @@ from nsync.instance.dialogue import Dialogue
 from nsync.net import EgressProxy
 from nsync.signing import SigningKey, verify
 from nsync.store import documents as stored
+from nsync.store import restating
+from nsync.store.restating import WayBack
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.transport.http import tls
@@ -141,13 +144,26 @@ def list_new_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
     `newest_key` after the COMMIT. Raises ConfigError."""
     if any(branch.applied < branch.last for key in me.keys for branch in tx.branches.of(key.author)):
         raise ConfigError("the key was not rotated, since not all that it has signed is applied here; try again later")
-    known = stored.known(tx.connection)
-    entry = amendments.instance_entry(known, me.name, me.organisation)
+    entry = amendments.instance_entry(stored.known(tx.connection), me.name, me.organisation)
     ends = applied_ends(tx.connection, tx.charter)
     amendments.close_keys(entry, {key.author: ends[key.author] for key in me.keys if key.ends is None})
+    tx.adopt(_with_new_key(tx, files, me, entry))
+
+
+def go_back(tx: Transaction, files: InstanceFiles, me: Instance, way: WayBack) -> None:
+    """Does the same from before a wrong stamp, and states the void changes again (R3.7)."""
+    list(restating.apply_own(tx, way))
+    entry = amendments.instance_entry(stored.known(tx.connection), me.name, me.organisation)
+    way.revoke_in(entry, me)
+    restating.restate(tx, way, _with_new_key(tx, files, me, entry), _fresh(files).make_key(), wall_ms())
+
+
+def _with_new_key(tx: Transaction, files: InstanceFiles, me: Instance, entry: dict[str, Any]) -> Charter:
+    """Adds a new key to the `entry` of `me`, and puts that manifest in effect."""
+    known = stored.known(tx.connection)
     entry["keys"].append(documents.key_entry(known.federation, me.name, _fresh(files).make_key()))
     _sign_and_store(tx, files, amendments.manifest_with(known, me.organisation, entry))
-    tx.adopt(stored.put_in_effect(tx.connection, me.organisation))
+    return stored.put_in_effect(tx.connection, me.organisation)
 
 
 def newest_key(charter: Charter, files: InstanceFiles) -> SigningKey:

@@ -31,7 +31,7 @@ NAMES_MAX = 3
 NOT_ALL_COMPLETE, CATCHING_UP = "not all complete", "catching up"
 
 _SAID_OF_PEERS = ("peer-silent", "peer-fails")
-_HIDES_DATA = ("unknown-schema", "refused-log", "damaged-segment", "parked")
+_HIDES_DATA = ("unknown-schema", "refused-log", "stamp-ahead", "damaged-segment", "parked")
 """Lists the problems with which a public dataset may be missing here."""
 _UNSEEN = ("not-captured", "clock", "closed-key")
 """Lists the problems with which a change here does not lead to a new comparison."""

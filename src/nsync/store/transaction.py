@@ -32,7 +32,7 @@ from nsync.core.log.segment import (
     split_into_changesets,
 )
 from nsync.core.namespace.ops import encode_revoke
-from nsync.crdt.clock import Stamp, next_stamp
+from nsync.crdt.clock import AHEAD_MS_MAX, Stamp, next_stamp
 from nsync.errors import RejectedSegment
 from nsync.failpoints import failpoint
 from nsync.store import feed, schema
@@ -42,6 +42,8 @@ from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs import damage, read
 from nsync.store.logs.append import SegmentWriter, decode_batch
 from nsync.store.logs.branches import Branches, BranchRow
+from nsync.store.logs.deps import ChangesetEnd, dependable, note_early
+from nsync.store.logs.stamps import signing_ms
 from nsync.store.logs.waiting import StoredChangeset, WaitingChangesets, has_seen
 from nsync.store.records import index as record_index
 from nsync.store.update.charter_change import adopt
@@ -172,6 +174,9 @@ class Transaction:
                 self._waiting.refuse(changeset.branch, str(error))
                 continue
             self.applying = author
+            if changeset.stamp.ms > now_ms + AHEAD_MS_MAX:
+                for branch in {branch for branch, _ in changeset.segments}:
+                    note_early(self.connection, branch)
             return self._apply(changeset, deps)
         return None
 
@@ -304,14 +309,25 @@ class Transaction:
         assert me is not None, "whoever signs is an instance of the charter"
         if (first := next(rest, None)) is not None:
             for part in split_into_changesets(chain([first], rest, requested_closes(self.catalogue, me))):
-                yield self._publish(part, author, sign, now_ms, catalogue)
+                heads = [LogPosition(id, branch.applied) for id, branch in self.heads().items()]
+                yield self.publish_seeing(heads, part, author, sign, now_ms, catalogue)
 
-    def _publish(self, ops: Iterable[bytes], author: AuthorId, sign: Sign, now_ms: int, catalogue: bool) -> Applied:
-        """Signs `ops` as a changeset that has seen everything applied here. Stores and applies it
-        the same way as a changeset of others.
+    def publish_seeing(
+        self,
+        past: Iterable[LogPosition],
+        ops: Iterable[bytes],
+        author: AuthorId,
+        sign: Sign,
+        now_ms: int,
+        catalogue: bool = True,
+    ) -> Applied:
+        """Signs `ops` as a changeset that has seen the applied positions in `past`. Stores and
+        applies it the same way as a changeset of others. Every signer gets its stamp here (R3.7).
 
         It continues what this database signed last, even if the same log has other branches (R4.5).
         """
+        now_ms = signing_ms(self.connection, now_ms)
+        seen = dependable(self.connection, self.branches, past, now_ms)
         own_branch = self.branches.own_branch(author)
         tip, end = EMPTY, None
         if own_branch is not None:
@@ -323,8 +339,8 @@ class Transaction:
             federation=self.charter.federation,
             author=author,
             tip=tip,
-            stamp=self._choose_stamp(author, tip, now_ms),
-            deps=self._choose_deps(end),
+            stamp=self._choose_stamp(author, tip, seen, now_ms),
+            deps=self._choose_deps(end, seen),
             sign=sign,
         )
         segment_writer = SegmentWriter(self.connection, self.branches)
@@ -337,11 +353,11 @@ class Transaction:
         (mine,) = (changeset for changeset in self._waiting.complete() if changeset.branch.id == branch)
         return self._apply(mine, self._waiting.check(mine), catalogue)
 
-    def _choose_stamp(self, author: bytes, tip: Tip, now_ms: int) -> Stamp:
-        """Returns a stamp that is greater than all applied ones, and that `author` has not used at
+    def _choose_stamp(self, author: bytes, tip: Tip, seen: Sequence[ChangesetEnd], now_ms: int) -> Stamp:
+        """Returns a stamp that is greater than all in `seen`, and that `author` has not used at
         this position of its log, as far as is known here. Otherwise a restored database could sign
         again exactly the segment that it had signed before."""
-        stamp = next_stamp(now_ms, [tip.stamp, *(branch.applied_stamp for branch in self.branches.by_id.values())])
+        stamp = next_stamp(now_ms, [tip.stamp, *(end.stamp for end in seen)])
         taken = set()
         if further := [branch.id for branch in self.branches.of(author) if branch.last > tip.seq]:
             at = select(_OP.stamp_ms, _OP.stamp_logical).where(_OP.branch.in_(further), _OP.seq == tip.seq + 1)
@@ -350,24 +366,17 @@ class Transaction:
             stamp = next_stamp(0, [stamp])
         return stamp
 
-    def _choose_deps(self, end: Optional[LogPosition]) -> list[Dep]:
-        """Returns the maximal heads that the log up to `end` had not seen (R4.1). If a header
-        cannot hold all of them, the next segment names the rest."""
+    def _choose_deps(self, end: Optional[LogPosition], seen: Sequence[ChangesetEnd]) -> list[Dep]:
+        """Returns the maximal ones of `seen` that the log up to `end` had not seen (R4.1). If a
+        header cannot hold all of them, the next segment names the rest."""
         before = self.branches.closure([end] if end is not None else [])
-        fresh = {
-            id: head
-            for id, branch in self.heads().items()
-            if (head := branch.head) and not has_seen(before, LogPosition(id, branch.applied))
-        }
+        fresh = [head for head in seen if not has_seen(before, head.position)]
         # A head need not be named if another one has seen it.
-        pasts = {id: self.branches.closure([LogPosition(id, head.seq)]) for id, head in fresh.items()}
+        pasts = {head: self.branches.closure([head.position]) for head in fresh}
         covered = {
-            id
-            for id, head in fresh.items()
-            for other, past in pasts.items()
-            if other != id and past.get(id, 0) >= head.seq
+            head for head in fresh for other, past in pasts.items() if other != head and has_seen(past, head.position)
         }
-        return sorted(head for id, head in fresh.items() if id not in covered)[:DEPS_MAX]
+        return sorted(head.dep for head in fresh if head not in covered)[:DEPS_MAX]
 
 
 def _span(changeset: StoredChangeset) -> tuple[int, int]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from sqlalchemy import Connection, delete, insert, select
+from sqlalchemy import Connection, delete, insert, select, update
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
@@ -47,6 +47,11 @@ def since_ms(connection: Connection, did: Did) -> int:
 def add(connection: Connection, did: Did, now_ms: int) -> None:
     """Withdraws a DID that is not withdrawn yet."""
     connection.execute(insert(schema.withdrawn).values(scope=did.scope, name=did.name, since_ms=now_ms))
+
+
+def date_back(connection: Connection, now_ms: int) -> None:
+    """Gives the present time to the entries that a wrong clock has dated later."""
+    connection.execute(update(schema.withdrawn).where(_ROW.since_ms > now_ms).values(since_ms=now_ms))
 
 
 def remove(connection: Connection, did: Did) -> bool:

@@ -22,7 +22,7 @@ from tests.support.fixed_keys import CHARTER, KEYS, charter_document, known, man
 NEXT_KEY = SigningKey(b"\x77" * 32)
 
 
-def amended(*ends: Head, closes: bool = True) -> str:
+def amended(*ends: Head, closes: bool = True, number: int = 2) -> str:
     """Returns the documents of the tests with a second manifest of cms.
 
     This manifest adds NEXT_KEY. It also revokes the present key at `ends`, unless `closes` is
@@ -31,7 +31,7 @@ def amended(*ends: Head, closes: bool = True) -> str:
     federation = CHARTER.federation
     closed = {"ends": [[end.seq, end.hash.hex()] for end in ends]} if closes else {}
     used = [{**key_entry(federation, "cms", KEYS["cms"]), **closed}, key_entry(federation, "cms", NEXT_KEY)]
-    second = manifest(federation, "cms", 2, [{"name": "cms", "url": CHARTER.by_name("cms").url, "keys": used}])
+    second = manifest(federation, "cms", number, [{"name": "cms", "url": CHARTER.by_name("cms").url, "keys": used}])
     return known([second], KnownDocuments.read(charter_document(), verify)).text()
 
 

@@ -139,6 +139,11 @@ _ROWS = (
                 "nothing is published, as the clock here is wrong",
                 fix="nsync peer list",
                 advice="The clock is over 30 s ahead of the peers, so nothing is signed. Correct it."),
+    HealthCheck("stamp-ahead", QUICK, waiting.stamps_ahead,
+                "1 log waits for a time in the future", "{} logs wait for a time in the future",
+                fix="nsync peer list", doctor="logs",
+                advice="A change is stamped ahead of the clock here. Correct the clock that is wrong. If it was the"
+                       " signer's, that instance runs [`nsync key rotate`](members.md#a-wrong-clock)."),
     HealthCheck("closed-key", QUICK, federation.closed_key,
                 "nothing is published, as the key here is revoked",
                 fix="nsync key rotate", doctor="keys",

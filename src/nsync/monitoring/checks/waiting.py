@@ -1,5 +1,5 @@
-"""Checks what waits for an operator: what is parked, here or at a peer, and what stays here
-although it has left the shared namespace (R5.7, R5.8, R7.6)."""
+"""Checks what waits for an operator: a stamp that is far ahead, what is parked, here or at a peer,
+and what stays here although it has left the shared namespace (R3.7, R5.7, R5.8, R7.6)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,19 @@ from shlex import quote
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping.kept_copies import COUNT_MAX, KeptGroup
+from nsync.store.logs import stamps
+from nsync.store.logs.branches import Branches
 from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
+
+
+def stamps_ahead(subject: Subject) -> Iterator[Fault]:
+    """Finds the logs that wait for the time of a stamp."""
+    me, branches = subject.settings.me.name, Branches(subject.connection, subject.settings.charter)
+    for text, instance in stamps.problems(subject.connection, branches, me, subject.now_ms, "'nsync key rotate'"):
+        if instance == me:
+            yield Fault(text, "nsync key rotate")
+        else:
+            yield Fault(text, who=instance or "")
 
 
 def who_can_unpark(batch: str, code: ReasonCode, instance: str) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Generator, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Callable, Optional
 
@@ -18,6 +19,7 @@ from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged, ConfigError
 from nsync.instance import config, systemd
+from nsync.instance.clock_guard import clock_problem_here
 from nsync.instance.open import bridge_of
 from nsync.preservation.verify import local_copies, plan, progress, signed_results, suspects
 from nsync.preservation.verify.bad_copies import HELD, BadCopy
@@ -34,9 +36,7 @@ from nsync.preservation.verify.scan import Scan
 from nsync.preservation.verify.workers import BEAT_S, VerifyWorker
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import retried
-from nsync.transport.peer_state import clock_problem_from
 
 LISTED_MAX = 1000
 """Limits the bad replicas that a report names. It counts all."""
@@ -63,8 +63,9 @@ def verify(wanted: VerifyRequest, watcher: VerifyWatcher) -> Generator[VerifyRep
     ConfigError. If the charter changes, the run goes on with the new one."""
     while True:
         try:
-            bridge = bridge_of(config.read())
-            yield from Verification(bridge, wanted, watcher, operator_access(bridge.me.url)).rounds()
+            bridge = bridge_of(settings := config.read())
+            access, clock_problem = operator_access(bridge.me.url), partial(clock_problem_here, bridge.engine, settings)
+            yield from Verification(bridge, wanted, watcher, access, clock_problem=clock_problem).rounds()
             return
         except CharterChanged:
             wanted = wanted._replace(restart=False)
@@ -110,7 +111,9 @@ class Verification:
         watcher: VerifyWatcher,
         access: Optional[StorageAccess] = None,
         now_ms: Callable[[], int] = wall_ms,
+        clock_problem: Optional[Callable[[], Optional[str]]] = None,
     ) -> None:
+        self._clock_problem = clock_problem
         self._database, self._publisher = bridge.database, bridge.publisher
         self._wanted, self._watcher, self._access, self._now_ms = wanted, watcher, access, now_ms
         self._began_ms = self._ticked_ms = self._started_ms = now_ms()
@@ -361,7 +364,8 @@ class Verification:
         with self._database.quick_read() as tx:
             if not progress.changed(tx.connection, None, 1):
                 return
-            self._publisher.held_back = clock_problem_from(peer_table.load(tx.connection), self._now_ms())
+        if self._clock_problem is not None:  # a run can take weeks
+            self._publisher.held_back = self._clock_problem()
         after = None
         try:
             while (after := self._sign_some(after, only_done)) is not None:

@@ -21,6 +21,7 @@ from nsync.preservation.verify.progress import Verified
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.tables.rows import Rows
+from nsync.store.logs.stamps import database_ms
 
 AGAIN_MS = 30 * 86_400_000
 """After how long an unchanged result is signed again. The logs never shrink."""
@@ -85,9 +86,12 @@ def ops(tx: RucioTransaction, rows: Sequence[Verified]) -> list[bytes]:
         reported[did, rse_id] = max(report.checked_ms, reported.get((did, rse_id), 0))
     hidden = not_public.among(tx, {verified.did for verified in rows})
     statements: list[Statement] = []
+    now_ms = database_ms(tx.connection)
     for verified in rows:
         rse = facts.get(verified.rse_id)
         result = None if rse is None or verified.did in hidden else _result(tx, verified)
+        if result is not None and now_ms is not None:  # as for stamps, the earlier clock counts (R3.7)
+            result = result._replace(checked_ms=min(result.checked_ms, now_ms))
         signed_as = None if rse is None or result is None else rse.rse
         if verified.signed_as not in (None, signed_as):
             statements.append(Retract(checks.result_key(Rse(tx.me.name, str(verified.signed_as)), verified.did)))
@@ -139,4 +143,4 @@ def _is_news(result: SignedCheck, before: Optional[SignedCheck], reported_ms: Op
     if before is None or checks.result_in(checks.result_value(result._replace(checked_ms=before.checked_ms))) != before:
         return True
     answers = reported_ms is not None and before.checked_ms <= reported_ms < result.checked_ms
-    return answers or result.checked_ms - before.checked_ms >= AGAIN_MS
+    return answers or abs(result.checked_ms - before.checked_ms) >= AGAIN_MS  # a wrong clock may have dated it

@@ -25,6 +25,7 @@ from nsync.rucio_bridge.tables.lookup import names_of
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import children_by_parent, reached_from
+from nsync.store.logs.stamps import signing_ms
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retry_conflicts
@@ -64,7 +65,7 @@ def withdraw(
         if not withdrawn.among(tx.connection, [did]):
             if not was_shared:
                 raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
-            withdrawn.add(tx.connection, did, now_ms)
+            withdrawn.add(tx.connection, did, signing_ms(tx.connection, now_ms))  # it is compared with stamps
         if _is_inherited(tx, did):
             _hide_inherited(tx, did)
         _capture(tx, did)

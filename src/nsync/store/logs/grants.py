@@ -80,6 +80,12 @@ def newest(connection: Connection) -> dict[int, tuple[int, bytes]]:
     return {branch: (seq, segment) for branch, seq, segment in sorted(map(tuple, direct.tuples(connection, _NEWEST)))}
 
 
+def seqs_in(connection: Connection, branch: int, first: int, last: int) -> Sequence[int]:
+    """Returns the numbers of the grants in an applied part of a branch, valid or not."""
+    query = select(_GRANT.seq).where(_GRANT.branch == branch, _GRANT.seq.between(first, last))
+    return connection.execute(query).scalars().all()
+
+
 def of(connection: Connection, organisation: str, version: GrantsVersion) -> HomeGrants:
     """Returns the grants of `organisation`. Reads them only if they had another version before."""
     last_read = _LAST_READ.setdefault(connection.engine, {})

@@ -47,6 +47,11 @@ class StoredChangeset(NamedTuple):
     """Each header with the branch on which it is stored. What was signed before a fork is on the
     parent branch."""
 
+    @property
+    def stamp(self) -> Stamp:
+        """Returns the stamp of its last segment."""
+        return self.segments[-1][1].stamp
+
 
 class WaitingChangesets:
     """Reads the next changeset of each branch within one transaction."""
@@ -68,9 +73,7 @@ class WaitingChangesets:
                     if commits:
                         found.append(StoredChangeset(branch, segments))
                         break
-        return sorted(
-            found, key=lambda changeset: (changeset.segments[-1][1].stamp, changeset.branch.author, changeset.branch.id)
-        )
+        return sorted(found, key=lambda changeset: (changeset.stamp, changeset.branch.author, changeset.branch.id))
 
     def _waiting_before(self, branch: BranchRow) -> Optional[list[tuple[BranchRow, Header]]]:
         """Returns the segments that `branch` continues and that are not applied yet: the beginning
@@ -115,13 +118,18 @@ class WaitingChangesets:
 
     def waits_for(self, changeset: StoredChangeset, now_ms: int) -> Optional[str]:
         """Returns what a complete changeset waits for; None if it can be applied."""
-        ahead_ms = changeset.segments[-1][1].stamp.ms - now_ms
-        if ahead_ms > AHEAD_MS_MAX:
+        ahead_ms = changeset.stamp.ms - now_ms
+        # A void changeset has no effect, and must not stay a backlog.
+        if ahead_ms > AHEAD_MS_MAX and not self._is_void(changeset):
             return f"is stamped {ahead_ms} ms ahead of the clock here, and is applied once time has caught up"
         for dep in (dep for _, header in changeset.segments for dep in header.deps):
             if self._find(dep) is None:
                 return f"waits for {self.branches.charter.name_of(dep.author)} {dep.seq}, which is not applied here yet"
         return None
+
+    def _is_void(self, changeset: StoredChangeset) -> bool:
+        branch, header = changeset.segments[0]
+        return not self.branches.counts(LogPosition(branch.id, header.first))
 
     def check(self, changeset: StoredChangeset) -> list[list[LogPosition]]:
         """Returns the positions that each segment names as its deps. All of them are applied.

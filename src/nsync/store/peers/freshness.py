@@ -10,6 +10,8 @@ from typing import Optional
 from sqlalchemy import Connection, exists, select
 
 from nsync.core.charter.charter import Charter, Instance
+from nsync.core.log.branches import LogPosition
+from nsync.crdt.clock import AHEAD_MS_MAX
 from nsync.store import schema
 from nsync.store.logs.branches import Branches
 from nsync.store.peers import peer_table
@@ -27,7 +29,11 @@ def silent(connection: Connection, branches: Branches, limit_ms: int) -> set[str
     times = select(_PEER.name, _PEER.written_ms, _PEER.contact_ms, _PEER.heads_ms, _PEER.since_ms)
     for peer in connection.execute(times.where(_PEER.since_ms.is_not(None))):
         if (instance := branches.charter.by_name(peer.name)) is not None:
-            signed_ms = [branch.applied_stamp_ms for branch in branches.all_of(instance)]
+            signed_ms = [
+                branch.applied_stamp_ms
+                for branch in branches.all_of(instance)
+                if branches.counts(LogPosition(branch.id, branch.applied))  # a void stamp may be far ahead
+            ]
             heard_ms = max(filter(None, [peer.contact_ms, peer.heads_ms, *signed_ms]), default=peer.since_ms)
             if peer.written_ms - heard_ms > limit_ms:
                 found.add(peer.name)
@@ -40,7 +46,8 @@ def ages_s(connection: Connection, charter: Charter, me: Instance, now_ms: int) 
     until_ms: dict[str, int] = {}
     for row in connection.execute(select(_BRANCH.author, _BRANCH.applied, _BRANCH.applied_stamp_ms)):
         applied[row.author] = max(applied.get(row.author, 0), row.applied)
-        if (instance := charter.by_author(row.author)) is not None:
+        is_ahead = (row.applied_stamp_ms or 0) > now_ms + AHEAD_MS_MAX
+        if (instance := charter.by_author(row.author)) is not None and not is_ahead:
             until_ms[instance.name] = max(until_ms.get(instance.name, 0), row.applied_stamp_ms or 0)
     for peer in peer_table.load(connection):
         known = charter.by_name(peer.name)

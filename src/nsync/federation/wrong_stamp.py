@@ -1,0 +1,75 @@
+"""Revokes the key of an instance from before a stamp that is far ahead, and states the void changes
+again with a new key (R3.7).
+
+One transaction lets the manifest take effect and signs them. So the node never sees the revocation
+alone, by which it would take these changes out of the Rucio here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Optional
+
+from nsync.clocks import wall_ms
+from nsync.core.charter.documents import Document
+from nsync.errors import ConfigError
+from nsync.federation import stored
+from nsync.instance.config import Settings
+from nsync.instance.dialogue import Dialogue
+from nsync.rucio_bridge import stale
+from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.signing import SigningKey
+from nsync.store import documents, restating
+from nsync.store.logs import stamps
+from nsync.store.restating import WayBack
+from nsync.store.sql.transactions import reading, retry_conflicts
+from nsync.store.transaction import Transaction
+
+
+def find(settings: Settings, stolen: bool, dialogue: Dialogue) -> Optional[WayBack]:
+    """Returns the way back, and tells the operator of it; None if no own stamp is ahead."""
+    charter = stored.known(get_engine()).charter()  # the node may be behind
+    me = charter.by_name(settings.me.name) or settings.me
+    with reading(get_engine()) as connection:
+        tx = Transaction(connection, charter)
+        if (way := restating.plan(tx, me, wall_ms(), signed_here=stolen)) is None:
+            return None
+        all_ahead = stamps.ahead_of(tx.branches, stamps.latest_ms(connection, wall_ms()))
+        applied = (one for one in all_ahead if one.position.seq <= tx.branches.by_id[one.position.branch].applied)
+        others = sorted({ahead.instance for ahead in applied} - {me.name})
+    dialogue.note(f"{way.first}. The key is revoked from there on, and a new one states these changes again")
+    if others:
+        dialogue.warn(
+            f"a wrong stamp of {' and '.join(others)} is applied here, and the new key would inherit it. Let them run"
+            " this command first, or repeat it after them"
+        )
+    return way
+
+
+def go_back(
+    bridge: Bridge, way: WayBack, signed: Sequence[Document], key: SigningKey, now_ms: int, is_new: bool = False
+) -> int:
+    """Lets the `signed` manifest take effect, and signs the void changesets with `key`. Returns
+    their number. Raises ConfigError, and then has changed nothing. `is_new` is that of `Bridge`."""
+    writer = RowWriter(is_new)
+    if bridge.publisher.held_back is not None:
+        raise ConfigError(f"the key was not rotated: {bridge.publisher.held_back}")
+    bridge.adopt(stored.known(bridge.engine).text(), now_ms)  # so that only the manifest is new
+
+    def restate(tx: RucioTransaction) -> int:
+        bridge.database.require_known(tx, "the key was not rotated")
+        for applied in restating.apply_own(tx, way):
+            writer.write(tx, tx.name_of(applied), now_ms)
+        _, refused = documents.learn(tx.connection, signed)
+        if refused:
+            raise ConfigError("; ".join(refused))
+        charter = documents.put_in_effect(tx.connection, bridge.me.organisation)
+        count = restating.restate(tx, way, charter, key, now_ms)
+        writer.write(tx, f"charter version {charter.version}", now_ms)
+        stale.mark_not_complete(tx)
+        return count
+
+    return retry_conflicts(lambda: bridge.publisher.merge(restate, now_ms, []))
