@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.preservation.histories import EACH_ACT, FIRST_STEPS, History, choose
+from tests.support.preservation.histories import EACH_ACT, FIRST_STEPS, History, choose, name_of
 from tests.support.preservation.world import World, three_instances
 from tests.support.testbeds import rucio
 
@@ -39,7 +39,7 @@ def test_no_count_is_too_high_and_no_last_copy_goes_with_all_features_together(e
         history = History(world, 9)
         done = history.play([*EACH_ACT, end])
         print(*history.steps, sep="\n")
-    assert set(done) == {*EACH_ACT, end}
+    assert set(done) == {*map(name_of, EACH_ACT), end}
 
 
 @pytest.mark.long

@@ -11,6 +11,10 @@ files on the disks.
 | | `nsync copies` at every instance equals a count over the disks. |
 
 A seed gives the same choices, but the daemons have their own pace. So a failure prints the steps.
+
+To add a step, write a method of `History`, or in another module a function that takes the history.
+It returns what it did, or "" if it could do nothing. Then list it in `CHOICES` and `EACH_ACT`: a
+method by its name, and a function as it is.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import NamedTuple, Optional
+from typing import NamedTuple, Optional, Union
 
 from nsync.testbed import federation
 from nsync.testbed.layout import RucioInstance
@@ -33,6 +37,12 @@ FILES_MAX = 3
 """Keeps datasets so small that two losses often meet the same file."""
 
 _CHARTER = "SELECT value FROM nsync_kept WHERE name = 'charter hashes'"
+
+Step = Union[str, Callable[["History"], str]]
+
+
+def name_of(step: Step) -> str:
+    return step if isinstance(step, str) else step.__name__
 
 
 class Copy(NamedTuple):
@@ -439,20 +449,21 @@ class History:
         self.is_checked = True
         return f"{len(self.safe)} right copies"
 
-    def play(self, steps: Sequence[str]) -> Counter[str]:
-        """Does the steps, which are named as the methods. Returns how often each did something."""
+    def play(self, steps: Sequence[Step]) -> Counter[str]:
+        """Does the steps. Returns how often each did something."""
         done = Counter[str]()
         for step in steps:
+            name = name_of(step)
             try:
-                did = getattr(self, step)()
+                did = getattr(self, step)() if isinstance(step, str) else step(self)
                 self.check_nothing_is_lost()
             except AssertionError as error:
-                raise AssertionError("\n".join([*self.steps, f"{step} FAILS: {error}"])) from error
+                raise AssertionError("\n".join([*self.steps, f"{name} FAILS: {error}"])) from error
             except TimedOut as error:
-                raise TimedOut("\n".join([*self.steps, f"{step} HANGS: {error}"])) from error
+                raise TimedOut("\n".join([*self.steps, f"{name} HANGS: {error}"])) from error
             if did:
-                self.steps.append(f"{step} {did}")
-                done[step] += 1
+                self.steps.append(f"{name} {did}")
+                done[name] += 1
         return done
 
 
@@ -475,6 +486,6 @@ EACH_ACT = (
 """A history with each feature once. `leave` or `inherit` can end it."""
 
 
-def choose(seed: int, count: int) -> list[str]:
+def choose(seed: int, count: int) -> list[Step]:
     """Returns the steps of a history with `count` random choices."""
     return [*FIRST_STEPS, *(step for steps in random.Random(seed).choices(CHOICES, k=count) for step in steps), "check"]
