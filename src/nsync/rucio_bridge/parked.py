@@ -84,6 +84,11 @@ def waits_for(fact: Fact, which: str) -> Reason:
     return Reason(ReasonCode.WAITS, f"waits for {fact}, which {which}")
 
 
+def withdrawal_in(reason: Reason) -> str:
+    """Returns who has withdrawn a kept fact and why, as its reason ends; empty if nobody has."""
+    return reason.text.partition("; ")[2] if reason.code is ReasonCode.WITHDRAWN else ""
+
+
 class ParkedFact(NamedTuple):
     """Holds a parked fact and its reason, which says what resolves it."""
 
@@ -259,10 +264,15 @@ def newest_cause(connection: Connection, instance: Optional[str] = None) -> Opti
     return None if row is None else _parked_fact(row)
 
 
-def first_kept(connection: Connection, most: int) -> list[str]:
-    """Returns the reasons of the first facts that left the namespace and stay in this Rucio."""
-    query = select(_PARKED.reason).where(_IS_KEPT).order_by(_PARKED.key).limit(most)
-    return list(connection.execute(query).scalars())
+def kept_batches(connection: Connection) -> list[tuple[Batch, Reason, int]]:
+    """Sums up the facts that left the namespace and stay in this Rucio, by batch and code: the
+    first of their reasons, and their number."""
+    group = (_PARKED.batch, _PARKED.code)
+    query = select(*group, func.min(_PARKED.reason), func.count()).where(_IS_KEPT).group_by(*group).order_by(*group)
+    return [
+        (Batch.stored(batch, BatchKind.KEPT), Reason(ReasonCode(code), reason), facts)
+        for batch, code, reason, facts in connection.execute(query)
+    ]
 
 
 def by_reason(session: Session, causes: bool) -> Iterator[ParkedFact]:

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
-from sqlalchemy import Connection, Row, case, func, select, text
+from sqlalchemy import ColumnElement, Connection, Row, case, false, func, or_, select, text
 
+from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.due import COMPARISONS
@@ -36,11 +37,15 @@ CAUSES = (WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, NO_JSON, DIF
 )
 """Why a collection can be incomplete. Of several causes, the first one is named."""
 
+WITHOUT_BYTES = (LOST, UNREADABLE)
+"""The causes that are about the bytes of files. All members usually find them at the same time."""
+
 DUE, UNSTATED = "due", "unstated"
 """Why it is not compared: something has changed since, or its home has not stated what it
 holds."""
 
 _ROW = schema.comparison.c
+_IS_FAULTY = (_ROW.due == 0) & _ROW.cause.in_([cause for cause in CAUSES if cause != HIDDEN])
 _ADD = BoundQuery(
     ("scope", "name", "state", "cause", "said", "fix", "files bigint"),
     lambda sql: (
@@ -112,11 +117,22 @@ def last_causes(connection: Connection, dids: Collection[Did]) -> dict[Did, str]
     return {Did(row.scope, row.name): row.cause for row in _rows(connection, dids)}
 
 
-def incomplete(connection: Connection, most: int) -> list[tuple[Did, Verdict]]:
+def incomplete(connection: Connection, most: int, *where: ColumnElement[bool]) -> list[tuple[Did, Verdict]]:
     """Returns the first collections that are incomplete, not only because something is hidden."""
-    causes = [cause for cause in CAUSES if cause != HIDDEN]
-    query = select(schema.comparison).where(_ROW.due == 0, _ROW.cause.in_(causes)).order_by(_ROW.scope, _ROW.name)
+    query = select(schema.comparison).where(_IS_FAULTY, *where).order_by(_ROW.scope, _ROW.name)
     return [(Did(row.scope, row.name), _verdict(row)) for row in connection.execute(query.limit(most))]
+
+
+def count_incomplete(connection: Connection, *where: ColumnElement[bool]) -> int:
+    """Counts such collections."""
+    return connection.execute(select(func.count()).where(_IS_FAULTY, *where)).scalar_one()
+
+
+def is_beyond_repair(charter: Charter) -> ColumnElement[bool]:
+    """Returns the condition for the collections that lack bytes, and whose home has left."""
+    prefixes = (prefix for home in charter.organisations if home.has_left for prefix in home.scopes)
+    is_orphaned = or_(false(), *(func.substr(_ROW.scope, 1, len(prefix)) == prefix for prefix in prefixes))
+    return _ROW.cause.in_(WITHOUT_BYTES) & is_orphaned
 
 
 def short_records(connection: Connection) -> dict[Did, str]:

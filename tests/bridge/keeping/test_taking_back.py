@@ -163,7 +163,7 @@ def test_another_member_keeps_its_attachment_and_its_copy_and_is_told(published)
     assert F1 not in cms.catalogue() and atlas.children("cms", "mine") == set()
     assert deleted(cms) == set() and set(kept(cms)) == {str(F0), str(F1)} and cms.children("cms", "mine") == {"d.f1"}
     said = found(cms, published)
-    assert "left the shared namespace and stays here" in said["kept-row"] and "withdrawn-copy" in said
+    assert "withdrawn-copy" in said and "kept-row" not in said
     for file in (F0, F1):
         withdraw(atlas, file, undo=True)
     assert causes(published, Did("cms", "mine")) == causes(published, D) == ["", ""]

@@ -164,7 +164,9 @@ def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_it
     settle(sites)
     assert "--allow-corrections" in imported(atlas, second, "--allow-removals", code=4)
     assert "old size or checksum in atlas.open:record-51" in imported(atlas, second, "--allow-corrections")
+    assert atlas.query("SELECT name FROM nsync_withdrawn") == []
     assert "1 changed, 1 unchanged" in imported(atlas, [second, {**second, "recid": "51"}], "--allow-corrections")
+    assert atlas.query("SELECT name FROM nsync_withdrawn") == [("eos--open--fix--a.txt",)]
     assert causes(sites, did) == ["", ""] and replicas(cms, did) == [(7, "0000000b", address)]
     assert {name for name in cms.names("atlas.open") if "fix" in name} == {"7-0000000b.eos--open--fix--a.txt"}
     assert "1 unchanged" in imported(atlas, second)

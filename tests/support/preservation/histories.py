@@ -37,6 +37,7 @@ FILES_MAX = 3
 """Keeps datasets so small that two losses often meet the same file."""
 
 _CHARTER = "SELECT value FROM nsync_kept WHERE name = 'charter hashes'"
+_IS_WITHDRAWN = "SELECT 1 FROM nsync_parked WHERE scope = :scope AND name = :name AND code = 'withdrawn'"
 
 Step = Union[str, Callable[["History"], str]]
 
@@ -225,7 +226,8 @@ class History:
         return self.datasets[-1].did
 
     def correct(self) -> str:
-        """Replaces the bytes of an imported file at its address. Mirrors keep the old ones."""
+        """Replaces the bytes of an imported file at its address. Mirrors keep the old ones, and
+        learn that they are withdrawn."""
         if not (records := [data for data in self.public if data.imported]):
             return ""
         self.rest()
@@ -237,6 +239,8 @@ class History:
         self.rest()
         assert data.is_whole(data.home), "the old DID has taken the new bytes with it"
         assert {path: path.read_bytes() for path in old} == old
+        for copy in mirrored:
+            assert self.world.query(copy.at, _IS_WITHDRAWN, scope=data.scope, name=copy.file), f"{copy} is not told"
         return data.did
 
     def import_again(self) -> str:
@@ -266,6 +270,18 @@ class History:
     def obey(self) -> str:
         """Lets belle2 delete all that it mirrors, as a home may ask after a withdrawal."""
         return self._remove(sorted(self._mirrors_at([self.world.belle2])), "--last-copies")
+
+    def delete_withdrawn(self) -> str:
+        """Lets all holders delete the withdrawn data as `status` advises. Their mirrors stay, and
+        owe the copies again after an undo."""
+        self.world.start_all()
+        self.rest()
+        held = {copy for copy in self.safe if self.hidden.get(copy.data) == "withdrawn" and copy.at != copy.data.home}
+        for at, data in {(copy.at, copy.data) for copy in held}:
+            operate(at, "did", "release", "--last-copies", data.did)
+        self.safe -= held
+        self.world.wait(lambda: not any(copy.is_right for copy in held), lambda: held)
+        return ", ".join(sorted(map(repr, held)))
 
     def _mirrors_at(self, instances: Sequence[RucioInstance]) -> dict[str, Mirror]:
         return {name: mirror for name, mirror in self.mirrors.items() if mirror.at in instances}
@@ -474,12 +490,14 @@ CHOICES = (
     *[("storage",), ("revoke",), ("rest",)] * 2,
     *[("publish",), ("grow",), ("unmirror",), ("check", "unmirror")],
     *[("import_",), ("suspend",), ("withdraw",), ("withdraw", "obey"), ("bring_back", "count")],
+    *[("withdraw", "delete_withdrawn"), ("withdraw", "delete_withdrawn", "bring_back")],
     *[("back_up",), ("restore", "count"), ("silence",)],
     *[("import_", "correct"), ("correct",), ("import_again",), ("replace_root",)],
 )
 
 EACH_ACT = (
     *("publish", "import_", "mirror_everywhere", "correct", "back_up", "replace_root"),
+    *("withdraw", "delete_withdrawn", "bring_back", "check"),
     *("withdraw", "suspend", "import_again", "obey", "bring_back", "count", "restore", "count"),
     *("damage", "check", "silence"),
 )

@@ -65,13 +65,6 @@ def _identity(file: ImportedFile) -> Identity:
     return Identity(fields.FILE, file.bytes, adler32, md5)
 
 
-def records_with(session: Session, files: Collection[Did]) -> list[Did]:
-    """Returns the open data that hold any of these files."""
-    source = "contents c JOIN dids_opendata o ON o.scope = c.scope AND o.name = c.name"
-    rows = look_up(session, "c.scope, c.name", source, ("c.child_scope", "c.child_name"), list(map(names_of, files)))
-    return sorted({Did(external(scope), name) for scope, name in rows})
-
-
 def mirrors_of(tx: RucioTransaction, did: Did) -> list[str]:
     """Names the other instances with replicas of a dataset's files, and the local rules on it."""
     ranges = current_sums(tx).of({did: fields.DATASET}).get(did, ())

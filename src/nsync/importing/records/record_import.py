@@ -27,6 +27,7 @@ from nsync.importing.writer.refusals import RENAME
 from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
 from nsync.records.file_lists import has_indexes, is_expanded, shortfall
+from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store.sql.queries import chunks
@@ -283,9 +284,12 @@ class RecordImport:
             yield "--allow-corrections matches nothing: no shared file was replaced"
         if self._replaced and not options.dry_run:
             with self._database.quick_read() as tx:
-                others = list(map(str, earlier.records_with(tx.session, self._replaced)))
-            if others:
-                yield f"a corrected file still has its old size or checksum in {some_of(others)}; correct it there too"
+                holders = corrections.still_in_use(tx, self._replaced).values()
+            if others := sorted({str(did) for dids in holders for did in dids}):
+                yield (
+                    f"a corrected file still has its old size or checksum in {some_of(others)}; correct it there too."
+                    " Until then it is not withdrawn"
+                )
 
 
 def _needs_consent(read: _Input) -> bool:

@@ -21,6 +21,7 @@ from rucio.db.sqla.constants import AccountStatus
 from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
+from nsync.clocks import wall_ms
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
@@ -43,6 +44,7 @@ from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.importing.writer.rses import RseWriter
 from nsync.importing.writer.writing import ImportWriter
 from nsync.instance import config
+from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_held_back
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
@@ -231,8 +233,16 @@ class _Import:
         writer.close()
         hidden = (report for item, report in zip(items, reports) if _is_suspended(item))
         prune.suspend(writer, [report for report in hidden if report.is_refused])  # that must not wait
+        self._follow_corrections([item for item, report in zip(items, reports) if not report.is_refused])
         self._note_held_back(items, reports)
         return reports
+
+    def _follow_corrections(self, items: Sequence[ImportedDid]) -> None:
+        """Withdraws the files that others have replaced. A file that is only dropped never is."""
+        if corrected := [item for item in items if item.replaced]:
+            listed = {Did(file.scope, file.name): item.did for item in corrected for file in item.files}
+            corrections.undo(self._tx, listed)
+            corrections.withdraw(self._tx, {old: item.did for item in corrected for old in item.replaced}, wall_ms())
 
     def _note_held_back(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> None:
         """Notes the PUBLIC items that the node will not share because of `[nsync] publish_max`."""

@@ -9,21 +9,26 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 from shlex import quote
 
+from nsync.core.namespace.keys import Did
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_bridge.completeness import losses
 from nsync.store import comparisons, withheld
 from nsync.store.catalogue import rules_version
+from nsync.store.comparisons import WITHOUT_BYTES
 from nsync.wording import age
 
 
 def incomplete(subject: Subject) -> Iterator[Fault]:
-    """Finds the public collections that are incomplete in this Rucio."""
-    tally = subject.summary.tally
-    named = comparisons.incomplete(subject.connection, NAMED_MAX) if tally.faulty else []
+    """Finds the public collections that are incomplete in this Rucio. Those that nobody can
+    repair are left to the note `orphaned`."""
+    tally, is_open = subject.summary.tally, ~comparisons.is_beyond_repair(subject.settings.charter)
+    if not tally.faulty:
+        return
+    named = comparisons.incomplete(subject.connection, NAMED_MAX, is_open)
     for did, verdict in named:
         advice = _advice(subject, verdict)
         yield Fault(f"{did} ({verdict.cause}): {verdict.text}. To do: {advice}", f"nsync did status {quote(str(did))}")
-    if (more := tally.faulty - len(named)) > 0:
+    if (more := comparisons.count_incomplete(subject.connection, is_open) - len(named)) > 0:
         causes = ", ".join(f"{count} {cause}" for cause, count in tally.incomplete)
         yield Fault(f"{more} more are incomplete; in all: {causes}", things=more, is_rest=True)
 
@@ -44,15 +49,33 @@ def _advice(subject: Subject, verdict: comparisons.Verdict) -> str:
 
 
 def incomplete_at_peers(subject: Subject) -> Iterator[Fault]:
-    """Finds the peers that have all the logs, and report that data are incomplete there."""
+    """Finds the peers that have all the logs, and report that data are incomplete there. Lost
+    files are reported once, so those that are missing here too are left out."""
+    without_bytes = sum(count for cause, count in subject.summary.tally.incomplete if cause in WITHOUT_BYTES)
     for peer in subject.summary.peers if subject.summary.runs else ():
-        if peer.failing_s is None and peer.compared is not None and (count := peer.compared.incomplete):
-            named = ", ".join(f"{did} ({cause})" for did, cause in peer.compared.examples)
-            more = f", and {rest} more" if (rest := count - len(peer.compared.examples)) > 0 else ""
+        if peer.failing_s is not None or peer.compared is None:
+            continue
+        examples = peer.compared.examples
+        named = [f"{did} ({cause})" for did, cause in examples if not _is_known_loss(subject, did, cause)]
+        rest = peer.compared.incomplete - len(examples)
+        if named or rest > max(0, without_bytes - len(examples)):
+            listed = ", and ".join(filter(None, [", ".join(named), f"{rest} more" if rest > 0 else ""]))
             yield Fault(
-                f"{peer.name} reports these as incomplete there: {named}{more}. 'nsync status' there shows why",
+                f"{peer.name} reports these as incomplete there: {listed}. 'nsync status' there shows why",
                 who=peer.name,
             )
+
+
+def _is_known_loss(subject: Subject, name: str, cause: str) -> bool:
+    """Tells whether a collection lacks bytes at a peer, and here too or beyond repair."""
+    if cause not in WITHOUT_BYTES:
+        return False
+    scope, _, name = name.partition(":")
+    if (home := subject.settings.charter.home(scope)) is not None and home.has_left:
+        return True
+    return any(
+        cause in WITHOUT_BYTES for cause in comparisons.last_causes(subject.connection, [Did(scope, name)]).values()
+    )
 
 
 def erased(subject: Subject) -> Iterator[Fault]:

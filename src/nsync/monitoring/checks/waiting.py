@@ -3,13 +3,14 @@ although it has left the shared namespace (R5.7, R5.8, R7.6)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from shlex import quote
 
-from nsync.instance.checks import NAMED_MAX, Fault, Subject
+from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.keeping.kept_copies import COUNT_MAX, KeptGroup
-from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
+from nsync.rucio_bridge.keeping.kept_copies import COUNT_MAX, KeptGroup, changesets_of_files
+from nsync.rucio_bridge.parked import Batch
+from nsync.store.parked_codes import POLICIES, Reason, ReasonCode, code_from_peer
 
 
 def who_can_unpark(batch: str, code: ReasonCode, instance: str) -> tuple[str, ...]:
@@ -45,12 +46,24 @@ def parked_at_peers(subject: Subject) -> Iterator[Fault]:
 
 
 def kept_rows(subject: Subject) -> Iterator[Fault]:
-    """Finds the rows that stay because something here needs them."""
-    count = parked.count_kept(subject.connection) if subject.report.found.parked else 0
-    named = parked.first_kept(subject.connection, NAMED_MAX) if count else []
-    yield from map(Fault, named)
-    if (more := count - len(named)) > 0:
-        yield Fault(f"{more} more rows left the shared namespace but remain here", things=more, is_rest=True)
+    """Finds the rows that stay because something here needs them, with one line for each withdrawal
+    or other changeset. One that has a line about its kept files gets no second one."""
+    events: dict[str, list[tuple[Batch, Reason, int]]] = {}
+    for batch, reason, rows in parked.kept_batches(subject.connection) if subject.report.found.parked else ():
+        events.setdefault(parked.withdrawal_in(reason) or batch.changeset, []).append((batch, reason, rows))
+    with_files = set[str]()
+    if events and subject.has(Needs.KNOWN_RUCIO):
+        with_files = changesets_of_files(subject.connection)
+    lines = [
+        (min(reason.text for _, reason, _ in parts), sum(rows for _, _, rows in parts))
+        for parts in events.values()
+        if with_files.isdisjoint(batch.changeset for batch, _, _ in parts)
+    ]
+    for reason_text, rows in lines[:NAMED_MAX]:
+        more = f" ({rows} rows in all)" if rows > 1 else ""
+        yield Fault(reason_text + more, things=rows)
+    if rest := sum(rows for _, rows in lines[NAMED_MAX:]):
+        yield Fault(f"{rest} more rows left the shared namespace but remain here", things=rest, is_rest=True)
 
 
 def last_copies(subject: Subject) -> Iterator[Fault]:
@@ -60,39 +73,58 @@ def last_copies(subject: Subject) -> Iterator[Fault]:
         " perhaps on purpose ('nsync log' shows who and when): ask it. Then keep them under a rule of your own, or"
         " release them: 'nsync did release'"
     )
-    return _kept(subject, lambda group: group.last, advice)
+    return _kept(subject, lambda group: group.last, lambda _: advice)
 
 
 def kept_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files that other instances still offer."""
     advice = "Other instances offer replicas too; 'nsync did release' releases the copies here"
-    return _kept(subject, lambda group: 0 if group.last else group.files, advice)
+    return _kept(subject, lambda group: 0 if group.last else group.files, lambda _: advice)
 
 
 def withdrawn_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files that their home has withdrawn."""
-    advice = (
-        "The home has withdrawn these files on purpose; 'nsync did withdrawn' shows its reason. To delete them, run"
-        " 'nsync did release --last-copies {rule_did}'. If the rule is on the withdrawn DID, also end it:"
-        " 'rucio rule update {rule} --lifetime 1'"
-    )
+    with_others = {group.example.rule_did for group in subject.kept if not group.example.withdrawn}
+
+    def advice(groups: Sequence[KeptGroup]) -> str:
+        first, collection = groups[0], groups[0].example.rule_did
+        text = f"They are withdrawn on purpose: {first.withdrawal}. To delete them, run"
+        if collection in with_others:  # releasing the collection would also cost what the home has lost
+            return (
+                f"{text} 'nsync did release --last-copies {quote(first.example.did)}', and the same for each other one"
+            )
+        text += f" 'nsync did release --last-copies {quote(collection)}'"
+        for group in groups:
+            if group.is_whole_withdrawn and not group.is_of_mirror:
+                text += f", then 'rucio rule update {group.example.rule} --lifetime 1'"
+        return text
+
     return _kept(subject, lambda group: group.files, advice, withdrawn=True)
 
 
 def _kept(
-    subject: Subject, count_of: Callable[[KeptGroup], int], advice: str, withdrawn: bool = False
+    subject: Subject,
+    count_of: Callable[[KeptGroup], int],
+    advice: Callable[[Sequence[KeptGroup]], str],
+    withdrawn: bool = False,
 ) -> Iterator[Fault]:
-    groups = [group for group in subject.kept if count_of(group) and group.example.withdrawn == withdrawn]
-    for group in groups[:NAMED_MAX]:
-        file, count = group.example, count_of(group)
+    """Yields one line for each collection, however many rules it has."""
+    by_collection: dict[str, list[KeptGroup]] = {}
+    for group in sorted(subject.kept, key=count_of, reverse=True):
+        if count_of(group) and group.example.withdrawn == withdrawn:
+            by_collection.setdefault(group.example.rule_did, []).append(group)
+    lines = list(by_collection.values())
+    for groups in lines[:NAMED_MAX]:
+        file, count = groups[0].example, count_of(groups[0])
         at_least = "at least " if count == COUNT_MAX else ""
         others = f" and {at_least}{count - 1} more" if count > 1 else ""
+        rules = f" (one of {len(groups)} rules on {file.rule_did})" if len(groups) > 1 else ""
         yield Fault(
-            f"rule {file.rule} of {file.account} keeps {file.did}{others} at {', '.join(file.rses) or 'no RSE'}, which"
-            f" changeset {file.changeset} took out of {file.taken_from}."
-            f" {advice.format(rule=file.rule, rule_did=quote(file.rule_did))}",
+            f"rule {file.rule} of {file.account}{rules} keeps {file.did}{others} at {', '.join(file.rses) or 'no RSE'},"
+            f" which changeset {file.changeset} took out of {file.taken_from}. {advice(groups)}",
             f"nsync did kept {quote(file.rule_did)}",
             count,
         )
-    if rest := groups[NAMED_MAX:]:
-        yield Fault(f"{len(rest)} more rules keep such files", things=sum(map(count_of, rest)), is_rest=True)
+    if rest := lines[NAMED_MAX:]:
+        files = sum(count_of(groups[0]) for groups in rest)
+        yield Fault(f"rules on {len(rest)} more collections keep such files", things=files, is_rest=True)

@@ -8,7 +8,7 @@ The node has counted before. This check reads the results, and names the first f
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from shlex import quote
 
@@ -20,6 +20,7 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.reasons import CACHE, REASONS, SAME_ADDRESS
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge.storage import settings as storage_settings
+from nsync.store import comparisons
 from nsync.store.logs.branches import Branches
 from nsync.store.peers import freshness
 from nsync.store.peers.freshness import LEFT
@@ -42,9 +43,31 @@ def too_few(subject: Subject) -> Iterator[Fault]:
 
 
 def orphaned(subject: Subject) -> Iterator[Fault]:
-    """Finds the orphaned datasets without a second copy, if `copies_min` is not set."""
+    """Finds the orphaned data that have lost files, and the datasets without a second copy if
+    `copies_min` is not set."""
+    yield from _beyond_repair(subject)
     if not subject.settings.copies_min:
         yield from _too_few_orphaned(subject, ORPHAN_COPIES_MIN)
+
+
+def _beyond_repair(subject: Subject) -> Iterator[Fault]:
+    if subject.has_left or not subject.summary.tally.faulty:
+        return
+    is_lost = comparisons.is_beyond_repair(subject.settings.charter)
+    named = comparisons.incomplete(subject.connection, NAMED_MAX, is_lost)
+    for did, verdict in named:
+        yield Fault(
+            f"{did} ({verdict.cause}): {verdict.text}. To do: {verdict.fix}", f"nsync did status {quote(str(did))}"
+        )
+    if (more := comparisons.count_incomplete(subject.connection, is_lost) - len(named)) > 0:
+        yield Fault(f"{more} more lack files", "nsync did list --here incomplete", more, is_rest=True)
+
+
+def _without_lost(subject: Subject, datasets: Iterable[PublicDataset], causes: Collection[str]) -> list[PublicDataset]:
+    """Leaves out the datasets that nobody has whole, if a line about their loss says so already."""
+    datasets = list(datasets)
+    found = comparisons.last_causes(subject.connection, [dataset.did for dataset in datasets if not dataset.copies])
+    return [dataset for dataset in datasets if found.get(dataset.did) not in causes]
 
 
 def _too_few_orphaned(subject: Subject, wanted: int) -> Iterator[Fault]:
@@ -53,7 +76,7 @@ def _too_few_orphaned(subject: Subject, wanted: int) -> Iterator[Fault]:
     me = subject.settings.me.organisation
     for home, absence in _absent_homes(subject).items():
         rare = copies.each(subject.connection, home=home, holder=me, fewer_than=wanted, rare_first=True)
-        for dataset in islice(rare, NAMED_MAX):
+        for dataset in _without_lost(subject, islice(rare, NAMED_MAX), comparisons.WITHOUT_BYTES):
             did = quote(str(dataset.did))
             yield Fault(
                 f"{dataset.did} has {copies_of(dataset.copies)}{_where(dataset)}, and should have {wanted}; its home"
@@ -87,7 +110,7 @@ def _too_few_own(subject: Subject) -> Iterator[Fault]:
     settings = subject.settings
     if not (named := rarest(subject)):
         return
-    for dataset in named:
+    for dataset in _without_lost(subject, named, [comparisons.LOST]):
         text = f"{dataset.did} has {copies_of(dataset.copies)}{_where(dataset)}, and should have {settings.copies_min}"
         yield Fault(f"{text}. To do: {_advice(dataset, settings)}", f"nsync copies {quote(str(dataset.did))}")
     sums = copies.tally(subject.connection, settings.me.organisation).by_copies

@@ -89,16 +89,20 @@ def release_kept(
     outside: Optional[Outside] = None,
 ) -> Released:
     """Releases the kept copies of these files, or all that the rules on these collections keep.
-    Raises ConfigError, and then releases nothing."""
+    A mirror's rule ends if nothing remains of its dataset. Raises ConfigError, and then releases
+    nothing."""
     refusal = "nothing is released"
     guard = CopyGuard(database, dialogue, AllowedLoss(True, last_too), refusal, outside)
 
     @retried
     def release() -> int:
         with database.writing_known_rucio(refusal) as tx:
-            if guard.run.add_within(tx.connection, kept_copies.locks_of(tx.session, dids)) and not last_too:
+            locks = kept_copies.locks_of(tx.session, dids)
+            if guard.run.add_within(tx.connection, locks) and not last_too:
                 raise ConfigError(f"{refusal}: more files were taken out of the collection meanwhile; run this again")
-            return kept_copies.release(tx.session, dids)
+            files = kept_copies.release(tx.session, dids)
+            rules.end_emptied(tx, {choice.rule_id for choice in locks})
+            return files
 
     with database.reading() as tx:
         database.require_known(tx, refusal)

@@ -3,11 +3,13 @@
     chosen datasets ──plan──> WANTED ──add_rule──> RULED ──somebody deletes the rule──> DELETED
                          └──> LEFT_OUT, while the budget has no room
 
+A rule that ends while its dataset is not public is forgotten instead, and made again after an undo.
+
 A plan is read without a lock, and stored in one transaction. Then short transactions make the
 rules, each with the row that names it. So any process may go on where another one was killed.
 
-Each mirror has rules of its own, and only `nsync mirror remove` ends them. Nothing that another
-instance says does.
+Each mirror has rules of its own, and only `nsync mirror remove` and `nsync did release` end them.
+Nothing that another instance says does.
 
     manage.py       what `nsync mirror` does: list and add
     job.py          what the node does for data that come later

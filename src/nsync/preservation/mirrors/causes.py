@@ -6,14 +6,16 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Optional
 
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import LockState, ReplicaState, RequestState, RuleState
+from rucio.db.sqla.constants import DIDType, LockState, ReplicaState, RequestState, RuleState
 from sqlalchemy import Row, Table, select
 
 from nsync.preservation.mirrors import targets
 from nsync.preservation.mirrors.routes import TransferRoutes
 from nsync.preservation.mirrors.tables import LOCKS
 from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.storage import readable
 from nsync.rucio_bridge.tables.rows import REPLICAS, RSES
+from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
 WAIT_S = 60
 """How long work may wait for a daemon before its heartbeat is looked for."""
@@ -59,6 +61,15 @@ def cause(tx: RucioTransaction, rule: Row[Any], now: datetime) -> Optional[RuleC
     return found._replace(fix=f"{found.fix}; then 'rucio rule update {rule.id} --boost-rule' tries again")
 
 
+def waits_for_unreadable(tx: RucioTransaction, rule: Row[Any]) -> bool:
+    """Tells whether a rule waits for a file that no member offers, so that its collection is
+    incomplete too."""
+    lock = _lock(tx, rule, LockState.STUCK) or _lock(tx, rule, LockState.REPLICATING)
+    if lock is None or rule.did_type == DIDType.FILE:  # only collections are compared
+        return False
+    return readable.noted(tx.connection).keys().isdisjoint(rse.id for rse in _sources(tx, lock))
+
+
 def _of_stuck(tx: RucioTransaction, rule: Row[Any]) -> RuleCause:
     if (lock := _lock(tx, rule, LockState.STUCK)) is not None:
         return _no_way(tx, lock) or _failure(tx, rule, lock)
@@ -95,17 +106,21 @@ def _idle(tx: RucioTransaction, daemons: tuple[str, ...], since: datetime, now: 
     return RuleCause("no-daemon", f"no {' or '.join(daemons)} is running", f"start the daemon rucio-{daemons[0]}")
 
 
-def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
-    """Checks what the conveyor needs: a source, and a way from there."""
+def _sources(tx: RucioTransaction, lock: Row[Any]) -> list[LocalRse]:
     there = select(RSES.c.id).join(REPLICAS, REPLICAS.c.rse_id == RSES.c.id)
     there = there.where(REPLICAS.c.scope == lock.scope, REPLICAS.c.name == lock.name, RSES.c.id != lock.rse_id)
     there = there.where(REPLICAS.c.state == ReplicaState.AVAILABLE, RSES.c.availability_read, ~RSES.c.deleted)
     ids = tx.session.execute(there.order_by(RSES.c.rse)).scalars().all()
-    rses = tx.rows.rses([*ids, lock.rse_id])
-    target, sources = rses[lock.rse_id], [rses[rse_id] for rse_id in ids]
+    rses = tx.rows.rses(ids)
+    return [rses[rse_id] for rse_id in ids]
+
+
+def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
+    """Checks what the conveyor needs: a source, and a way from there."""
+    target, sources = tx.rows.rses([lock.rse_id])[lock.rse_id], _sources(tx, lock)
     if not sources:
         text = f"no RSE that is open for reading has {_file(lock)}"
-        return RuleCause("no-source", text, "ask its home to share an RSE that has the file")
+        return RuleCause("no-source", text, f"'nsync did status {_file(lock)}' says who can change that")
     problem = TransferRoutes(tx).problem(sources, target)
     return None if problem is None else RuleCause(problem.code, problem.text, problem.fix)
 

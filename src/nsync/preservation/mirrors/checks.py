@@ -33,4 +33,4 @@ def _faults(subject: Subject, is_note: bool) -> Iterator[Fault]:
 def _problems(subject: Subject) -> dict[str, list[MirrorProblem]]:
     tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, subject.settings.me)
     mirrors = tables.mirrors(subject.connection)
-    return {name: progress.problems(tx, mirror, utc_now()) for name, mirror in mirrors.items()}
+    return {name: progress.problems(tx, mirror, utc_now(), in_status=True) for name, mirror in mirrors.items()}

@@ -75,13 +75,15 @@ class MirrorReport(NamedTuple):
     mirror: Mirror
     amounts: MirrorAmounts
     problems: list[MirrorProblem]
+    given_up: int = 0
+    """How many datasets have a stuck rule and are not public any more. Nobody waits for them."""
 
     @property
     def state(self) -> str:
         """Returns "stuck", "copying" or "done"."""
         if not all(problem.is_note for problem in self.problems):
             return "stuck"
-        return "done" if self.amounts.copied.datasets == self.amounts.taken.datasets else "copying"
+        return "done" if self.amounts.copied.datasets + self.given_up == self.amounts.taken.datasets else "copying"
 
 
 def reports(host: MirrorHost, name: Optional[str] = None) -> list[MirrorReport]:
@@ -102,7 +104,7 @@ def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str, checks_
     if not node_runs(tx.connection):
         problems.append(NO_NODE)
     problems = [problem._replace(fix=worded(problem.fix)) for problem in problems]
-    return MirrorReport(mirror, progress.amounts(tx, mirror), problems)
+    return MirrorReport(mirror, progress.amounts(tx, mirror), problems, progress.given_up(tx, mirror))
 
 
 def mirror_named(connection: Connection, name: str) -> Mirror:

@@ -35,6 +35,7 @@ from nsync.preservation.mirrors.tables import (
     RULED,
     RULES,
     WANTED,
+    WAS_NOT_PUBLIC,
     Mirror,
     MirrorChoice,
     MirroredDataset,
@@ -160,7 +161,7 @@ def plan(tx: RucioTransaction, mirror: Mirror, anew: bool = False) -> MirrorPlan
         for dataset in _in_order(tx, mirror, candidates):
             row = before.get(dataset.did)
             # The files of a dataset that was left out are read again only if it may fit now.
-            if row is None or anew or is_freed or row.cost <= room or _has_changed(row, dataset):
+            if row is None or row.state == RULED or anew or is_freed or row.cost <= room or _has_changed(row, dataset):
                 row = _measured(tx, dataset.did, taken)
             if row.cost <= max(room, 0):
                 after[dataset.did] = row._replace(state=WANTED)
@@ -169,30 +170,48 @@ def plan(tx: RucioTransaction, mirror: Mirror, anew: bool = False) -> MirrorPlan
             else:
                 after[dataset.did] = row._replace(state=LEFT_OUT)
     if anew:
-        after = {did: row._replace(why="") for did, row in after.items()}
+        after = {did: row._replace(why="") if row.state == WANTED else row for did, row in after.items()}
     return MirrorPlan(mirror, before, after, left_behind)
 
 
 def _wanted_again(row: MirroredDataset) -> MirroredDataset:
-    return row._replace(state=WANTED, rule_id=None, is_made_locked=False) if row.state == RULED else row
+    return row._replace(state=WANTED, rule_id=None, is_made_locked=False, why="") if row.state == RULED else row
 
 
 def _followed(
     tx: RucioTransaction, mirror: Mirror, rows: _Datasets, public: dict[Did, PublicDataset]
 ) -> Iterator[MirroredDataset]:
-    """Yields the rows that stay, with what has become of their rules and sizes."""
+    """Yields the rows that stay, with what has become of their rules and sizes. A rule that has
+    ended while its dataset was not public leaves no row, so the mirror takes that anew."""
     counts = RULES.c.locks_ok_cnt + RULES.c.locks_replicating_cnt + RULES.c.locks_stuck_cnt
-    query = select(MIRRORED.rule_id, counts, RULES.c.state).join(RULES, RULES.c.id == MIRRORED.rule_id)
-    found = tx.connection.execute(query.where(MIRRORED.mirror == mirror.name))
-    locks = {rule: None if state == RuleState.INJECT else count for rule, count, state in found}
+    is_ending = RULES.c.expires_at.is_not(None) & RULES.c.child_rule_id.is_(None) & ~RULES.c.locked
+    query = select(MIRRORED.rule_id, counts, RULES.c.state, is_ending).join(RULES, RULES.c.id == MIRRORED.rule_id)
+    found = tx.connection.execute(query.where(MIRRORED.mirror == mirror.name)).all()
+    locks = {rule: None if state == RuleState.INJECT else count for rule, count, state, _ in found}
+    ending = {rule for rule, _, _, ends in found if ends}
+    unchosen = {did for did, row in rows.items() if row.state == RULED and did not in public}
+    not_public = unchosen - copies.of(tx.connection, unchosen).keys()
     for did, row in rows.items():
-        if row.state == RULED and row.rule_id in locks:
-            has_grown = did in public and public[did].bytes > row.bytes
-            yield _resized(tx, row) if has_grown or locks[row.rule_id] not in (None, row.files) else row
-        elif row.state in (RULED, DELETED):
-            yield row._replace(state=DELETED)
-        elif row.state == WANTED and did in public and not _has_changed(row, public[did]):
+        if row.state == RULED:
+            has_rule = row.rule_id in locks
+            if did in not_public:
+                if has_rule:
+                    yield _with_size(tx, row._replace(why=WAS_NOT_PUBLIC), None, locks[row.rule_id])
+            elif row.why == WAS_NOT_PUBLIC and did in public and (not has_rule or row.rule_id in ending):
+                continue  # it is planned like a new dataset
+            elif has_rule:
+                yield _with_size(tx, row._replace(why=""), public.get(did), locks[row.rule_id])
+            else:
+                yield row._replace(state=DELETED, why="")
+        elif row.state == DELETED or (row.state == WANTED and did in public and not _has_changed(row, public[did])):
             yield row
+
+
+def _with_size(
+    tx: RucioTransaction, row: MirroredDataset, now: Optional[PublicDataset], locks: Optional[int]
+) -> MirroredDataset:
+    has_grown = now is not None and now.bytes > row.bytes
+    return _resized(tx, row) if has_grown or locks not in (None, row.files) else row
 
 
 def _has_changed(row: MirroredDataset, now: PublicDataset) -> bool:

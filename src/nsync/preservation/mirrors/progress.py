@@ -28,6 +28,7 @@ from nsync.preservation.mirrors.tables import (
 )
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import replica_marks
+from nsync.rucio_bridge.tables.visibility import is_parked
 from nsync.store import comparisons, schema
 from nsync.wording import counted, size
 
@@ -102,13 +103,20 @@ def amounts(tx: RucioTransaction, mirror: Mirror) -> MirrorAmounts:
     return MirrorAmounts(_sum(tx, mirror, IS_TAKEN), copied, _sum(tx, mirror, MIRRORED.state == LEFT_OUT))
 
 
-def problems(tx: RucioTransaction, mirror: Mirror, now: datetime) -> list[MirrorProblem]:
-    """Returns what holds a mirror up, and what it does not copy. `now` is in UTC."""
+def problems(tx: RucioTransaction, mirror: Mirror, now: datetime, in_status: bool = False) -> list[MirrorProblem]:
+    """Returns what holds a mirror up, and what it does not copy. `now` is in UTC. `in_status`
+    leaves out the datasets that have their own line there: the unreadable and the kept ones."""
     if mirror.is_ending:
         return [MirrorProblem("ending", "its removal has not finished", f"run 'nsync mirror remove {mirror.name}'")]
+    held_up = _held_up(tx, mirror, now, in_status)
     if mirror.is_left_behind:
-        return [*_held_up(tx, mirror, now), _of_move(tx, mirror)]
-    return [*_held_up(tx, mirror, now), *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror)]
+        return [*held_up, _of_move(tx, mirror)]
+    return [*held_up, *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror, in_status)]
+
+
+def given_up(tx: RucioTransaction, mirror: Mirror) -> int:
+    """Counts the stuck rules of datasets that are not public, such as suspended lost ones."""
+    return int(tx.connection.execute(_with_rules(mirror, func.count()).where(_IS_STUCK, ~IS_PUBLIC)).scalar_one())
 
 
 def short_datasets(tx: RucioTransaction, rows: Iterable[MirroredDataset]) -> list[MirrorProblem]:
@@ -138,27 +146,31 @@ def unconfirmed(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
     return [MirrorProblem("unconfirmed", found, "'nsync verify' verifies and repairs them")] if count else []
 
 
-def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime) -> Iterator[MirrorProblem]:
+def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime, in_status: bool) -> Iterator[MirrorProblem]:
+    """Examines the rules of public datasets. The mirror owes no copy of the others."""
     names = (MIRRORED.scope + ":" + MIRRORED.name).label("dataset")
-    unfinished = _with_rules(mirror, RULES, names).where(~_IS_DONE).order_by(RULES.c.updated_at).limit(EXAMINED_MAX)
+    unfinished = _with_rules(mirror, RULES, names).where(~_IS_DONE, IS_PUBLIC)
+    unfinished = unfinished.order_by(RULES.c.updated_at).limit(EXAMINED_MAX)
     found: dict[str, list[tuple[str, RuleCause]]] = defaultdict(list)
     for kind in (_IS_STUCK, ~_IS_STUCK):
         for rule in tx.connection.execute(unfinished.where(kind)).all():
+            if in_status and causes.waits_for_unreadable(tx, rule):
+                continue
             if (cause := causes.cause(tx, rule, now)) is not None:
                 found[cause.code].append((rule.dataset, cause))
     for code, held_up in found.items():
         datasets = [dataset for dataset, _ in held_up]
         _, first_cause = held_up[0]
         yield MirrorProblem(code, f"{some_of(datasets, 1)}: {first_cause.text}", first_cause.fix)
-    stuck = tx.connection.execute(_with_rules(mirror, func.count()).where(_IS_STUCK)).scalar_one()
+    stuck = tx.connection.execute(_with_rules(mirror, func.count()).where(_IS_STUCK, IS_PUBLIC)).scalar_one()
     if stuck > EXAMINED_MAX:
         text = f"{stuck} rules are stuck in all, and {EXAMINED_MAX} of them were examined"
         yield MirrorProblem("stuck", text, f"'rucio rule list --account {mirror.account}' shows them")
 
 
 def _refused(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
-    whys = select(MIRRORED.why).where(MIRRORED.mirror == mirror.name, MIRRORED.why != "").distinct()
-    for why in tx.connection.execute(whys.order_by(MIRRORED.why).limit(EXAMINED_MAX)).scalars().all():
+    whys = select(MIRRORED.why).where(MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED, MIRRORED.why != "")
+    for why in tx.connection.execute(whys.distinct().order_by(MIRRORED.why).limit(EXAMINED_MAX)).scalars().all():
         text = f"no rule for {_named(tx, mirror, MIRRORED.why == why)}: {why}"
         fix = "the node tries again each minute"
         if why == rules.NO_QUOTA:
@@ -198,7 +210,7 @@ def _of_move(tx: RucioTransaction, old: Mirror) -> MirrorProblem:
     return MirrorProblem("left-behind", text, fix, is_note=True)
 
 
-def _notes(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
+def _notes(tx: RucioTransaction, mirror: Mirror, in_status: bool) -> Iterator[MirrorProblem]:
     again = f"'nsync mirror add --name {mirror.name}'"
     has_child = exists().where(RULES.c.id == MIRRORED.rule_id, RULES.c.child_rule_id.is_not(None))
     replaced = [row.rule_id for row in moves.moved_rules(tx, mirror)]
@@ -211,10 +223,11 @@ def _notes(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
         yield MirrorProblem("deleted", text, f"{again} does", is_note=True)
     has_end = RULES.c.expires_at.is_not(None) & ~RULES.c.locked
     ends = exists().where(RULES.c.id == MIRRORED.rule_id, has_end).correlate(schema.mirrored)
-    if named := _named(tx, mirror, ends & ~is_moving):
+    if named := _named(tx, mirror, ends & IS_PUBLIC & ~is_moving):
         fix = f"when it has ended, {again} makes a new one"
         yield MirrorProblem("expires", f"the rule for {named} was given a lifetime", fix, is_note=True)
-    if named := _named(tx, mirror, _IS_RULED & ~IS_PUBLIC):
+    is_private = _IS_RULED & ~IS_PUBLIC
+    if named := _named(tx, mirror, is_private & ~is_parked(MIRRORED.scope, MIRRORED.name) if in_status else is_private):
         text = f"not public any more: {named}. Any copies stay, and count against the budget"
         fix = (
             "'nsync log' shows who changed it. 'nsync did release' releases kept files, and 'nsync mirror remove"

@@ -6,13 +6,14 @@ import logging
 import random
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple, Optional
 
 from rucio.common import exception
 from rucio.common.types import InternalAccount, InternalScope
 from rucio.core import rule
-from sqlalchemy import Connection, select, update
+from rucio.db.sqla.constants import DIDType
+from sqlalchemy import Connection, delete, exists, select, update
 from sqlalchemy.exc import OperationalError
 
 from nsync.core.namespace.keys import Did
@@ -21,6 +22,7 @@ from nsync.failpoints import failpoint
 from nsync.preservation.mirrors import refusals, tables, targets
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.tables.metadata import CONTENTS
 from nsync.rucio_bridge.tables.scope_names import in_effect, swapped
 from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.rucio_bridge.worker import HOLD_MS_MAX
@@ -218,6 +220,18 @@ def _end_some(database: RucioDatabase, name: str) -> Optional[EndedRules]:
             if time.monotonic() > until:
                 break
     return EndedRules(ended, tuple(locked))
+
+
+def end_emptied(tx: RucioTransaction, rule_ids: Collection[str]) -> None:
+    """Ends those of these rules that are a mirror's, and on an empty dataset that has left the
+    shared namespace. The mirror forgets them, so it copies the dataset again if that returns."""
+    has_content = exists().where(CONTENTS.c.scope == RULES.c.scope, CONTENTS.c.name == RULES.c.name)
+    query = select(MIRRORED.scope, MIRRORED.name, MIRRORED.rule_id).join(RULES, RULES.c.id == MIRRORED.rule_id)
+    query = query.where(MIRRORED.rule_id.in_(rule_ids), RULES.c.did_type == DIDType.DATASET, ~has_content)
+    for scope, name, rule_id in tx.session.execute(query.where(MIRRORED.is_made_locked | ~RULES.c.locked)).all():
+        if not tx.catalogue.entries([Did(scope, name)]):
+            _expire(tx, rule_id)
+            tx.connection.execute(delete(schema.mirrored).where(MIRRORED.rule_id == rule_id))
 
 
 def _expire(tx: RucioTransaction, rule_id: str) -> None:

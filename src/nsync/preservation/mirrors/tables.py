@@ -16,6 +16,9 @@ from nsync.store import schema
 
 WANTED, RULED, LEFT_OUT, DELETED = "wanted", "ruled", "left-out", "deleted"
 
+WAS_NOT_PUBLIC = "its data were not public"
+"""The `why` of a RULED dataset from when it stops being public until it is public again. A rule
+that ends meanwhile does so because of the home, and is no decision against the dataset."""
 OLD = "@old"
 """Marks the name of a mirror that a move has left behind. No other name can have it."""
 AT_ONCE_FILES_MAX = 20
@@ -92,7 +95,7 @@ class MirroredDataset(NamedTuple):
     is_made_locked: bool = False
     """Tells whether Rucio locked the rule when it was made, as it does for tape."""
     why: str = ""
-    """Why a rule that is WANTED was refused; empty until it was tried."""
+    """Why a rule that is WANTED was refused; empty until it was tried. See also WAS_NOT_PUBLIC."""
 
     @property
     def is_taken(self) -> bool:

@@ -25,7 +25,7 @@ from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.sql.bound_rows import has_row
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"
-CLOSURE, RANGE = "closure", "range"
+CLOSURE, RANGE, CORRECTED = "closure", "range", "corrected"
 """The kinds of outbox rows, with what their columns a, b, c and d name:
 
   did          scope, name
@@ -36,6 +36,7 @@ CLOSURE, RANGE = "closure", "range"
   scope        scope
   closure      scope, name: a DID with all that is in it
   range        scope, two names: all DIDs after the first name, up to the second one
+  corrected    scope and name of a file, scope and name of its record (`corrections`)
 
 A change of a DID's metadata or open data is captured as the DID. After a change of an RSE,
 `shared_rses` finds out which RSEs are shared.

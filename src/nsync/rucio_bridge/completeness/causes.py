@@ -29,7 +29,8 @@ FIXES = {
     codes.CONFLICT: "'nsync conflict list' shows what a merge rule has overruled, and who can change it",
     codes.LOST: (
         "{home} reopens the dataset, attaches the files again if it or a mirror has them, and closes it; Rucio"
-        " attaches a LOST file only under a new name, or after that mark is cleared in the database"
+        " attaches a LOST file only under a new name, or after that mark is cleared in the database. If"
+        " nobody has them, {home} accepts the loss by reopening and closing the dataset"
     ),
     codes.PARKED: "'nsync conflict list' says why this Rucio cannot store it",
     codes.HIDDEN: "'nsync did unhide' shows it again",
@@ -44,10 +45,15 @@ FIXES = {
     ),
     codes.UNREADABLE: (
         "{home} or a mirror makes a replica available at a shared RSE; if the file is in an archive, {home} attaches"
-        " the archive to open data"
+        " the archive to open data. If nobody has the file, {closing}"
     ),
 }
 """What to do, by cause."""
+CLOSING = (
+    "a curator closes the case: detach the lost files, or make {root} SUSPENDED with a tombstone, so that its DOI still"
+    " leads to a page (docs/user/citing.md)"
+)
+"""How a loss stops being reported. A curator can do that for an heir too."""
 FIX_UNREADABLE_HERE = (
     "another instance offers a replica, so the cause is in this Rucio: see whether its RSE is parked"
     " ('nsync conflict list') or cannot be read ('rucio rse show'),"
@@ -62,8 +68,33 @@ AT_HOME = {
 """The causes that an inventory names, and how other instances name them."""
 
 
-def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
-    """Returns the advice for a file that another instance offers; otherwise nothing."""
+def how_to_close(tx: RucioTransaction, root: Did) -> str:
+    """Says how the report ends that the public DID `root` has lost files."""
+    home = tx.charter.home(root.scope)
+    if home is not None and home.has_left:
+        return f"nothing is left to do, since {home.name} has left and nobody can change its data"
+    if home is not None and {instance.name for instance in home.instances} <= absent_instances(tx).keys():
+        return f"{CLOSING.format(root=root)}. That needs {home.name}, or its heir (docs/operator/ending.md)"
+    return CLOSING.format(root=root)
+
+
+def is_lost(tx: RucioTransaction, did: Did) -> bool:
+    """Tells whether the last replicas of a file are known to be gone. Call it for a file without a
+    replica in this Rucio.
+
+    Its home knows that of the replicas that it had. Others cannot tell a loss from an RSE that is
+    no longer shared, unless the home has removed the replicas of a retired instance.
+    """
+    stated = [key for key in tx.catalogue.about([did])[did].slots if isinstance(key, Replica)]
+    if tx.catalogue.entries(stated):
+        return False
+    holders = (tx.charter.by_name(name) for name in {replica.rse.instance for replica in stated})
+    of_home = (holder for holder in holders if holder is not None and tx.charter.is_home(holder, did.scope))
+    return any(holder.is_closed or holder.name == tx.me.name for holder in of_home)
+
+
+def fix_of_unreadable(tx: RucioTransaction, did: Did, root: Did) -> str:
+    """Returns the advice for a file of `root` that another instance offers; otherwise nothing."""
     stated = tx.catalogue.about([did])[did].slots
     foreign = [key for key in stated if isinstance(key, Replica) and key.rse.instance != tx.me.name]
     entries = tx.catalogue.entries([*foreign, *(replica.rse for replica in foreign)])
@@ -73,7 +104,10 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did) -> str:
         if isinstance(entry, ReplicaEntry) and entry.state == fields.AVAILABLE and isinstance(rse, RseEntry):
             if replica.rse.instance in absent:
                 why = "has left" if absent[replica.rse.instance] == LEFT else "has been silent for too long"
-                fix = f"{replica.rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add'"
+                fix = (
+                    f"{replica.rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add'."
+                    f" If nobody has the file, {how_to_close(tx, root)}"
+                )
             elif DOWN not in rse.attributes:
                 return FIX_UNREADABLE_HERE
             else:
@@ -104,6 +138,11 @@ class Causes:
         known = cause if cause in AT_HOME else codes.WITHHELD
         self.add(known, AT_HOME[known].format(home=home))
 
+    def add_lost(self, tx: RucioTransaction, file: Did, root: Did, files: int = 1) -> None:
+        """Adds files of `root` for which `is_lost` holds."""
+        fix = f"if somebody has the bytes, its home uploads them again. Otherwise {how_to_close(tx, root)}"
+        self.add(codes.LOST, f"{file} is lost: no member has a replica any more", fix, files)
+
     @property
     def found(self) -> list[str]:
         """Returns the causes, in their order."""
@@ -118,7 +157,8 @@ class Causes:
         if not (counts := self.counts()):
             return None
         texts = (f"{count.text}{_MORE}{count.cases - 1} more)" if count.cases > 1 else count.text for count in counts)
-        fix = counts[0].fix or FIXES[counts[0].cause].format(scope=root.scope, home=home)
+        closing = CLOSING.format(root=root)
+        fix = counts[0].fix or FIXES[counts[0].cause].format(scope=root.scope, home=home, closing=closing)
         return Verdict(INCOMPLETE, counts[0].cause, "; ".join(texts), fix, files)
 
 

@@ -18,7 +18,7 @@ from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.records.file_lists import shortfall
 from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable
+from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable, how_to_close, is_lost
 from nsync.rucio_bridge.completeness.digests import AS_KEEPER, AS_PEER, THOROUGH, Member, RowDigester
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.summing import Sums, shared_types
@@ -106,6 +106,8 @@ class _Inspection:
         self.causes = Causes()
         self.collections: dict[Did, int] = {}
         """The collection and those in it, each with how many DIDs it holds."""
+        self.lost: dict[Did, int] = {}
+        """Examples of the files that nobody has any more, each with how many are like it."""
 
     def run(self) -> Inspected:
         if self.is_keeper:
@@ -113,6 +115,9 @@ class _Inspection:
         return self._elsewhere(self._sum_up(AS_PEER))
 
     def _incomplete(self, held: Inventory) -> Optional[Verdict]:
+        # These come last, since they explain no difference of rows, and are not in the inventory.
+        for file, count in self.lost.items():
+            self.causes.add_lost(self.tx, file, self.root.did, count)
         return self.causes.verdict(self.root.did, self.home, held.files)
 
     def _elsewhere(self, held: Inventory) -> Inspected:
@@ -180,13 +185,19 @@ class _Inspection:
         digests = [self.digester.of_members(way, [self.root]), *(sums.digests[way] for sums in ranges)]
         for count in (count for digest in digests for count in digest.causes):
             self.causes.add(count.cause, count.text, count.fix, count.cases)
+        self.lost = {}
         for spread, amount in files_in(ranges):
             is_compared_here = self.is_keeper or not self.digester.stays_here(spread)
             if is_compared_here and self.rse_ids.isdisjoint(spread.available_at(self.archives)):
-                self._add_unreadable(Did(spread.scope, amount.example), amount.files)
+                example = Did(spread.scope, amount.example)
+                if not spread.replicas and is_lost(self.tx, example):
+                    self.lost[example] = self.lost.get(example, 0) + amount.files
+                else:
+                    self._add_unreadable(example, amount.files)
         for did in sorted(self.spoilt.keys() & below.keys()):
             text = f"verification has found every shared replica of {counted(self.spoilt[did], 'file')} of {did} bad"
-            self.causes.add(codes.UNREADABLE, text, f"'nsync copies {did}' names them", self.spoilt[did])
+            fix = f"'nsync copies {did}' names them. If nobody has them intact, {how_to_close(self.tx, self.root.did)}"
+            self.causes.add(codes.UNREADABLE, text, fix, self.spoilt[did])
         self._find_shortfalls({did: amount_in(below[did]) for did in below if types[did] == fields.DATASET})
         return added(digest.inventory for digest in digests)
 
@@ -211,7 +222,8 @@ class _Inspection:
     def _add_unreadable(self, did: Did, files: int) -> None:
         is_example = not self.is_keeper and codes.UNREADABLE not in self.causes.found
         text = f"{did} has no replica that {'others' if self.is_keeper else 'users here'} can read"
-        self.causes.add(codes.UNREADABLE, text, fix_of_unreadable(self.tx, did) if is_example else "", files)
+        fix = fix_of_unreadable(self.tx, did, self.root.did) if is_example else ""
+        self.causes.add(codes.UNREADABLE, text, fix, files)
 
 
 def _absent(fact: Fact, waits: Optional[Reason], is_hidden: bool = False) -> tuple[str, str]:

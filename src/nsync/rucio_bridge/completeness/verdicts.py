@@ -18,7 +18,7 @@ from nsync.core.catalogue.inventory import is_compared
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
-from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable
+from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable, is_lost
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.content import ContentReader
@@ -104,8 +104,10 @@ class CurrentVerdicts:
                 wrong = [field for field, value in entry.stated().items() if not agree(field, value, values.get(field))]
                 wrong += [] if file.entry.identity.agrees(entry.identity) else ["size or checksum"]
                 troubles.add_fields(causes, did, wrong, isinstance(file.entry, NoJsonEntry))
-            if file is not None and file.spread.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable):
+            if file is not None and not file.spread.replicas and is_lost(self._tx, did):
+                causes.add_lost(self._tx, did, did)
+            elif file is not None and file.spread.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable):
                 text = f"{did} has no replica that users here can read"
-                causes.add(comparisons.UNREADABLE, text, fix_of_unreadable(self._tx, did))
+                causes.add(comparisons.UNREADABLE, text, fix_of_unreadable(self._tx, did, did))
             found[did] = causes.verdict(did, entry.origin, 0 if file is None else 1) or Verdict(COMPLETE, files=1)
         return found

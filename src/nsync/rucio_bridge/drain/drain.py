@@ -34,6 +34,7 @@ from nsync.core.namespace.keys import (
     did_of,
 )
 from nsync.core.namespace.ops import Assert, Retract, Statement
+from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
@@ -93,6 +94,8 @@ class Drain:
         self._names = DrainedNames(tx.connection)
         self._restated = PublicHolders(tx.session, counted_too=False)
         """The public collections whose inventory is outdated by this changeset."""
+        self._corrected: dict[Did, Did] = {}
+        """The files whose withdrawal an import has begun or ended, each with its record."""
         self.erased: set[Did] = set()
         """The PUBLIC collections whose rows are gone."""
 
@@ -116,7 +119,8 @@ class Drain:
         # Only now is it known which collections this changeset changes.
         self._restated.add(new_files.holders | self._names.with_changed_files)
         context = self._maker.context([*new_files.samples, *runs.samples.values()])
-        for statement in (*context, *self._outdated_inventories(), *self._plan.statements):
+        of_imports = corrections.statements(self.tx, self._corrected)
+        for statement in (*context, *self._outdated_inventories(), *of_imports, *self._plan.statements):
             others[statement.key] = statement
 
         file_ops = chain(single_file_ops, new_files.ops, runs.ops())
@@ -136,6 +140,7 @@ class Drain:
         for rows in new_files.take_captured(until, self.sharing.in_public):
             with_content |= facts_in(self.tx, ((DID, *names) for kind, *names in rows if kind == CLOSURE))
             captured.update(facts_in(self.tx, rows))
+            self._corrected.update(corrections.files_in(rows))
         captured.update(with_content | new_files.holders | self._waiting_for_a_close(captured))
         shared = self.sharing.shared(captured, with_content)
         self._leaving.add_to(shared)

@@ -6,16 +6,20 @@ from collections.abc import Collection, Iterator, Mapping
 from itertools import groupby
 from typing import NamedTuple
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection, select, text
 from sqlalchemy.orm import Session
 
+from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
+from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
 from nsync.rucio_bridge.storage import readable
+from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.replica_marks import plain_id
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.rucio_bridge.tables.visibility import is_withdrawn_sql
+from nsync.store import schema
 from nsync.store.sql.bound_rows import has_row
 
 COUNT_MAX = 10_000
@@ -52,6 +56,11 @@ class KeptGroup(NamedTuple):
     """How many files it keeps, up to COUNT_MAX."""
     last: int
     """How many of these may be the last copies."""
+    withdrawal: str = ""
+    """Who has withdrawn the example, and why."""
+    is_whole_withdrawn: bool = False
+    """Tells whether the collection of the rule is withdrawn too."""
+    is_of_mirror: bool = False
 
 
 class LockChoice(NamedTuple):
@@ -78,8 +87,28 @@ def groups(connection: Connection) -> list[KeptGroup]:
             files, last = _count(connection, keeping, kind), _count(connection, keeping, only_last)
             example = next(_files(connection, keeping, only_last if last else kind, "LIMIT 1"), None)
             if example is not None:
-                found.append(KeptGroup(example, files, last))
+                group = KeptGroup(example, files, last)
+                found.append(_with_withdrawal(connection, keeping, group) if example.withdrawn else group)
     return found
+
+
+def _with_withdrawal(connection: Connection, keeping: Keeping, group: KeptGroup) -> KeptGroup:
+    scope, _, name = group.example.did.partition(":")
+    swaps = scope_names.stored_swaps(connection)
+    file, whole = Did(swaps.get(scope, scope), name), Did(swaps.get(keeping.scope, keeping.scope), keeping.name)
+    reasons = parked.coded_reasons(connection, [file, whole])
+    stated = {did: parked.withdrawal_in(reason) for did, reason in reasons.items()}
+    of_mirror = select(schema.mirrored.c.mirror).where(schema.mirrored.c.rule_id == group.example.rule)
+    return group._replace(
+        withdrawal=stated.get(file, ""),
+        is_whole_withdrawn=bool(stated.get(whole)),
+        is_of_mirror=connection.execute(of_mirror).first() is not None,
+    )
+
+
+def changesets_of_files(connection: Connection) -> set[str]:
+    """Returns the changesets that have taken out the files that rules still keep."""
+    return set(connection.execute(_CHANGESETS).scalars())
 
 
 def _is_withdrawn(connection: Connection) -> str:
@@ -195,6 +224,13 @@ _FILES = f"""
     LEFT JOIN rses s ON s.id = k.rse_id
     ORDER BY f.scope, f.name, u.id, s.rse
     """
+_CHANGESETS = text(
+    f"""
+    SELECT DISTINCT w.changeset FROM nsync_keeping g
+    JOIN contents c ON c.scope = '{KEPT_SCOPE}' AND c.name = g.container || '.files'
+    JOIN nsync_kept_file w ON w.scope = c.child_scope AND w.name = c.child_name
+    """
+)
 _DETACH = text(
     f"""
     DELETE FROM contents

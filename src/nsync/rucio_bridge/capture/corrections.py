@@ -1,0 +1,96 @@
+"""Withdraws the files that an import has corrected (R7.10, ADR 54).
+
+An import signs nothing. In its own transaction, it changes the list of withdrawn DIDs and leaves a
+row in the outbox. The drain then states the withdrawal in the changeset that detaches the file, so
+no holder takes a correction for a loss, whenever a process ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any
+
+from sqlalchemy import select
+
+from nsync.core.namespace.keys import Did
+from nsync.core.namespace.ops import Retract, Statement
+from nsync.rucio_bridge.capture import polling
+from nsync.rucio_bridge.capture.captured_tables import CORRECTED
+from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_bridge.tables.lookup import external, names_of
+from nsync.store import schema, withdrawn
+from nsync.store.catalogue import withdrawals
+
+_REASON = "replaced by a corrected file in "
+"""How the reason begins. It tells these withdrawals from those of the operator, and is stored."""
+
+FileRecords = Mapping[Did, Did]
+"""Files, each with the record that was corrected."""
+
+
+# ---- in an import
+
+
+def withdraw(tx: RucioTransaction, replaced: FileRecords, now_ms: int) -> None:
+    """Withdraws those replaced files that were shared, unless they are `still_in_use`."""
+    files = replaced.keys() - withdrawn.among(tx.connection, replaced) - still_in_use(tx, replaced).keys()
+    shared = {file: replaced[file] for file, about in tx.catalogue.about(files).items() if about.claims}
+    for file in sorted(shared):
+        withdrawn.add(tx.connection, file, now_ms)
+    _capture(tx, shared)
+
+
+def still_in_use(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[Did]]:
+    """Returns those of `files` that are in own shared collections or open data, each with these. A
+    withdrawal would take the file from them too."""
+    holders = {**tx.rows.held_by(files), **{file: {file} for file in files}}
+    own = {did for did in holders if tx.charter.is_home(tx.me, did.scope)}
+    in_use = {did for did, row in tx.rows.read_states(own).items() if row.opendata is not None}
+    shown = tx.catalogue.entries(own.difference(files))
+    found: dict[Did, set[Did]] = {}
+    for holder in (did for did in own if did in in_use or did in shown):
+        for file in holders[holder].intersection(files):
+            found.setdefault(file, set()).add(holder)
+    return found
+
+
+def undo(tx: RucioTransaction, listed: FileRecords) -> None:
+    """Shares files again that a correction has withdrawn, and that a later one has brought back.
+    What the operator has withdrawn stays so."""
+    if not (files := withdrawn.among(tx.connection, listed)):
+        return
+    stated, box = withdrawals.of(tx.catalogue, files), schema.outbox.c
+    waiting = files_in(tx.connection.execute(select(box.kind, box.a, box.b, box.c, box.d).where(box.kind == CORRECTED)))
+    corrected = {file for file, withdrawal in stated.items() if withdrawal.reason.startswith(_REASON)}
+    corrected |= files.intersection(waiting).difference(stated)
+    for file in sorted(corrected):
+        withdrawn.remove(tx.connection, file)
+    _capture(tx, {file: listed[file] for file in corrected})
+
+
+def _capture(tx: RucioTransaction, files: FileRecords) -> None:
+    rows = [(CORRECTED, *names_of(file), *names_of(record)) for file, record in sorted(files.items())]
+    polling.put_in_outbox(tx.connection, rows)
+    polling.capture_again(tx.connection, {*files, *tx.rows.links_of(files)}, tx.me.name)
+
+
+# ---- in a drain
+
+
+def files_in(outbox_rows: Iterable[Sequence[Any]]) -> dict[Did, Did]:
+    """Returns the files that these rows name as corrected, each with its record."""
+    return {
+        Did(external(scope), name): Did(external(record_scope), record_name)
+        for kind, scope, name, record_scope, record_name in outbox_rows
+        if kind == CORRECTED
+    }
+
+
+def statements(tx: RucioTransaction, files: FileRecords) -> list[Statement]:
+    """Returns what makes the logs agree with the list of withdrawn DIDs about these files."""
+    listed, stated = withdrawn.among(tx.connection, files), withdrawals.of(tx.catalogue, files)
+    found: list[Statement] = [Retract(withdrawals.key(file)) for file in sorted(stated.keys() - listed)]
+    for file in sorted(listed - stated.keys()):
+        reason = f"{_REASON}{files[file]}"[: withdrawals.REASON_CHARS_MAX]
+        found.append(withdrawals.statement(file, reason, is_finished=True))
+    return found
