@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -203,3 +204,32 @@ def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(b
     wait_until(
         lambda: "branched-log" not in run(environment, *NSYNC, "status", "--json").stdout, "the end of the alarm"
     )
+
+
+def test_a_program_goes_back_from_a_wrong_stamp(bed, lab, monkeypatch):
+    arguments, (atlas, cms) = joining(bed, "alice"), bed.instances
+    with pytest.raises(nsync.TransportError, match="nsync approve alice"):
+        nsync.Namespace.join(**arguments, wait=0)
+    approve(atlas, "alice")
+    approve(cms, "alice")
+    if len(lab.log.charter.organisations) > 3:  # another test has added a member
+        wait_until(lab.proposals, "the proposal")
+        lab.approve(*lab.proposals())
+    with nsync.Namespace.join(**arguments) as alice:
+        with monkeypatch.context() as patch:
+            patch.setattr(nsync.namespace, "wall_ms", lambda: time.time_ns() // 10**6 + 30 * 86_400_000)
+            with pytest.warns(nsync.NoEffectWarning, match="is stamped"):
+                alice.publish(nsync.dataset("alice.open:d"), nsync.opendata("alice.open:d", "PUBLIC"))
+        with pytest.warns(nsync.NoEffectWarning, match="rotate_key"):
+            alice.publish(nsync.opendata("alice.open:d", "SUSPENDED"))
+        with alice.gossip():
+            wait_until(lambda: "of alice is stamped" in str(lab.problems()), "the problem at a peer")
+        assert "alice.open:d" not in lab
+
+        alice.rotate_key()
+        assert not alice.problems() and alice["alice.open:d"].opendata == "SUSPENDED"
+        with alice.gossip():
+            alice.publish(nsync.dataset("alice.open:e"))
+            wait_until(lambda: "alice.open:e" in lab, "what the new key has signed")
+            wait_until(lambda: not lab.progress().behind, lab.progress)
+    assert lab["alice.open:d"].opendata == "SUSPENDED" and not lab.problems()
