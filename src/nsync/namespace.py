@@ -181,8 +181,8 @@ class Namespace:
         """
         me, key = self._database.signer()
         packed = packing.pack(said, me.name)  # before the lock, since a stream may read the namespace
-        if self._database.held_back is not None:
-            raise ConfigError(f"nothing is published: {self._database.held_back}")
+        if (reason := self._database.why_not_signing()) is not None:
+            raise ConfigError(f"nothing is published: {reason}")
         with self._database.writing() as tx:
             me, key = self._database.signer()  # again, by the charter that is in effect now
             publication = Publication(tx, me, wall_ms())

@@ -26,11 +26,11 @@ def applied_ends(connection: Connection, charter: Charter, signed_here: bool = F
     without ops has none. With `signed_here`, returns only what this database has signed."""
     log = Transaction(connection, charter)
     found: dict[AuthorId, list[Place]] = {key.author: [] for instance in charter.instances for key in instance.keys}
-    for branch in log.heads().values():
+    # What this database has signed ends there even if another one has continued it.
+    ends = [log.branches.by_id[own] for author in found if (own := log.branches.own_branch(author)) is not None]
+    for branch in ends if signed_here else log.heads().values():
         head = branch.head
-        if head is None or head.author not in found or not log.branches.counts(LogPosition(branch.id, head.seq)):
-            continue
-        if not signed_here or log.branches.own_branch(head.author) == branch.id:
+        if head is not None and head.author in found and log.branches.counts(LogPosition(branch.id, head.seq)):
             found[head.author].append(Place(head.seq, head.hash))
     return {author: sorted(places) for author, places in found.items()}
 

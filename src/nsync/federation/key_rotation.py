@@ -63,6 +63,7 @@ def rotate(
         raise ConfigError("--drop corrects an earlier revocation; run it by itself, after --stolen")
     keys = _Keys(config.read(), signing, dialogue)
     stored.require_present(stored.known(get_engine()), keys.settings.me.organisation)
+    stored.require_original(get_engine(), keys.settings.key_file)  # before a new key is made
     if (keep or drop) and not stolen:
         return Rotation(revocations.correct(keys.settings, keep, drop, signing, dialogue))
     kept = revocations.by_author(keys.settings.charter, keys.settings.me.keys, keep)

@@ -48,6 +48,7 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
     """
     settings = config.read()
     me, bridge = settings.me, bridge_of(settings)
+    stored.require_original(bridge.engine, settings.key_file)
     known = stored.known(bridge.engine)
     entry = amendments.instance_entry(known, me.name, me.organisation)
     if all("ends" in listed_key for listed_key in entry["keys"]):

@@ -19,8 +19,10 @@ from nsync.failpoints import failpoint
 from nsync.instance import saved_charter
 from nsync.instance.config import egress_proxy
 from nsync.rucio_bridge.host.engine import get_engine
+from nsync.signing import SigningKey
 from nsync.store import documents, migrations
 from nsync.store.sql.transactions import writing
+from nsync.transport import clone_check
 from nsync.transport.http.client import ask_unauthenticated
 from nsync.transport.protocol import messages
 
@@ -52,9 +54,10 @@ def save(
     """Adds documents to the database and to the copy beside the key, and returns all. The node puts
     them into effect and sends them to its peers. `anchor` replaces the stored one.
 
-    Raises ConfigError for a refused document, and if a competing version of the charter has changed
-    since the caller read the documents `checked`.
+    Raises ConfigError in a clone, for a refused document, and if a competing version of the charter
+    has changed since the caller read the documents `checked`.
     """
+    require_original(engine, key_file)
     with writing(engine) as connection:
         if checked is not None:
             _require_same_competitors(checked, documents.known(connection), new)
@@ -68,6 +71,13 @@ def save(
     failpoint("documents-after-commit")
     saved_charter.save(found, key_file)
     return found
+
+
+def require_original(engine: Engine, key_file: Path) -> None:
+    """Raises ConfigError if this database is a clone of the instance with this key (R4.5). A clone
+    may have the root key too."""
+    if key_file.exists():
+        clone_check.require_original(engine, SigningKey.load(key_file).public, egress_proxy())
 
 
 def _require_same_competitors(checked: KnownDocuments, current: KnownDocuments, new: Iterable[Document]) -> None:

@@ -21,6 +21,7 @@ from nsync.signing import verify
 from nsync.store import charter_upgrade, documents, migrations
 from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
+from nsync.transport.clone_check import CloneCheck
 from nsync.transport.peer_state import clock_problem_from
 
 LOG = logging.getLogger(__name__)
@@ -48,11 +49,17 @@ def prepare_documents(bridge: Bridge, key_file: Path) -> None:
     saved_charter.save(known, key_file)
 
 
-def bridge_of(settings: Settings) -> Bridge:
+def clone_check_of(settings: Settings) -> CloneCheck:
+    """Returns the check whether the database in rucio.cfg is a clone."""
+    return CloneCheck(get_engine(), settings.charter, settings.me, settings.egress, settings.source_address)
+
+
+def bridge_of(settings: Settings, clone_check: Optional[CloneCheck] = None) -> Bridge:
     """Returns the bridge to the database in rucio.cfg. Raises ConfigError.
 
     Everything that signs gets its bridge here. It signs nothing if the table of peers shows that
-    the clock here is wrong (R3.7). A node then keeps this up to date by its own measurements.
+    the clock here is wrong (R3.7). A node then keeps this up to date by its own measurements. It
+    also signs nothing in a clone (R4.5), which it checks before it signs.
     """
     bridge = Bridge(
         get_engine(),
@@ -73,6 +80,7 @@ def bridge_of(settings: Settings) -> Bridge:
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)
         bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
+        bridge.publisher.why_clone = (clone_check or clone_check_of(settings)).recall(connection).reason
     return bridge
 
 

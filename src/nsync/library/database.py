@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import Optional, TypeVar
+from typing import TYPE_CHECKING, Optional, TypeVar
 
 from sqlalchemy import Connection
 
@@ -25,9 +25,13 @@ from nsync.signing import SigningKey
 from nsync.store import documents
 from nsync.store.catalogue import rules_version
 from nsync.store.peer_log import PeerLog
+from nsync.store.peers import peer_table
 from nsync.store.records import index as record_index
 from nsync.store.sql import named_values, transactions
 from nsync.store.transaction import Transaction
+
+if TYPE_CHECKING:
+    from nsync.transport.clone_check import CloneCheck
 
 LOG = logging.getLogger(__name__)
 
@@ -66,6 +70,8 @@ class LibraryDatabase:
         self.closed = threading.Event()
         self.held_back: Optional[str] = None
         """Why nothing may be signed for now; the gossip sets it (R3.7)."""
+        self.clone_check: Optional[CloneCheck] = None
+        self._is_alone = False
         self.gossip: Optional[AbstractContextManager[object]] = None
         """The gossip that runs on this database."""
         self.gossip_failure: Optional[Exception] = None
@@ -173,6 +179,20 @@ class LibraryDatabase:
         if me is None or me.is_closed:
             raise ConfigError("nothing can be published with a revoked key: open the database with the newest one")
         return me, self.key
+
+    def why_not_signing(self) -> Optional[str]:
+        """Says why nothing may be signed for now: this is a clone (R4.5), or its clock is wrong. It
+        may ask the network, so call it outside of a transaction."""
+        if self.clone_check is None and not self._is_alone:
+            me, _ = self.signer()
+            with self.reading() as tx:
+                # Without peers, it is no copy of a database whose program gossips.
+                self._is_alone = not peer_table.load(tx.connection) and documents.hash_in_effect(tx.connection) is None
+                if not self._is_alone:
+                    from nsync.transport.clone_check import CloneCheck  # it loads aiohttp
+
+                    self.clone_check = CloneCheck(self.log.engine, tx.charter, me).recall(tx.connection)
+        return (None if self.clone_check is None else self.clone_check.reason()) or self.held_back
 
     def upgrade(self) -> None:
         """Shows what an earlier nsync could not read, or what another charter judges otherwise."""

@@ -38,6 +38,8 @@ def answer_grantees(database: LibraryDatabase) -> None:
     with database.reading() as tx:
         if not _owed(tx, me):
             return
+    if database.why_not_signing() is not None:
+        return
     with database.writing() as tx:
         list(tx.publish_all(_owed(tx, me), me.author, key.sign, wall_ms()))  # it adds the closes
 
@@ -58,6 +60,8 @@ def describe_own_data(database: LibraryDatabase) -> None:
         used = tx.catalogue.names.scopes(schema.did.c.type.is_not(None))
         scopes = [scope for scope in used if tx.charter.is_home(me, scope)]
         statements = [*_changed_scopes(tx, me, scopes), *inventories.outdated(tx, me, scopes, before)]
+    if statements and database.why_not_signing() is not None:
+        return
     with database.writing() as tx:
         if _cursor(tx) != before:  # another process was faster, and its sums belong to its cursor
             return

@@ -29,6 +29,7 @@ from nsync.store import documents, feed
 from nsync.store.logs import progress
 from nsync.store.peer_log import PeerLog
 from nsync.store.peers.peer_table import PeerTable
+from nsync.transport.clone_check import CloneCheck
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http import tls
 from nsync.transport.http.client import over_http
@@ -255,6 +256,10 @@ class _Session:
             self._charter = charter = tx.charter
             self._follows_documents = documents.hash_in_effect(tx.connection) is not None
         self._me, key = database.signer()
+        self._clone_check = CloneCheck(database.log.engine, charter, self._me, options.proxy)
+        with database.reading() as tx:
+            database.clone_check = self._clone_check.recall(tx.connection)
+        self._answer_challenge = partial(self._clone_check.answer, key)
         # As in a node, requests of peers have threads of their own, so that they hold up no step.
         self._reader, self._receiver = ThreadPoolExecutor(2, "nsync-peers"), ThreadPoolExecutor(2, "nsync-receive")
         self._writer = ThreadPoolExecutor(1, "nsync-write")
@@ -281,7 +286,10 @@ class _Session:
         listen."""
         listener = await self._listen()
         self._database.on_published = partial(asyncio.get_running_loop().call_soon_threadsafe, self._woken.set)
-        tasks = [asyncio.ensure_future(work) for work in (self._gossip.run(), self._peer_table.run())]
+        tasks = [
+            asyncio.ensure_future(work)
+            for work in (self._gossip.run(), self._peer_table.run(), self._clone_check.run())
+        ]
         try:
             if self._gossip.status():
                 await wait_for_event(self._gossip.all_met, MEET_S_MAX)
@@ -303,7 +311,9 @@ class _Session:
     async def _listen(self) -> Listener:
         host, port = _address(self._me.url, self._options)
         is_proxied = self._me.url.startswith("https:") and self._options.tls is None
-        listener = Listener(server_of(self._gossip).app(), behind_proxy=is_proxied)
+        listener = Listener(
+            server_of(self._gossip, answer_challenge=self._answer_challenge).app(), behind_proxy=is_proxied
+        )
         try:
             await listener.start(host, port, self._options.tls)
         except OSError as error:

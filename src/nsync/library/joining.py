@@ -31,6 +31,7 @@ from nsync.signing import SigningKey, verify
 from nsync.store import documents as stored
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
+from nsync.transport import clone_check
 from nsync.transport.http import tls
 
 LOG = logging.getLogger(__name__)
@@ -75,6 +76,7 @@ def join(
         is_settled = invited.charter in known.charter_chain() and not splits.unsettled_lines(known)
         if is_settled and _manifest(known, files, me) is None:
             return charter
+        clone_check.require_original(engine, files.make_key().public, proxy)
     organisation, root = organisation_of(me.name), files.make_root()
     entry = {
         "name": organisation,

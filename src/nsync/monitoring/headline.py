@@ -42,6 +42,8 @@ def sentence(here: InstanceSummary) -> str:
     problems = here.problems
     if here.has_left:
         return "this instance has left the federation, or was expelled: nothing is published or received"
+    if any(problem.code == "clone" for problem in problems):  # all else is about the original
+        return CHECKS["clone"].one
     if stalled := next((problem for problem in problems if problem.code == "stalled"), None):
         others = [problem for problem in problems if problem is not stalled]
         return " · ".join([f"the node cannot work: {stalled.text}", *_to_do(others)])

@@ -14,6 +14,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 from typing import Optional
 
 from sqlalchemy.exc import DBAPIError
@@ -25,7 +26,7 @@ from nsync.errors import ConfigError, NsyncError
 from nsync.instance import jobs
 from nsync.instance.config import Settings
 from nsync.instance.jobs import Job, JobThreads
-from nsync.instance.open import bridge_of, check_installed, prepare_documents
+from nsync.instance.open import bridge_of, check_installed, clone_check_of, prepare_documents
 from nsync.node.attempts import Attempts, ObservedLog
 from nsync.node.comparing import Comparing
 from nsync.node.observing import Observing
@@ -59,7 +60,8 @@ class Node:
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        self.bridge = bridge_of(settings)
+        self._clone_check = clone_check_of(settings)
+        self.bridge = bridge_of(settings, self._clone_check)
         engine = self.bridge.engine
 
         self._threads = JobThreads(self.bridge.database.writers.claim)
@@ -145,6 +147,7 @@ class Node:
         work: list[Awaitable[object]] = [
             self.gossip.run(),
             self.peer_table_writer.run(),
+            self._clone_check.run(),
             *(jobs.repeat(job) for job in self._jobs()),
             self._watch.run(self._working.wake, self._note_changed_tables, self._working.gathers_replicas),
             self._until_stopped(stop),
@@ -175,7 +178,7 @@ class Node:
     async def _listen(self) -> Listener:
         """Opens the ports for peers and for the metrics. Raises ConfigError."""
         settings, me = self.settings, self.settings.me
-        app = server_of(self.gossip).app()
+        app = server_of(self.gossip, answer_challenge=partial(self._clone_check.answer, settings.key)).app()
         Health(self._observing.problems).add_to(app)
         listener = Listener(app, behind_proxy=me.url.startswith("https:") and settings.tls is None)
         try:

@@ -85,8 +85,9 @@ class Publisher:
         self.poll = None if polling is None else Poller(polling)
         """Finds changed rows where there are no triggers."""
         self.audit_interval_ms = int(audit_interval_s * 1000)
-        self.held_back: Optional[str] = None
-        """Why nothing may be signed for now; the node sets it (R3.7)."""
+        self._held_back: Optional[str] = None
+        self.why_clone: Callable[[], Optional[str]] = lambda: None
+        """Says why this database is a clone, if it is one (R4.5). It may ask the network."""
         self.gathers_replicas = False
         """Whether replicas stay in the outbox while it holds nothing else; the node sets it."""
         self._why_not_signing: Optional[str] = None
@@ -96,9 +97,18 @@ class Publisher:
 
     # ---- what may be signed
 
+    @property
+    def held_back(self) -> Optional[str]:
+        """Says why nothing may be signed for now: this is a clone, or its clock is wrong. The node
+        sets the second reason (R3.7)."""
+        return self.why_clone() or self._held_back
+
+    @held_back.setter
+    def held_back(self, reason: Optional[str]) -> None:
+        self._held_back = reason
+
     def may_sign(self) -> bool:
-        """Tells whether this instance may sign: its key is valid, and its clock is right
-        (R3.7)."""
+        """Tells whether this instance may sign: its key is valid, and nothing holds it back."""
         reason, me = self.held_back, self._database.me
         if me.is_closed or self._database.charter.key_of(me.author) is None:
             reason = "the key of this instance is revoked, or no manifest lists it ('nsync charter show')"
@@ -166,7 +176,7 @@ class Publisher:
 
         Without `catalogue` the catalogue does not change; a rebuild must follow.
         """
-        if not self.may_sign() or (outbox_is_empty(tx.session) and not plan.hidden_links):
+        if (outbox_is_empty(tx.session) and not plan.hidden_links) or not self.may_sign():
             return []
         # The settings come before the drain, since they decide what it shares.
         self.keep_private(tx)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 from sqlalchemy.orm import Session
 
@@ -11,8 +12,11 @@ from nsync.core.namespace.keys import Did
 from nsync.curation import exposed_data
 from nsync.curation.exposed_data import ExposedData
 from nsync.errors import ConfigError, some_of
+from nsync.federation.other_branches import OtherBranch, other_branches
+from nsync.instance import config
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.monitoring.checks import installation
+from nsync.net import DIRECT
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.outgoing import at_private_rses
 from nsync.rucio_bridge.completeness.verdicts import current_sums
@@ -21,17 +25,47 @@ from nsync.rucio_bridge.tables import scope_names
 from nsync.store import documents
 from nsync.store.logs import retries
 from nsync.store.logs.damage import list_damage
+from nsync.transport.clone_check import CloneCheck
+
+CLONE_CHECK_S_MAX = 2.0
+"""How long a report waits for the node at the own URL."""
 
 # ---- the logs
 
 
 def branched_logs(subject: Subject) -> Iterator[Fault]:
     """Finds the logs that their instance has continued in several ways (R4.5)."""
+    me = subject.settings.me
+    others = other_branches(subject.connection, subject.settings.charter, me)
     for log in subject.report.branched:
-        if log.instance == subject.settings.me.name:
-            yield Fault(f"{log}. With --stolen, add --keep SEQ:HASH for each branch that is yours", "nsync key rotate")
-        else:
+        if log.instance != me.name:
             yield Fault(str(log), who=log.instance)
+        elif not others:  # they are not applied yet
+            yield Fault(str(log), "nsync key rotate")
+    if others:
+        choices = " ".join(_choice(branch, others) for branch in others)
+        yield Fault(
+            f"another database has signed as {me.name}: this one before a restore, a copy of it, or a thief's. All"
+            f" that is in effect, here and at the peers. {choices} To keep all changes: 'nsync key rotate'",
+            "nsync key rotate",
+        )
+
+
+def _choice(branch: OtherBranch, others: Sequence[OtherBranch]) -> str:
+    kept = "".join(f" --keep {other.end.text()}" for other in others if other is not branch)
+    return f"{branch}. To void these changes: 'nsync key rotate --stolen{kept}'."
+
+
+def clone(subject: Subject) -> Iterator[Fault]:
+    """Finds that this database is a clone, and that the original runs (R4.5)."""
+    settings = subject.settings
+    proxy = DIRECT
+    with suppress(ConfigError):  # another check reports that
+        proxy = config.egress_proxy()
+    check = CloneCheck(subject.connection.engine, settings.charter, settings.me, proxy).recall(subject.connection)
+    # A node checks by itself.
+    if (reason := check.reason(CLONE_CHECK_S_MAX) if subject.live is None else check.known_reason()) is not None:
+        yield Fault(reason)
 
 
 def refused_logs(subject: Subject) -> Iterator[Fault]:

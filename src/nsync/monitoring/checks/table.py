@@ -102,6 +102,10 @@ _ROWS = (
                 advice="The database is read-only, or a running node has [stopped"
                        " writing](monitoring.md#when-the-database-fails) to it. Remove the cause that the message or"
                        " the node's log names. The node then resumes automatically."),
+    HealthCheck("clone", QUICK, data.clone,
+                "this is a copy of a running instance, and signs nothing",
+                advice="The node at this instance's URL has the same key and another database, so this is a"
+                       " [copy](databases.md#test-systems). To let it take over, stop the other node."),
     HealthCheck("node-down", QUICK, federation.node_down,
                 "the node is not running",
                 fix="nsync serve", doctor="node and peers",
@@ -188,7 +192,8 @@ _ROWS = (
                 "1 log has branched", "{} logs have branched",
                 fix="nsync charter show", doctor="logs",
                 advice="An instance was [restored or cloned, or its key was stolen](databases.md#backup-and-restore)."
-                       " Its operator must run `nsync key rotate`."),
+                       " Its operator sees what the other branch has changed, and [keeps or voids"
+                       " that](databases.md#if-two-databases-have-signed)."),
     HealthCheck("refused-log", QUICK, data.refused_logs,
                 "1 log is refused", "{} logs are refused",
                 fix="nsync charter show", doctor="logs",

@@ -2,8 +2,8 @@
 has reported it (R7.1).
 
 A row of nsync_audit, called a mark, requests an audit: after an installation, for a newly shared
-scope, after a trigger has failed, when an operator wants it, and from time to time. A full audit
-names
+scope, after a trigger has failed, after another branch of the own log, when an operator wants it,
+and from time to time. A full audit names
 
 - every row in the shared scopes, all open data, and all RSEs,
 - every row elsewhere that belongs to a DID which the catalogue shows and this instance may write
@@ -60,6 +60,11 @@ PAUSE_MS = 600_000
 """The shortest time between two full audits that triggers request. A trigger that always
 fails must not keep the node busy."""
 
+OWN_BRANCH_PAUSE_MS = 20_000
+"""The shortest time between two audits that another branch of the own log requests. Two machines
+with different rows would otherwise correct each other without a pause."""
+
+OWN_BRANCH = "another branch of the own log was applied"
 PERIODIC = "from time to time"
 PUBLISHED = "data became public"
 OTHER_RSES = "other RSEs are lent"
@@ -79,6 +84,8 @@ GATHERED_MAX = 100
 
 _AUDITED = "audited"
 """The name of the stored value that says when the last full audit ended (ms)."""
+_BRANCH_AUDITED = "branch audited"
+"""The same for the last one with the reason OWN_BRANCH."""
 
 _AUDITS = select(schema.audit).where(schema.audit.c.reason.not_in(withdrawal_parts.REASONS))
 
@@ -100,6 +107,14 @@ def request(connection: Connection, reason: str, scope: Optional[str] = None) ->
     connection.execute(insert(schema.audit).values(reason=reason, scope=scope))
     if scope is None:
         connection.execute(delete(schema.kept).where(schema.kept.c.name == _AUDITED))
+
+
+def request_for_own_branch(connection: Connection) -> None:
+    """Requests a full audit, unless one waits for this reason. What another database has said in
+    the name of this instance may contradict the rows here (R4.5)."""
+    marks = schema.audit.c
+    if connection.execute(select(marks.id).where(marks.reason == OWN_BRANCH, marks.place.is_(None))).first() is None:
+        request(connection, OWN_BRANCH)
 
 
 def request_sql(reason: str) -> list[str]:
@@ -222,12 +237,15 @@ def _is_full(mark: Row[Any]) -> bool:
 
 def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
     """Tells whether this mark requests a full audit too soon after the last one."""
+    if mark.reason == OWN_BRANCH and mark.place is None:
+        ended = named_values.read(connection, _BRANCH_AUDITED)
+        return ended is not None and 0 <= now_ms - int(ended) < OWN_BRANCH_PAUSE_MS
     ended = ended_ms(connection) if _can_pause(mark) else None
     return ended is not None and 0 <= now_ms - int(ended) < PAUSE_MS
 
 
 def _can_pause(mark: Row[Any]) -> bool:
-    return mark.place is None and _is_full(mark) and mark.reason not in (PERIODIC, MOVED)
+    return mark.place is None and _is_full(mark) and mark.reason not in (PERIODIC, MOVED, OWN_BRANCH)
 
 
 # ---- the audit
@@ -316,6 +334,8 @@ def _end(connection: Connection, mark: Row[Any], now_ms: int) -> None:
     if _is_full(mark):
         named_values.write(connection, _AUDITED, b"%d" % now_ms)
         LOG.info("the full audit has ended")
+    if mark.reason == OWN_BRANCH:
+        named_values.write(connection, _BRANCH_AUDITED, b"%d" % now_ms)
 
 
 def _save_progress(connection: Connection, mark: Row[Any], progress: _Progress) -> None:

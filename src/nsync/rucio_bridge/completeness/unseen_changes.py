@@ -3,6 +3,8 @@
 - A holder's retraction changes no entry until the home has acknowledged it, but it ends the copy.
 - Own rows are never deleted. But if this instance's own log comes back from its peers and says
   that a replica has gone or was bad, the row is one from a backup.
+- That log may also say what is written into no own row, such as the address of an RSE. An audit
+  then states the rows again.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Did, Replica, fact_of, key_of
 from nsync.rucio_bridge import stale
+from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import replica_marks
 from nsync.rucio_bridge.tables.lookup import external, internal
@@ -42,6 +45,7 @@ def follow_up(tx: RucioTransaction, applied: Applied) -> None:
     seqs = range(applied.first, applied.last + 1)
     if tx.charter.name_of(applied.author) == tx.me.name:
         _doubt_own_rows(tx, applied.author, seqs)
+        audit.request_for_own_branch(tx.connection)
     elif positions := acknowledgements.ops_since_waiting(tx.catalogue, tx.me, applied.author, seqs):
         for part in _statements(tx, positions):
             stale.mark_facts(tx, _replicas(key for key, _ in part))

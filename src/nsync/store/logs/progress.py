@@ -144,8 +144,8 @@ class BranchedLog(NamedTuple):
     def __str__(self) -> str:
         return (
             f"{self.instance} has had {self.branches} branches in its log since {time_of(Stamp(self.since_ms, 0))}: a"
-            " backup was restored, or a copy of its machine is running and should be stopped. All branches are valid."
-            f" {self.instance} ends this with 'nsync key rotate', or, if somebody else has the key, with 'nsync key"
+            " backup was restored, a copy of its machine has signed, or its key was stolen. All branches are valid."
+            f" {self.instance} keeps them with 'nsync key rotate', or voids those of other machines with 'nsync key"
             " rotate --stolen'"
         )
 

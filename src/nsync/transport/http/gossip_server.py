@@ -8,11 +8,16 @@ from aiohttp import web
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.transport.gossip import Gossip
-from nsync.transport.http.server import Server, Verb
+from nsync.transport.http.server import AnswerChallenge, Server, Verb
 from nsync.transport.protocol import messages
 
 
-def server_of(gossip: Gossip, charter: Optional[Charter] = None, body_s_max: float = messages.BODY_S_MAX) -> Server:
+def server_of(
+    gossip: Gossip,
+    charter: Optional[Charter] = None,
+    body_s_max: float = messages.BODY_S_MAX,
+    answer_challenge: Optional[AnswerChallenge] = None,
+) -> Server:
     """Returns the server for the requests of peers. `charter` lists who may send requests. By
     default it is the charter of `gossip`."""
 
@@ -29,4 +34,5 @@ def server_of(gossip: Gossip, charter: Optional[Charter] = None, body_s_max: flo
         on_called=gossip.called,
         why_unreached=gossip.why_unreached,
         word=lambda: None if gossip.word is None else gossip.word._replace(withdrawn=gossip.withdrawn),
+        answer_challenge=answer_challenge,
     )

@@ -1,6 +1,6 @@
 """Answers the requests of peers, as an aiohttp application.
 
-    GET  /ping                 anybody    {"version": …}
+    GET  /ping                 anybody    {"version": …}, and the answer to a challenge
     POST /nsync/v1/hello       members    whether both have the same heads; if not, the heads here
     POST /nsync/v1/pull        members    the segments that follow what the caller has, as a stream
     POST /nsync/v1/push        members    the receipt for the segments that the caller sent
@@ -36,6 +36,9 @@ from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload
 Answer = Callable[[web.Request, Instance, bytes], Awaitable[web.StreamResponse]]
 """Answers a request. It gets the request, the member that makes it, and the body."""
 
+AnswerChallenge = Callable[[str], Awaitable[Mapping[str, object]]]
+"""Returns the fields that answer a challenge (`transport.clone_check`)."""
+
 
 class Verb(NamedTuple):
     """Describes one kind of request that members may make: a POST to `messages.PATH` + its name."""
@@ -63,6 +66,7 @@ class Server:
         on_called: Callable[[str], None] = lambda name: None,
         why_unreached: Callable[[str], str] = lambda name: "",
         word: Callable[[], Optional[PeerWord]] = lambda: None,
+        answer_challenge: Optional[AnswerChallenge] = None,
     ) -> None:
         """Prepares the server. `verbs` are more kinds of requests than hello, pull and push.
         `meters` count the bytes of each peer. `on_called` gets the name of each member that makes a
@@ -77,6 +81,7 @@ class Server:
         self._on_called = on_called
         self._why_unreached = why_unreached
         self._word = word
+        self._answer_challenge = answer_challenge
         self._verbs = (
             Verb("hello", messages.HELLO_BYTES_MAX, self._hello),
             Verb("pull", messages.HAVE_BYTES_MAX, self._pull, streams=True),
@@ -101,8 +106,11 @@ class Server:
         if response.status != 401:  # a refusal gives an unauthenticated client nothing
             response.headers[headers.VERSION_HEADER] = __version__
 
-    async def _ping(self, _: web.Request) -> web.StreamResponse:
-        return web.json_response({"version": __version__})
+    async def _ping(self, request: web.Request) -> web.StreamResponse:
+        answer: Mapping[str, object] = {}
+        if self._answer_challenge is not None and "challenge" in request.query:
+            answer = await self._answer_challenge(request.query["challenge"])
+        return web.json_response({"version": __version__, **answer})
 
     async def _serve(self, verb: Verb, request: web.Request) -> web.StreamResponse:
         try:

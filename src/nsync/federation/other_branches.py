@@ -1,0 +1,137 @@
+"""Describes what other databases have signed with the keys of this instance (R4.5), so that its
+operator can keep or void it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Optional
+
+from sqlalchemy import Connection, and_, func, or_, select
+
+from nsync.core.catalogue.entries import time_of
+from nsync.core.catalogue.readings import shown
+from nsync.core.charter.charter import Charter, Instance, Place
+from nsync.core.log.branches import LogPosition, path_to
+from nsync.core.namespace import checks, fields, holds
+from nsync.core.namespace.keys import Attribute, Did, Key, Rse, fact_of
+from nsync.core.namespace.ops import Assert, Grant, OpContent, Retract, Revoke, decode_ops
+from nsync.core.namespace.sheets import SHEET_KIND
+from nsync.crdt.clock import Stamp
+from nsync.store import schema
+from nsync.store.logs.branches import BranchRow
+from nsync.store.transaction import Transaction
+
+NAMED_MAX = 12
+"""Limits the changes that describe a branch."""
+OPS_MAX, SHEETS_MAX = 2000, 2
+"""How many of the newest ops and sheets of a branch are read. `nsync status` must stay quick."""
+VALUE_CHARS_MAX = 200
+
+_OP = schema.op.c
+_IS_SHEET = func.substr(_OP.raw, 2, 1) == bytes([SHEET_KIND])
+_MEASURED = (fields.INVENTORY, holds.PREFIX, checks.PREFIX)
+"""Begins the names of the fields that a node derives by itself."""
+_GRAVE, _NEW_COLLECTION, _DETAIL, _DERIVED = range(4)
+"""The order in which changes are named."""
+
+
+class OtherBranch(NamedTuple):
+    """Describes the ops that lead to one end of a log, and that this database has not signed."""
+
+    end: Place
+    since_ms: int
+    ops: int
+    changes: Sequence[str]
+    """The last statement about each key, the gravest first."""
+    is_all: bool
+
+    def __str__(self) -> str:
+        changes = "; ".join([*self.changes, *([] if self.is_all else ["and more"])]) or "no data"
+        return (
+            f"The branch up to {self.end.text()}, with {self.ops} ops since {time_of(Stamp(self.since_ms, 0))},"
+            f" has changed: {changes}"
+        )
+
+
+def other_branches(connection: Connection, charter: Charter, me: Instance) -> list[OtherBranch]:
+    """Returns the applied branches of the valid keys of `me` that others have signed, the oldest
+    first. A database that has only taken over logs without branches, as after a new installation,
+    has none."""
+    log = Transaction(connection, charter)
+    authors = [key.author for key in me.keys if key.ends is None]
+    if all(len(log.branches.of(author)) < 2 for author in authors):
+        return []
+    found, has_branched = [], False
+    for author in authors:
+        own = log.branches.own_branch(author)
+        ends = [branch for branch in log.heads().values() if branch.author == author and branch.id != own]
+        found += [_described(connection, _not_signed_here(log.branches.by_id, end, own), end) for end in ends]
+        has_branched = has_branched or len(ends) > 1 or (bool(ends) and own is not None)
+    return sorted(found, key=lambda branch: branch.since_ms) if has_branched else []
+
+
+def _not_signed_here(branches: Mapping[int, BranchRow], end: BranchRow, own: Optional[int]) -> dict[int, range]:
+    """Returns the numbers of the ops on each branch that lead to `end`, and not to the own end."""
+    shared = {} if own is None else dict(path_to(branches, LogPosition(own, branches[own].applied)))
+    return {
+        id_: range(max(branches[id_].first, shared.get(id_, 0) + 1), last + 1)
+        for id_, last in path_to(branches, LogPosition(end.id, end.applied))
+    }
+
+
+def _described(connection: Connection, seqs: Mapping[int, range], end: BranchRow) -> OtherBranch:
+    is_its = or_(*(and_(_OP.branch == id_, _OP.seq >= its.start, _OP.seq < its.stop) for id_, its in seqs.items()))
+    since_ms = connection.execute(select(_OP.stamp_ms).where(is_its).order_by(_OP.seq).limit(1)).scalar()
+    newest = select(_OP.seq, _OP.raw).where(is_its).order_by(_OP.seq.desc())
+    ops = connection.execute(newest.where(~_IS_SHEET).limit(OPS_MAX)).all()
+    sheets = connection.execute(newest.where(_IS_SHEET).limit(SHEETS_MAX)).all()
+    last: dict[object, OpContent] = {}
+    for _, raw in sorted(map(tuple, [*ops, *sheets])):
+        for content in _contents(raw):
+            last[content.key if isinstance(content, (Assert, Retract)) else content] = content
+    changes = sorted(last.values(), key=_rank)
+    assert end.head is not None
+    return OtherBranch(
+        Place(end.head.seq, end.head.hash),
+        since_ms or 0,
+        sum(map(len, seqs.values())),
+        [_text(change) for change in changes[:NAMED_MAX] if _rank(change) != _DERIVED],
+        len(ops) < OPS_MAX and all(_rank(change) == _DERIVED for change in changes[NAMED_MAX:]),
+    )
+
+
+def _contents(raw: bytes) -> Iterator[OpContent]:
+    return (content for op in decode_ops(raw) for content in op)
+
+
+def _rank(change: OpContent) -> int:
+    if isinstance(change, (Grant, Revoke)):
+        return _GRAVE
+    key = change.key
+    field = key.field if isinstance(key, Attribute) else ""
+    if field.startswith(_MEASURED):
+        return _DERIVED
+    if field in (fields.OPENDATA, fields.WITHDRAWN) or isinstance(fact_of(key), Rse):
+        return _GRAVE
+    return _NEW_COLLECTION if isinstance(key, Did) and not _is_new_file(change) else _DETAIL
+
+
+def _is_new_file(change: OpContent) -> bool:
+    return isinstance(change, Assert) and change.value[0] == fields.FILE
+
+
+def _text(change: OpContent) -> str:
+    if isinstance(change, Grant):
+        return f"granted {', '.join(change.verbs)} in {change.scope} to {change.to}"
+    if isinstance(change, Revoke):
+        return f"revoked the grant {change.seq}"
+    if isinstance(change, Retract):
+        return f"removed {change.key}"
+    return _assertion(change.key, change.value)
+
+
+def _assertion(key: Key, value: Any) -> str:
+    if not isinstance(key, Attribute):
+        return f"added {key}"
+    text = shown(value)
+    return f"set {key} to {text if len(text) <= VALUE_CHARS_MAX else text[:VALUE_CHARS_MAX] + '…'}"

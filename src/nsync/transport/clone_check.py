@@ -1,0 +1,255 @@
+"""Finds out whether this process works on a clone of its instance, such as a test system (R4.5).
+
+A clone has all the files and rows of the original, so nothing stored tells them apart. But the
+instance's URL leads to the original. A signer sends a random challenge there, and marks its own
+database with it meanwhile. The node that answers signs whether it sees the mark:
+
+    the answer                                           it proves
+    none, or not signed by a key of this instance        nothing
+    the mark is seen                                     that the URL leads to this database
+    the mark is not seen, ASKS times in a row            that this is a clone
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import math
+import secrets
+import time
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Optional
+from urllib.parse import urlsplit
+
+import aiohttp
+from sqlalchemy import Connection, Engine
+from sqlalchemy.exc import SQLAlchemyError
+
+from nsync.clocks import monotonic_ms, wall_ms
+from nsync.core.charter.charter import Charter, Instance, author_id
+from nsync.core.charter.documents import decode
+from nsync.errors import ConfigError, NsyncError
+from nsync.net import DIRECT, EgressProxy
+from nsync.signing import SigningKey, verify
+from nsync.store import documents
+from nsync.store.sql import named_values, shared_marks
+from nsync.store.sql.transactions import writing
+from nsync.transport.http.answers import read_body
+from nsync.transport.http.client import fetch_documents, open_session
+from nsync.transport.http.quotas import Bucket, Budget
+from nsync.transport.http.tls import client_context, why_not_called
+
+LOG = logging.getLogger(__name__)
+
+CHECK_S = 5.0
+"""How often a node checks, whether or not it has something to sign."""
+FRESH_S, FRESH_TIMES, FRESH_S_MAX = 1.0, 20, 40.0
+"""While nobody answers, a signature needs a check that is at most so old, or so many times as old
+as the check took. So a URL that drops all packets costs a signer a twentieth of its time."""
+PROOF_MS = 60_000
+"""How long a proof holds while nobody answers. It outlasts a restart of the original's node."""
+REACHED_S = 3 * CHECK_S
+"""How long a challenge from another database shows that the URL also leads here."""
+CONNECT_S_MAX = 2.0
+CHECK_S_MAX = 10.0
+"""Limits a whole check, which may run under the write lock. A busy original must have the time to
+answer."""
+ASKS = 8
+"""A load balancer may have both the original and a clone behind it."""
+CHALLENGE_BYTES = 16
+ANSWER_BYTES_MAX = 4096
+ANSWER_BUDGET = Budget(50, 500)
+"""How many challenges a node answers. Anybody may send them, and each can cost a query."""
+
+_PURPOSE = "challenge"
+_PROVEN = "clone proven"
+"""The name of the stored value that says when a node last had a proof (ms); 0 if it is void."""
+_FAILURES = (NsyncError, SQLAlchemyError, OSError, aiohttp.ClientError, asyncio.TimeoutError)
+_PLACEHOLDERS = (".example.org", ".example", ".invalid")
+
+
+class Finding(Enum):
+    """The result of one check."""
+
+    ORIGINAL = auto()
+    CLONE = auto()
+    UNKNOWN = auto()
+
+
+class CloneCheck:
+    """Asks the instance's own URL, and answers there. Any thread may use it."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        charter: Charter,
+        me: Instance,
+        proxy: EgressProxy = DIRECT,
+        source_address: Optional[str] = None,
+    ) -> None:
+        self._engine, self._federation, self._me = engine, charter.federation, me
+        self._proxy, self._source_address = proxy, source_address
+        self._keys = {key.key for key in me.keys}
+        self._sent: set[bytes] = set()
+        """The challenges under way. A node that meets its own one needs no database."""
+        self._budget = Bucket(ANSWER_BUDGET, monotonic_ms())
+        self._proven_ms = self._stored_ms = 0
+        self._fresh_until_s = self._reached_s = -math.inf
+
+    def recall(self, connection: Connection) -> CloneCheck:
+        """Takes over the last proof of a node on this database."""
+        self._proven_ms = self._stored_ms = int(named_values.read(connection, _PROVEN) or 0)
+        return self
+
+    def reason(self, s_max: float = CHECK_S_MAX) -> Optional[str]:
+        """Says why nothing may be signed here; None without a proof. It first checks, unless that
+        was just done."""
+        if time.monotonic() >= self._fresh_until_s:
+            with ThreadPoolExecutor(1, "nsync-clone") as thread:  # the caller may run an event loop
+                thread.submit(lambda: asyncio.run(self._check(s_max))).result()
+        return self.known_reason()
+
+    def known_reason(self) -> Optional[str]:
+        """Says the same by the checks so far."""
+        if abs(wall_ms() - self._proven_ms) >= PROOF_MS:
+            return None
+        return (
+            f"this is a copy of {self._me.name}, and the original runs: the node at {self._me.url} has the key of"
+            f" {self._me.name} and another database. For a test system, see docs/operator/databases.md. If this one"
+            " should take over, stop the other node, or let the URL lead here"
+        )
+
+    async def run(self) -> None:
+        """Checks until it is cancelled, and stores the proofs for other processes. Call it once
+        the node listens."""
+        while True:
+            await self._check(CHECK_S_MAX)
+            if (proven_ms := self._proven_ms) != self._stored_ms:
+                with suppress(*_FAILURES):  # the next round tries again
+                    await asyncio.to_thread(self._store, proven_ms)
+            await asyncio.sleep(CHECK_S)
+
+    def _store(self, proven_ms: int) -> None:
+        with writing(self._engine) as connection:
+            named_values.write(connection, _PROVEN, b"%d" % proven_ms)
+        self._stored_ms = proven_ms
+
+    # ---- asking
+
+    async def _check(self, s_max: float) -> None:
+        began_s = time.monotonic()
+        try:
+            finding = await asyncio.wait_for(self._find(), s_max)
+        except _FAILURES as error:
+            LOG.debug("%s proves nothing: %r", self._me.url, error)
+            finding = Finding.UNKNOWN
+        # If the URL leads each of two machines to the other one, both would stop.
+        if finding is Finding.ORIGINAL or time.monotonic() - self._reached_s < REACHED_S:
+            self._proven_ms = 0
+        elif finding is Finding.CLONE:
+            self._proven_ms = wall_ms()
+        now_s = time.monotonic()
+        # An original that comes back must be noticed soon. A URL is seldom moved.
+        fresh_s = FRESH_S if finding is Finding.UNKNOWN else 2 * CHECK_S
+        self._fresh_until_s = now_s + min(max(fresh_s, FRESH_TIMES * (now_s - began_s)), FRESH_S_MAX)
+
+    async def _find(self) -> Finding:
+        if not _can_be_called(self._me):
+            return Finding.UNKNOWN
+        # Most checks end here, and so never use the database.
+        finding = await self._ask(secrets.token_bytes(CHALLENGE_BYTES))
+        if finding is not Finding.CLONE:
+            return finding
+        challenge = secrets.token_bytes(CHALLENGE_BYTES)
+        with shared_marks.marked(self._engine, challenge):
+            for _ in range(ASKS):
+                if (finding := await self._ask(challenge)) is not Finding.CLONE:
+                    break
+        return finding
+
+    async def _ask(self, challenge: bytes) -> Finding:
+        """Asks over a new connection, since an old one may lead where the URL once led."""
+        self._sent.add(challenge)
+        try:
+            async with open_session(self._source_address) as http:
+                request = http.get(
+                    f"{self._me.url}/ping?challenge={challenge.hex()}",
+                    allow_redirects=False,
+                    ssl=client_context(self._me),
+                    proxy=self._proxy.for_url(self._me.url),
+                    timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_S_MAX),
+                )
+                async with request as response:
+                    body = await read_body(response, ANSWER_BYTES_MAX)
+        finally:
+            self._sent.discard(challenge)
+        try:
+            answer = json.loads(body)
+            sees, key, signature = answer["sees"], bytes.fromhex(answer["key"]), bytes.fromhex(answer["signature"])
+        except (ValueError, KeyError, TypeError, RecursionError):  # as from an earlier release, or a proxy
+            return Finding.UNKNOWN
+        if not verify(key, _PURPOSE, self._message(challenge, sees is True), signature):
+            return Finding.UNKNOWN
+        if key not in self._keys and key not in await self._newest_keys():
+            return Finding.UNKNOWN
+        return Finding.ORIGINAL if sees is True else Finding.CLONE
+
+    async def _newest_keys(self) -> set[bytes]:
+        """Returns the keys of this instance, with those that the original has got since."""
+        texts = await fetch_documents(self._me.url, self._me.tls, self._proxy)
+        with self._engine.connect() as connection:
+            known, _ = documents.known(connection).with_documents(map(decode, texts), verify)
+        if len(known) and (me := known.charter().by_name(self._me.name)) is not None:
+            self._keys |= {key.key for key in me.keys}
+        return self._keys
+
+    def _message(self, challenge: bytes, sees: bool) -> bytes:
+        return self._federation + challenge + (b"\x01" if sees else b"\x00")
+
+    # ---- answering
+
+    async def answer(self, key: SigningKey, text: str) -> Mapping[str, object]:
+        """Returns the fields that answer the challenge `text`; none if this node cannot tell."""
+        try:
+            challenge = bytes.fromhex(text)
+        except ValueError:
+            return {}
+        if len(challenge) != CHALLENGE_BYTES:
+            return {}
+        sees = challenge in self._sent
+        if not sees:
+            if self._budget.wait_ms(monotonic_ms()):
+                return {}
+            self._budget.charge(1, monotonic_ms())
+            try:
+                sees = await asyncio.to_thread(shared_marks.is_marked, self._engine, challenge)
+            except _FAILURES:
+                return {}
+        if not sees:
+            self._reached_s = time.monotonic()
+        signature = key.sign(_PURPOSE, self._message(challenge, sees))
+        return {"sees": sees, "key": key.public.hex(), "signature": signature.hex()}
+
+
+def require_original(engine: Engine, public_key: bytes, proxy: EgressProxy) -> None:
+    """Raises ConfigError if the database is a clone of the instance that its documents list with
+    this key. Call it before a new charter or manifest is stored, since that may change the URL."""
+    with engine.connect() as connection:
+        known = documents.known(connection)
+        me = known.charter().by_author(author_id(public_key)) if len(known) else None
+        if me is None:
+            return
+        check = CloneCheck(engine, known.charter(), me, proxy).recall(connection)
+    if (reason := check.reason()) is not None:
+        raise ConfigError(f"nothing is signed: {reason}")
+
+
+def _can_be_called(me: Instance) -> bool:
+    """Tells whether a node can be at the URL. Trials and examples have only placeholders."""
+    url = urlsplit(me.url)
+    is_placeholder = (url.hostname or "").endswith(_PLACEHOLDERS) or (url.scheme == "http" and url.port is None)
+    return not is_placeholder and why_not_called(me) is None
