@@ -34,6 +34,7 @@ from nsync.store import restating
 from nsync.store.restating import WayBack
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
+from nsync.transport import clone_check
 from nsync.transport.http import tls
 
 LOG = logging.getLogger(__name__)
@@ -78,6 +79,7 @@ def join(
         is_settled = invited.charter in known.charter_chain() and not splits.unsettled_lines(known)
         if is_settled and _manifest(known, files, me) is None:
             return charter
+        clone_check.require_original(engine, files.make_key().public, proxy)
     organisation, root = organisation_of(me.name), files.make_root()
     entry = {
         "name": organisation,
