@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.preservation import wrong_clocks
 from tests.support.preservation.histories import EACH_ACT, FIRST_STEPS, History, choose, name_of
 from tests.support.preservation.world import World, three_instances
 from tests.support.testbeds import rucio
@@ -81,3 +82,15 @@ def test_a_wrong_count_and_a_lost_file_are_noticed(world: World) -> None:
     world.wait(lambda: len(alone.stored(world.atlas)) == 1)  # the necromancer, and then the reaper
     with pytest.raises(AssertionError, match="has lost a file at atlas"):
         history.check_nothing_is_lost()
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+def test_all_agree_after_wrong_clocks_at_a_home_and_at_a_mirror() -> None:
+    acts = (wrong_clocks.clock_ahead, wrong_clocks.clock_behind, wrong_clocks.wrong_stamp_at_a_mirror)
+    steps = ["publish", "mirror_everywhere", "back_up", *acts, "count", wrong_clocks.wrong_stamp_at_a_home]
+    with three_instances("postgresql") as world:
+        history = History(world, 9)
+        done = history.play([*steps, "restore", "check"])
+        print(*history.steps, sep="\n")
+    assert set(done) >= set(map(name_of, steps))

@@ -28,6 +28,7 @@ from typing import NamedTuple, Optional, Union
 from nsync.testbed import federation
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
+from tests.support.preservation import wrong_clocks
 from tests.support.preservation.heirs import heir_of_atlas
 from tests.support.preservation.world import Dataset, World
 from tests.support.testbeds import operate
@@ -178,6 +179,9 @@ class History:
     def mirror_everywhere(self) -> str:
         data = self.datasets[0]
         return ", ".join(self._add(Mirror(at, data.scope, ""), data) for at in self.members if at != data.home)
+
+    def mirror_at(self, at: RucioInstance, data: Dataset) -> str:
+        return self._add(Mirror(at, data.scope, data.name), data)
 
     def _add(self, mirror: Mirror, data: Dataset) -> str:
         at = mirror.at
@@ -493,6 +497,8 @@ CHOICES = (
     *[("withdraw", "delete_withdrawn"), ("withdraw", "delete_withdrawn", "bring_back")],
     *[("back_up",), ("restore", "count"), ("silence",)],
     *[("import_", "correct"), ("correct",), ("import_again",), ("replace_root",)],
+    *[(wrong_clocks.clock_ahead, wrong_clocks.clock_behind)],
+    *[(wrong_clocks.wrong_stamp_at_a_home,), (wrong_clocks.wrong_stamp_at_a_mirror, "count")],
 )
 
 EACH_ACT = (
