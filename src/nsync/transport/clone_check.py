@@ -29,7 +29,7 @@ import aiohttp
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import SQLAlchemyError
 
-from nsync.clocks import monotonic_ms, wall_ms
+from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter, Instance, author_id
 from nsync.core.charter.documents import decode
 from nsync.errors import ConfigError, NsyncError
@@ -96,7 +96,7 @@ class CloneCheck:
         self._keys = {key.key for key in me.keys}
         self._sent: set[bytes] = set()
         """The challenges under way. A node that meets its own one needs no database."""
-        self._budget = Bucket(ANSWER_BUDGET, monotonic_ms())
+        self._budget = Bucket(ANSWER_BUDGET, wall_ms())
         self._proven_ms = self._stored_ms = 0
         self._fresh_until_s = self._reached_s = -math.inf
 
@@ -222,9 +222,9 @@ class CloneCheck:
             return {}
         sees = challenge in self._sent
         if not sees:
-            if self._budget.wait_ms(monotonic_ms()):
+            if self._budget.wait_ms(wall_ms()):
                 return {}
-            self._budget.charge(1, monotonic_ms())
+            self._budget.charge(1, wall_ms())
             try:
                 sees = await asyncio.to_thread(shared_marks.is_marked, self._engine, challenge)
             except _FAILURES:
