@@ -181,7 +181,7 @@ class Namespace:
         """
         me, key = self._database.signer()
         packed = packing.pack(said, me.name)  # before the lock, since a stream may read the namespace
-        if (reason := self._database.why_not_signing()) is not None:
+        if (reason := self._database.why_not_signing(self._proxy)) is not None:
             raise ConfigError(f"nothing is published: {reason}")
         with self._database.writing() as tx:
             me, key = self._database.signer()  # again, by the charter that is in effect now
@@ -255,6 +255,7 @@ class Namespace:
         if self._files is None:
             raise ConfigError("only a namespace of Namespace.join can approve; beside a Rucio, run 'nsync approve'")
         me, _ = self._database.signer()
+        self._database.require_original(self._proxy)
         with self._database.writing() as tx:
             joining.approve(tx, self._files, me.organisation, proposal)
         self._database.wake_gossip()
@@ -269,6 +270,7 @@ class Namespace:
 
         if self._files is None or self._database.gossip is not None:
             raise ConfigError("only a namespace of Namespace.join can rotate its key, and not while it gossips")
+        self._database.require_original(self._proxy)
         with self.gossip(**gossip) as running:
             if errors := [report.error for report in running.sync() if report.error]:
                 raise TransportError(

@@ -21,6 +21,7 @@ from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Instance, author_id
 from nsync.errors import ConfigError, DamagedSegment, TransportError
 from nsync.library import guards
+from nsync.net import DIRECT, EgressProxy
 from nsync.signing import SigningKey
 from nsync.store import documents
 from nsync.store.catalogue import rules_version
@@ -180,9 +181,17 @@ class LibraryDatabase:
             raise ConfigError("nothing can be published with a revoked key: open the database with the newest one")
         return me, self.key
 
-    def why_not_signing(self) -> Optional[str]:
+    def why_not_signing(self, proxy: EgressProxy = DIRECT) -> Optional[str]:
         """Says why nothing may be signed for now: this is a clone (R4.5), or its clock is wrong. It
         may ask the network, so call it outside of a transaction."""
+        return self._why_clone(proxy) or self.held_back
+
+    def require_original(self, proxy: EgressProxy) -> None:
+        """Raises ConfigError if this is a clone."""
+        if (reason := self._why_clone(proxy)) is not None:
+            raise ConfigError(f"nothing is signed: {reason}")
+
+    def _why_clone(self, proxy: EgressProxy) -> Optional[str]:
         if self.clone_check is None and not self._is_alone:
             me, _ = self.signer()
             with self.reading() as tx:
@@ -191,8 +200,8 @@ class LibraryDatabase:
                 if not self._is_alone:
                     from nsync.transport.clone_check import CloneCheck  # it loads aiohttp
 
-                    self.clone_check = CloneCheck(self.log.engine, tx.charter, me).recall(tx.connection)
-        return (None if self.clone_check is None else self.clone_check.reason()) or self.held_back
+                    self.clone_check = CloneCheck(self.log.engine, tx.charter, me, proxy).recall(tx.connection)
+        return None if self.clone_check is None else self.clone_check.reason()
 
     def upgrade(self) -> None:
         """Shows what an earlier nsync could not read, or what another charter judges otherwise."""

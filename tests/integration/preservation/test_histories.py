@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.preservation.histories import EACH_ACT, FIRST_STEPS, History, choose, name_of
+from tests.support.preservation.twins import fail_over, twin_beside, twin_meanwhile
 from tests.support.preservation.world import World, three_instances
 from tests.support.testbeds import rucio
 
@@ -46,6 +47,18 @@ def test_no_count_is_too_high_and_no_last_copy_goes_with_all_features_together(e
 @pytest.mark.parametrize("seed", range(100, 102))
 def test_copies_is_true_after_a_long_history(world: World, seed: int) -> None:
     play(world, seed if world.bed.db == "postgresql" else seed + 100, 20)
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+@pytest.mark.timeout(2400)
+def test_all_agree_with_production_after_test_systems_and_failovers() -> None:
+    with three_instances("postgresql") as world:
+        world.configure("heard_within", "5")
+        history = History(world, 1)
+        accidents = (twin_beside, twin_meanwhile, fail_over, "count", twin_meanwhile, fail_over)
+        history.play(["publish", "mirror_everywhere", *accidents, "check"])
+        print(*history.steps, sep="\n")
 
 
 @pytest.mark.long

@@ -29,6 +29,7 @@ from nsync.testbed import federation
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
 from tests.support.preservation.heirs import heir_of_atlas
+from tests.support.preservation.twins import fail_over, twin_beside, twin_meanwhile
 from tests.support.preservation.world import Dataset, World
 from tests.support.testbeds import operate
 from tests.support.waiting import TimedOut
@@ -493,12 +494,14 @@ CHOICES = (
     *[("withdraw", "delete_withdrawn"), ("withdraw", "delete_withdrawn", "bring_back")],
     *[("back_up",), ("restore", "count"), ("silence",)],
     *[("import_", "correct"), ("correct",), ("import_again",), ("replace_root",)],
+    *[(twin_beside,), (twin_meanwhile, "count"), (fail_over, "count")],
 )
 
 EACH_ACT = (
     *("publish", "import_", "mirror_everywhere", "correct", "back_up", "replace_root"),
     *("withdraw", "delete_withdrawn", "bring_back", "check"),
     *("withdraw", "suspend", "import_again", "obey", "bring_back", "count", "restore", "count"),
+    twin_beside,
     *("damage", "check", "silence"),
 )
 """A history with each feature once. `leave` or `inherit` can end it."""
