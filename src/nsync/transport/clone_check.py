@@ -6,8 +6,8 @@ database with it meanwhile. The node that answers signs whether it sees the mark
 
     the answer                                           it proves
     none, or not signed by a key of this instance        nothing
-    the mark is seen                                     that the URL leads to this database
-    the mark is not seen, ASKS times in a row            that this is a clone
+    the mark is seen, once in ASKS times                 that the URL leads to this database
+    the mark is not seen, in all of these answers        that this is a clone
 """
 
 from __future__ import annotations
@@ -59,7 +59,9 @@ CHECK_S_MAX = 10.0
 """Limits a whole check, which may run under the write lock. A busy original must have the time to
 answer."""
 ASKS = 8
-"""A load balancer may have both the original and a clone behind it."""
+"""A load balancer may have both the original and a clone behind it, or a node that is down."""
+RETRY_S_MAX = 0.05
+"""For how long a check asks again while it has no answer at all."""
 CHALLENGE_BYTES = 16
 ANSWER_BYTES_MAX = 4096
 ANSWER_BUDGET = Budget(50, 500)
@@ -143,9 +145,9 @@ class CloneCheck:
     async def _check(self, s_max: float) -> None:
         began_s = time.monotonic()
         try:
-            finding = await asyncio.wait_for(self._find(), s_max)
+            finding = await self._find(s_max)
         except _FAILURES as error:
-            LOG.debug("%s proves nothing: %r", self._me.url, error)
+            LOG.debug("the database could not be marked: %r", error)
             finding = Finding.UNKNOWN
         # If the URL leads each of two machines to the other one, both would stop.
         if finding is Finding.ORIGINAL or time.monotonic() - self._reached_s < REACHED_S:
@@ -157,19 +159,31 @@ class CloneCheck:
         fresh_s = FRESH_S if finding is Finding.UNKNOWN else 2 * CHECK_S
         self._fresh_until_s = now_s + min(max(fresh_s, FRESH_TIMES * (now_s - began_s)), FRESH_S_MAX)
 
-    async def _find(self) -> Finding:
+    async def _find(self, s_max: float) -> Finding:
         if not _can_be_called(self._me):
             return Finding.UNKNOWN
-        # Most checks end here, and so never use the database.
-        finding = await self._ask(secrets.token_bytes(CHALLENGE_BYTES))
+        began_s = time.monotonic()
+        # Without a mark first. Most checks end here, and so never use the database.
+        for _ in range(ASKS):
+            finding = await self._ask_until(secrets.token_bytes(CHALLENGE_BYTES), began_s + s_max)
+            if finding is not Finding.UNKNOWN or time.monotonic() - began_s > RETRY_S_MAX:
+                break
         if finding is not Finding.CLONE:
             return finding
-        challenge = secrets.token_bytes(CHALLENGE_BYTES)
+        challenge, findings = secrets.token_bytes(CHALLENGE_BYTES), set[Finding]()
         with shared_marks.marked(self._engine, challenge):
             for _ in range(ASKS):
-                if (finding := await self._ask(challenge)) is not Finding.CLONE:
-                    break
-        return finding
+                findings.add(await self._ask_until(challenge, began_s + s_max))
+                if Finding.ORIGINAL in findings:
+                    return Finding.ORIGINAL
+        return Finding.CLONE if Finding.CLONE in findings else Finding.UNKNOWN
+
+    async def _ask_until(self, challenge: bytes, end_s: float) -> Finding:
+        try:
+            return await asyncio.wait_for(self._ask(challenge), end_s - time.monotonic())
+        except _FAILURES as error:
+            LOG.debug("%s proves nothing: %r", self._me.url, error)
+            return Finding.UNKNOWN
 
     async def _ask(self, challenge: bytes) -> Finding:
         """Asks over a new connection, since an old one may lead where the URL once led."""

@@ -134,9 +134,12 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     wait_until(lambda: cta.shows("cta.open") == {"c1", "c2"}, cta.said)
     publishes(cta, "c3")
     wait_until(lambda: ska.shows("cta.open") == {"c1", "c2", "c3"}, ska.said)
+    cta.stop()  # or the copy would sign nothing
     thief.start()
     publishes(thief, "junk")
-    wait_until(lambda: "junk" in ska.shows("cta.open") and "junk" in cta.shows("cta.open"), thief.said)
+    wait_until(lambda: "junk" in ska.shows("cta.open"), thief.said)
+    cta.start()
+    wait_until(lambda: "junk" in cta.shows("cta.open"), thief.said)
     wait_until(lambda: {"c3", "junk"} <= dune.shows("cta.open"), dune.said)
     assert "1 log has branched" in dune.says("status", code=4)
 

@@ -2,7 +2,8 @@
 declares that the key was stolen. Then nothing of the copy is valid, and everything else comes back
 (R4.5, R5.1).
 
-The copy works beside the original on PostgreSQL. Their peers come and go.
+A copy signs only without a proof that the original runs. The machines use PostgreSQL, and their
+peers come and go.
 """
 
 from __future__ import annotations
@@ -80,6 +81,30 @@ def public(site: PostgresSite) -> set[str]:
     }
 
 
+def test_a_copy_signs_nothing_while_the_original_runs(bed: Bed) -> None:
+    atlas, cms = bed.site("atlas"), bed.site("cms")
+    cms.add_scope("cms")
+    cms.publish_dataset("cms", "x1")
+    cms.close()
+    copy = bed.site("cms", like=cms)
+    ROOTS["cms"].save(copy.home / "root.key")
+    copy.publish_dataset("cms", "trial")
+    bed.start(atlas, cms)
+    assert nsync(copy, "status").stdout.startswith("this is a copy of a running instance"), "before any node has run"
+
+    bed.start(copy)
+    wait_until(lambda: "this is a copy of cms" in bed.nodes[copy].said(), bed.said)
+    for command in ("grant add atlas cms replica", "key rotate --stolen --yes", "leave --yes", "bridge rebuild"):
+        done = nsync(copy, *command.split())
+        assert done.returncode == 1 and "this is a copy of cms" in done.stderr, (command, done.stdout, done.stderr)
+    assert nsync(cms, "grant", "add", "atlas", "cms", "replica").returncode == 0
+    cms.publish_dataset("cms", "x2")
+    wait_until(lambda: public(atlas) == {"x1", "x2"}, bed.said)
+    assert "clone" not in [problem["code"] for problem in json.loads(nsync(cms, "status", "--json").stdout)["problems"]]
+    assert copy.query("SELECT name FROM nsync_kept WHERE name LIKE 'own %'") == [], "it has signed no segment"
+    bed.stop(*list(bed.nodes))
+
+
 @pytest.mark.long
 def test_a_copy_at_work_is_valid_until_its_organisation_revokes_the_stolen_key(bed: Bed) -> None:
     atlas, cms, belle2 = (bed.site(name) for name in NAMES)
@@ -90,17 +115,21 @@ def test_a_copy_at_work_is_valid_until_its_organisation_revokes_the_stolen_key(b
 
     bed.stop(cms, belle2)
     copy = bed.site("cms", like=cms)
-    bed.start(cms, copy)
-    cms.publish_dataset("cms", "x2")
+    bed.start(copy)
     copy.publish_dataset("cms", "junk")
-    wait_until(lambda: public(atlas) == public(cms) == public(copy) == {"x1", "x2", "junk"}, bed.said)
+    wait_until(lambda: public(atlas) == {"x1", "junk"}, bed.said)
+    copy.delete_did("cms", "x1")
+    wait_until(lambda: public(atlas) == {"junk"}, bed.said)
+    bed.start(cms)
+    cms.publish_dataset("cms", "x2")
+    wait_until(lambda: public(atlas) == {"x2", "junk"} and "junk" in public(cms), bed.said)
     for site in (atlas, cms):
         (branched,) = json.loads(nsync(site, "status", "--json").stdout)["branched"]
         assert (branched["instance"], branched["branches"]) == ("cms", 2)
         assert "nsync key rotate --stolen" in nsync(site, "status").stdout
 
-    copy.delete_did("cms", "x1")
-    wait_until(lambda: public(atlas) == {"x2", "junk"}, bed.said)
+    wait_until(lambda: "clone proven" in {name for (name,) in copy.query("SELECT name FROM nsync_kept")}, bed.said)
+    copy.publish_dataset("cms", "late")  # the original is back, so nobody ever sees this
     assert public(cms) >= {"x1", "x2"}, "what the users of cms made there stays in its Rucio"
 
     bed.stop(atlas)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sqlite3
+from contextlib import closing
 from datetime import datetime, timezone
 
 import pytest
@@ -77,3 +79,21 @@ def test_a_waiting_reader_learns_that_the_gossip_has_ended(pair, monkeypatch):
         list(cms.changes(wait=math.inf))
     with pytest.raises(ZeroDivisionError):
         cms.close()
+
+
+def test_a_copy_of_a_program_signs_nothing_while_the_original_gossips(tmp_path):
+    keys = {name: SigningKey.generate() for name in ("atlas", "cms")}
+    *ports, spare = free_ports(3)
+    charter = nsync.trial_charter(keys, {name: f"http://127.0.0.1:{port}" for name, port in zip(keys, ports)})
+    with Namespace.open(f"sqlite:///{tmp_path / 'original.db'}", charter, keys["atlas"]) as atlas:
+        with atlas.gossip() as gossip:
+            gossip.sync()
+        with closing(sqlite3.connect(tmp_path / "original.db")) as source:
+            source.execute("VACUUM INTO ?", (str(tmp_path / "copy.db"),))
+        with atlas.gossip(), Namespace.open(f"sqlite:///{tmp_path / 'copy.db'}", charter, keys["atlas"]) as copy:
+            with pytest.raises(ConfigError, match="this is a copy of atlas"):
+                copy.publish(dataset(D))
+            with copy.gossip(listen=f"127.0.0.1:{spare}"), pytest.raises(ConfigError, match="this is a copy of atlas"):
+                copy.publish(dataset(D))
+            atlas.publish(dataset(D))
+            assert D in atlas and D not in copy

@@ -27,7 +27,7 @@ from nsync.store.logs import retries
 from nsync.store.logs.damage import list_damage
 from nsync.transport.clone_check import CloneCheck
 
-CLONE_CHECK_S_MAX = 2.0
+CLONE_CHECK_S_MAX = 3.0
 """How long a report waits for the node at the own URL."""
 
 # ---- the logs
