@@ -30,6 +30,7 @@ from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
 from tests.support.preservation import wrong_clocks
 from tests.support.preservation.heirs import heir_of_atlas
+from tests.support.preservation.twins import fail_over, twin_beside, twin_meanwhile
 from tests.support.preservation.world import Dataset, World
 from tests.support.testbeds import operate
 from tests.support.waiting import TimedOut
@@ -499,12 +500,14 @@ CHOICES = (
     *[("import_", "correct"), ("correct",), ("import_again",), ("replace_root",)],
     *[(wrong_clocks.clock_ahead, wrong_clocks.clock_behind)],
     *[(wrong_clocks.wrong_stamp_at_a_home,), (wrong_clocks.wrong_stamp_at_a_mirror, "count")],
+    *[(twin_beside,), (twin_meanwhile, "count"), (fail_over, "count")],
 )
 
 EACH_ACT = (
     *("publish", "import_", "mirror_everywhere", "correct", "back_up", "replace_root"),
     *("withdraw", "delete_withdrawn", "bring_back", "check"),
     *("withdraw", "suspend", "import_again", "obey", "bring_back", "count", "restore", "count"),
+    twin_beside,
     *("damage", "check", "silence"),
 )
 """A history with each feature once. `leave` or `inherit` can end it."""
