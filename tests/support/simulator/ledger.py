@@ -6,7 +6,7 @@
     causal         a changeset is applied once, after its predecessor and its deps
     seen           the past of a new changeset is exactly what its author had applied
     clock          nothing stamped more than 60 s ahead is applied, and a stamp follows the clock
-                   and what was seen
+                   and what was seen; only what is void and ahead is applied early, and never seen
     kept           what nobody retracts stays visible wherever it was visible
 
 Segments are recorded by their hashes, so logs with branches need no special care.
@@ -36,6 +36,11 @@ def require(holds: bool, text: str) -> None:
     """Raises BrokenPromise with `text` unless `holds` is true."""
     if not holds:
         raise BrokenPromise(text)
+
+
+def _is_revoked(peer: Peer, author: bytes) -> bool:
+    key = peer.charter.key_of(author)
+    return key is None or key.ends is not None
 
 
 class Ledger:
@@ -100,12 +105,12 @@ class Ledger:
         for changeset in self._in_order(name, worked, rows):
             header = changeset[0].header
             if header.author == peer.author and header.author in self._honest and changeset[0].hash in fresh:
-                self._check_publication(name, changeset[0].hash, header, now_ms)
+                self._check_publication(name, peer, changeset[0].hash, header, now_ms)
                 self.acknowledged[name].update(row.hash for row in changeset)
             else:  # a changeset of another author, or an own one from before a restore
                 ahead_ms = changeset[-1].header.stamp.ms - now_ms
                 require(
-                    ahead_ms <= AHEAD_MS_MAX,
+                    ahead_ms <= AHEAD_MS_MAX or _is_revoked(peer, header.author),
                     f"{name} applies {_name(header)}, which is stamped {ahead_ms} ms ahead of its clock",
                 )
             self._applied[name].update(row.hash for row in changeset)
@@ -177,18 +182,24 @@ class Ledger:
             if found[0].first == applied.first:
                 yield found
 
-    def _check_publication(self, name: str, hash_: bytes, header: Header, now_ms: int) -> None:
+    def _check_publication(self, name: str, peer: Peer, hash_: bytes, header: Header, now_ms: int) -> None:
         self.published += 1
         past, applied = self.past(hash_), self._applied[name]
         require(
             past <= applied,
             f"{name} signs {_name(header)}, and names {self._names(past - applied)}, which it has not applied",
         )
+        unnamed = {hash_: self.headers[hash_] for hash_ in applied - past}
+        void_and_ahead = {
+            other.author
+            for other in unnamed.values()
+            if _is_revoked(peer, other.author) and other.stamp.ms > now_ms + AHEAD_MS_MAX
+        }
         require(
-            past >= applied,
-            f"{name} signs {_name(header)}, and has applied {self._names(applied - past)}, which that does not name",
+            all(other.author in void_and_ahead for other in unnamed.values()),
+            f"{name} signs {_name(header)}, and has applied {self._names(unnamed)}, which that does not name",
         )
-        highest = max([now_ms, *(self.headers[hash_].stamp.ms for hash_ in applied)])
+        highest = max([now_ms, *(self.headers[hash_].stamp.ms for hash_ in past)])
         require(
             header.stamp.ms <= highest + 1,
             f"{name} stamps {_name(header)} {header.stamp.ms}; its clock and what it saw say {highest}",
