@@ -8,7 +8,8 @@ import pytest
 from rucio.core import rule as core_rule
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync.core.charter.documents import key_entry
+from nsync.core.charter.amendments import leaving
+from nsync.core.charter.charter import Place
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.namespace.keys import Did
 from nsync.signing import verify
@@ -19,12 +20,14 @@ from tests.support.bridge.letting_go import release
 from tests.support.bridge.mirrors import add, copy_all, problems, report, ruled, run_node
 from tests.support.bridge.restoring import adopt
 from tests.support.bridge.taking_back import change, withdraw
+from tests.support.charters import after
 from tests.support.databases.instances import Instance
-from tests.support.fixed_keys import CHARTER, KEYS, charter_document, known, manifest
+from tests.support.fixed_keys import ROOTS, charter_document, known
 from tests.support.scenarios import daemons
 
 SCOPE = "atlas.private"
 D, F0, F1 = (Did(SCOPE, name) for name in ("d", "d.f0", "d.f1"))
+LONG = pytest.mark.long
 FILES = {"d.f0", "d.f1", "d.f2"}
 
 
@@ -84,7 +87,7 @@ def test_a_withdrawal_is_one_line_its_advice_deletes_all_and_an_undo_copies_agai
 
 
 @pytest.mark.parametrize(
-    "moment", ["noticed", "unnoticed", "still ending"], ids=lambda moment: f"the end of the rule is {moment}"
+    "moment", [pytest.param("noticed", marks=LONG), "unnoticed", pytest.param("still ending", marks=LONG)]
 )
 def test_a_rule_that_is_ended_while_the_data_are_not_public_is_made_again(
     federation: list[Instance], moment: str
@@ -103,6 +106,7 @@ def test_a_rule_that_is_ended_while_the_data_are_not_public_is_made_again(
     assert is_copied(cms, pair) and ruled(cms) == ["d"]
 
 
+@LONG
 def test_a_rule_that_is_deleted_while_the_data_are_public_stays_deleted(federation: list[Instance]) -> None:
     pair = atlas, cms = mirrored(federation)
     copy_all(cms, pair)
@@ -120,6 +124,7 @@ def test_a_rule_that_is_deleted_while_the_data_are_public_stays_deleted(federati
     assert ruled(cms) == [] and "'nsync mirror add --name m'" in problems(cms)["deleted"].fix
 
 
+@LONG
 def test_several_rules_and_parts_make_one_line_and_only_the_rule_of_the_mirror_ends(federation: list[Instance]) -> None:
     pair = atlas, cms = federation[:2]
     atlas.publish_dataset(*D.names)
@@ -138,8 +143,8 @@ def test_several_rules_and_parts_make_one_line_and_only_the_rule_of_the_mirror_e
     assert deleted(cms) == FILES and ruled(cms) == ["d"]
 
 
-def test_the_advice_for_a_withdrawn_file_costs_neither_the_rule_nor_a_lost_file(federation: list[Instance]) -> None:
-    pair = atlas, cms = mirrored(federation)
+def test_the_advice_for_a_withdrawn_file_costs_neither_the_rule_nor_a_lost_file(either: list[Instance]) -> None:
+    pair = atlas, cms = mirrored(either)
     copy_all(cms, pair)
     change(atlas, D, detach=[F0, F1])
     settle_and_compare(pair)
@@ -183,8 +188,9 @@ def test_a_lost_file_is_one_problem_everywhere_until_a_curator_closes_the_case(
     assert [lines(at, pair)[0] for at in pair] == [[], []] and report(cms).state == "done"
 
 
+@LONG
 def test_a_file_in_a_downtime_is_not_called_lost(federation: list[Instance]) -> None:
-    pair = atlas, cms = mirrored(federation)
+    pair = atlas, _ = mirrored(federation)
     storage.update(atlas, "DISK", availability_read=False)
     settle_and_compare(pair)
     assert all("(unreadable)" in lines(at, pair)[2] for at in pair)
@@ -194,12 +200,12 @@ def test_what_a_member_that_has_left_took_with_it_is_a_note(either: list[Instanc
     atlas, cms = mirrored(either)
     belle2 = either[2]
     settle_and_compare(either)
-    ends = [
-        [head.seq, head.hash.hex()] for head in atlas.bridge.peer_log.heads() if head.author == atlas.bridge.me.author
-    ]
-    keys = [{**key_entry(CHARTER.federation, "atlas", KEYS["atlas"]), "ends": ends}]
-    left = manifest(CHARTER.federation, "atlas", 2, [{"name": "atlas", "url": "https://a.example.org", "keys": keys}])
-    adopt(rest := [cms, belle2], known([left], KnownDocuments.read(charter_document(), verify)).text())
+    author, before = atlas.bridge.me.author, KnownDocuments.read(charter_document(), verify)
+    ends = [Place(head.seq, head.hash) for head in atlas.bridge.peer_log.heads() if head.author == author]
+    left = after(
+        before.document(before.charter_chain()[-1]), leaving(before, "atlas", {author: ends}), by=ROOTS.values()
+    )
+    adopt(rest := [cms, belle2], known([left], before).text())
     cms.edit("UPDATE locks SET state = 'S'", "UPDATE rules SET state = 'S'")
     settle_and_compare(rest)
     for at in rest:

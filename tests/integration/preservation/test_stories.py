@@ -6,6 +6,7 @@ on the storages and Rucio's own client are the judges.
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 import sys
@@ -17,6 +18,7 @@ import pytest
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
+from tests.support.preservation.heirs import heir_of_atlas
 from tests.support.preservation.world import Dataset, World, three_instances
 from tests.support.testbeds import NSYNC, operate, rucio, run, succeed
 
@@ -335,3 +337,32 @@ def test_an_organisation_that_leaves_is_not_counted_and_keeps_its_files(world: W
     assert verify(world, atlas, data.did) == {file: ("damaged", True)}
     world.wait_for_copies(data, atlas, cms, at=[atlas, cms])
     assert world.download(atlas, own, tmp_path) == own.files
+
+
+def test_what_died_with_its_home_is_one_loss_everywhere_until_a_curator_gives_it_a_tombstone() -> None:
+    with three_instances("postgresql") as world:  # of its own, since atlas ends
+        atlas, cms, belle2 = world.instances
+        saved = world.publish(atlas, 2)
+        world.mirror(cms, "all", "--scope", saved.scope)
+        world.wait_for_copies(saved, atlas, cms)
+        world.kill(atlas, "storage")
+        lost = world.publish(atlas, 2, saved.scope)
+        world.wait(lambda: len(world.query(cms, "SELECT id FROM rules")) == 2)
+        world.kill(atlas, "node")
+
+        with heir_of_atlas(world) as heir:
+
+            def problems() -> list[list[str]]:
+                environments = (heir.environment(), server_environment(cms), server_environment(belle2))
+                said = (json.loads(run(environment, *NSYNC, "status", "--json").stdout) for environment in environments)
+                return [[problem["text"] for problem in status["problems"]] for status in said]
+
+            def is_one_loss(texts: list[str]) -> bool:
+                return len(texts) == 1 and texts[0].startswith(f"{lost.did} (lost)") and "tombstone" in texts[0]
+
+            world.wait(lambda: all(map(is_one_loss, problems())), problems)
+            closing = ("--meta", json.dumps({"tombstone": "Lost with its storage"}), "--state", "suspended")
+            rucio(cms, "opendata", "did", "update", lost.did, *closing)
+            world.wait(lambda: not any(problems()), problems)
+            world.wait(lambda: world.type(cms, "mirror", "list").returncode == 0)
+            assert saved.is_whole(cms)
