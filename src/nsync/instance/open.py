@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Optional
 
-from nsync.clocks import wall_ms
 from nsync.errors import some_of
 from nsync.instance import config, saved_charter
+from nsync.instance.clock_guard import clock_problem_here
 from nsync.instance.config import PublicSettings, Settings
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
@@ -19,10 +19,8 @@ from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import verify
 from nsync.store import charter_upgrade, documents, migrations
-from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
 from nsync.transport.clone_check import CloneCheck
-from nsync.transport.peer_state import clock_problem_from
 
 LOG = logging.getLogger(__name__)
 
@@ -57,9 +55,9 @@ def clone_check_of(settings: Settings) -> CloneCheck:
 def bridge_of(settings: Settings, clone_check: Optional[CloneCheck] = None) -> Bridge:
     """Returns the bridge to the database in rucio.cfg. Raises ConfigError.
 
-    Everything that signs gets its bridge here. It signs nothing if the table of peers shows that
-    the clock here is wrong (R3.7). A node then keeps this up to date by its own measurements. It
-    also signs nothing in a clone (R4.5), which it checks before it signs.
+    Everything that signs gets its bridge here. It signs nothing if the peers' clocks show that the
+    clock here is wrong (R3.7). A node then keeps this up to date by its own measurements. It also
+    signs nothing in a clone (R4.5), which it checks before it signs.
     """
     bridge = Bridge(
         get_engine(),
@@ -79,8 +77,8 @@ def bridge_of(settings: Settings, clone_check: Optional[CloneCheck] = None) -> B
     )
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)
-        bridge.publisher.held_back = clock_problem_from(peer_table.load(connection), wall_ms())
         bridge.publisher.why_clone = (clone_check or clone_check_of(settings)).recall(connection).reason
+    bridge.publisher.held_back = clock_problem_here(bridge.engine, settings)
     return bridge
 
 
