@@ -498,9 +498,9 @@ CHOICES = (
     *[("withdraw", "delete_withdrawn"), ("withdraw", "delete_withdrawn", "bring_back")],
     *[("back_up",), ("restore", "count"), ("silence",)],
     *[("import_", "correct"), ("correct",), ("import_again",), ("replace_root",)],
+    *[(twin_beside,), (twin_meanwhile, "count"), (fail_over, "count")],
     *[(wrong_clocks.clock_ahead, wrong_clocks.clock_behind)],
     *[(wrong_clocks.wrong_stamp_at_a_home,), (wrong_clocks.wrong_stamp_at_a_mirror, "count")],
-    *[(twin_beside,), (twin_meanwhile, "count"), (fail_over, "count")],
 )
 
 EACH_ACT = (
