@@ -77,7 +77,6 @@ class Comparing:
         """Whether the last round has done something, and left something."""
         self._changed = asyncio.Event()
         self._cache_fails = False
-        self._peer_failed_s = -math.inf
         self._is_behind = False
         """Tells whether more was due than the last round could take."""
         self._tally: Optional[comparisons.Tally] = None
@@ -136,9 +135,7 @@ class Comparing:
     async def _still_holds(self) -> bool:
         """Tells by two statements whether a round would find nothing new."""
         word, now_s = self._gossip.word, time.monotonic()
-        if any(peer.failures for peer in self._gossip.records()):
-            self._peer_failed_s = now_s
-        if now_s - self._peer_failed_s < WATCH_S:
+        if any(peer.failures for peer in self._gossip.status()) or now_s - self._gossip.failed_s < WATCH_S:
             self._holds_until_s = min(self._holds_until_s, now_s + LOOK_S)
         if word is None or word.pending or word.parked or now_s >= self._holds_until_s:
             return False

@@ -27,6 +27,7 @@ import asyncio
 import logging
 import math
 import random
+import time
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Callable, NamedTuple, Optional
@@ -119,6 +120,8 @@ class Gossip:
         self._applied = asyncio.Event()
         self.all_met = asyncio.Event()
         """Is set when every peer was polled once since `run`, with or without an answer."""
+        self.failed_s = -math.inf
+        """When a peer was last failing (`time.monotonic`), however briefly."""
         self.word: Optional[PeerWord] = None
         """What this instance reports of its comparisons in each answer to hello. The node sets
         it."""
@@ -329,6 +332,8 @@ class Gossip:
                 error = f"a failure here, not at the peer: {type(failure).__name__}: {failure}".partition("\n")[0]
             link.exchange = None
             link.delivered = exchange.delivered if is_whole or has_published or error else link.delivered
+            if error or not link.is_healthy:
+                self.failed_s = time.monotonic()
             link.note(exchange, error, self._rng)
             if exchange.postponed:
                 self._postpone(link, exchange.postponed, is_released=self._releases != releases)
