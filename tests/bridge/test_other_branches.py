@@ -5,10 +5,12 @@ from __future__ import annotations
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.core.log.heads import Head
+from nsync.core.namespace.keys import Did
 from nsync.federation.branch_ends import applied_ends
 from nsync.federation.other_branches import other_branches
 from nsync.rucio_bridge.capture import audit
 from tests.support.bridge.restoring import Machines, adopt, amended, machines
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance, settle
 from tests.support.fixed_keys import AUTHOR, charter_document
 
@@ -58,12 +60,14 @@ def test_a_copy_that_only_continues_the_log_is_shown_and_can_be_voided(
     """The original has signed nothing since the copy was made, so the log has only one end."""
     atlas, cms, _ = federation
     adopt(federation, charter_document())
-    cms.publish_dataset("cms", "x1")
+    for name in ("x1", "x2"):
+        cms.publish_dataset("cms", name)
     settle(federation)
     assert described(cms) == []
     clone = machines.start(machines.back_up(cms), cms)
     clone.set_open_data("cms", "x1", state=OpenDataDIDState.SUSPENDED)
     clone.publish_dataset("cms", "trial", files=50)
+    withdraw(clone, Did("cms", "x2"))
     settle([atlas, clone])
     settle(federation)
     assert public(atlas) == public(cms) == {"trial"}
@@ -76,7 +80,7 @@ def test_a_copy_that_only_continues_the_log_is_shown_and_can_be_voided(
     adopt(federation, amended(Head(CMS, end.seq, end.hash)))
     audit_everything(cms)
     settle(federation)
-    assert public(atlas) == {"x1"} and "x1" in public(cms) and described(cms) == []
+    assert public(atlas) == {"x1", "x2"} <= public(cms) and described(cms) == []
 
 
 def audit_everything(instance: Instance) -> None:

@@ -130,7 +130,7 @@ def test_a_copy_at_work_is_valid_until_its_organisation_revokes_the_stolen_key(b
 
     wait_until(lambda: "clone proven" in {name for (name,) in copy.query("SELECT name FROM nsync_kept")}, bed.said)
     copy.publish_dataset("cms", "late")  # the original is back, so nobody ever sees this
-    assert public(cms) >= {"x1", "x2"}, "what the users of cms made there stays in its Rucio"
+    assert len(cms.children("cms", "x1")) == 3, "what the users of cms made there stays in its Rucio"
 
     bed.stop(atlas)
     ROOTS["cms"].save(cms.home / "root.key")

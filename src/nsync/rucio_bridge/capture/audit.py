@@ -44,7 +44,7 @@ from nsync.rucio_bridge.capture.captured_tables import (
     CLOSURE,
 )
 from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.store import schema
+from nsync.store import backlog, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import named_values, query_cache, running_transactions
 from nsync.store.sql.bulk_insert import bulk_insert
@@ -236,8 +236,10 @@ def _is_full(mark: Row[Any]) -> bool:
 
 
 def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
-    """Tells whether this mark requests a full audit too soon after the last one."""
+    """Tells whether this mark requests a full audit that should not begin yet."""
     if mark.reason == OWN_BRANCH and mark.place is None:
+        if backlog.load(connection).lags:  # a restored database first gets back what is known to exist
+            return True
         ended = named_values.read(connection, _BRANCH_AUDITED)
         return ended is not None and 0 <= now_ms - int(ended) < OWN_BRANCH_PAUSE_MS
     ended = ended_ms(connection) if _can_pause(mark) else None
