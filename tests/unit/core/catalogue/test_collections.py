@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import permutations
 
 import pytest
 
@@ -14,7 +15,6 @@ from nsync.core.catalogue.state import Link, LinkEnd
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Scope
 from nsync.core.namespace.ops import Assert, Retract
-from tests.reference.state import MemoryState
 from tests.support.stores.memory_federation import (
     SHARED,
     Federation,
@@ -26,6 +26,7 @@ from tests.support.stores.memory_federation import (
     is_in,
     publish,
 )
+from tests.support.stores.memory_namespace import MemoryState
 
 # ---- mixed containers (R6.1)
 
@@ -42,6 +43,17 @@ def test_a_container_holds_what_its_oldest_attachment_holds() -> None:
     conflict = shared.conflict(is_in("c1", "c2"))
     assert conflict is not None and conflict.rule == MIXED_RULE
     assert conflict.winner == f"atlas: {did('c1')} holds datasets, since {is_in('c1', 'd2')}"
+
+
+def test_an_attachment_that_several_made_is_as_old_as_the_oldest() -> None:
+    for oldest, middle, newest in permutations(range(3)):
+        shared = Federation()
+        shared.begin("c1", "c2", "d1")
+        for place, child in ((oldest, "d1"), (middle, "c2"), (newest, "d1")):
+            shared.writers[place].now_ms = max(writer.now_ms for writer in shared.writers) + 1
+            shared.writers[place].say(*attach("c1", child))
+        shared.sync()
+        assert shared.content("c1") == {"d1"}
 
 
 def test_a_container_holds_the_others_once_the_oldest_are_gone() -> None:
@@ -219,7 +231,7 @@ def test_closing_looks_at_nothing_that_the_close_has_seen() -> None:
         shared.atlas.say(close("d1", value))
         state = shared.atlas.state
         derived = derive(state.current, SlotReader(state.history), [close_key(did("d1"))])
-        assert len(derived.entries) == 1
+        assert len(derived.entries) == 1 and not derived.ends
     assert len(shared.content("d1")) == 101
 
 
