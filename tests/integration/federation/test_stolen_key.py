@@ -129,10 +129,10 @@ def test_a_copy_at_work_is_valid_until_its_organisation_revokes_the_stolen_key(b
         assert "nsync key rotate --stolen" in nsync(site, "status").stdout
 
     wait_until(lambda: "clone proven" in {name for (name,) in copy.query("SELECT name FROM nsync_kept")}, bed.said)
-    copy.publish_dataset("cms", "late")  # the original is back, so nobody ever sees this
+    copy.publish_dataset("cms", "late")  # the original is back, so nobody sees this
     assert len(cms.children("cms", "x1")) == 3, "what the users of cms made there stays in its Rucio"
 
-    bed.stop(atlas)
+    bed.stop(atlas, copy)
     ROOTS["cms"].save(cms.home / "root.key")
     said = nsync(cms, "key", "rotate", "--stolen", "--yes")
     assert said.returncode == 0 and "is in effect" in said.stdout and "signed elsewhere" in said.stderr, (
