@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.preservation import wrong_clocks
 from tests.support.preservation.histories import EACH_ACT, FIRST_STEPS, History, choose, name_of
-from tests.support.preservation.twins import fail_over, twin_beside, twin_meanwhile
+from tests.support.preservation.twins import fail_over, twin_beside, twin_kept, twin_voided
 from tests.support.preservation.world import World, three_instances
 from tests.support.testbeds import rucio
 
@@ -57,7 +57,7 @@ def test_all_agree_with_production_after_test_systems_and_failovers() -> None:
     with three_instances("postgresql") as world:
         world.configure("heard_within", "5")
         history = History(world, 1)
-        accidents = (twin_beside, twin_meanwhile, fail_over, "count", twin_meanwhile, fail_over)
+        accidents = (twin_beside, twin_voided, fail_over, "count", twin_kept, fail_over)
         history.play(["publish", "mirror_everywhere", *accidents, "check"])
         print(*history.steps, sep="\n")
 

@@ -30,7 +30,7 @@ from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
 from tests.support.preservation import wrong_clocks
 from tests.support.preservation.heirs import heir_of_atlas
-from tests.support.preservation.twins import fail_over, twin_beside, twin_meanwhile
+from tests.support.preservation.twins import fail_over, twin_beside, twin_kept, twin_voided
 from tests.support.preservation.world import Dataset, World
 from tests.support.testbeds import operate
 from tests.support.waiting import TimedOut
@@ -498,7 +498,7 @@ CHOICES = (
     *[("withdraw", "delete_withdrawn"), ("withdraw", "delete_withdrawn", "bring_back")],
     *[("back_up",), ("restore", "count"), ("silence",)],
     *[("import_", "correct"), ("correct",), ("import_again",), ("replace_root",)],
-    *[(twin_beside,), (twin_meanwhile, "count"), (fail_over, "count")],
+    *[(twin_beside,), (twin_voided, "count"), (twin_kept, "count"), (fail_over, "count")],
     *[(wrong_clocks.clock_ahead, wrong_clocks.clock_behind)],
     *[(wrong_clocks.wrong_stamp_at_a_home,), (wrong_clocks.wrong_stamp_at_a_mirror, "count")],
 )

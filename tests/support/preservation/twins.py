@@ -41,8 +41,17 @@ def twin_beside(history: History) -> str:
     return f"of {at.name}"
 
 
-def twin_meanwhile(history: History) -> str:
-    """Does the same while the node of production is down. The operator keeps or voids that."""
+def twin_voided(history: History) -> str:
+    """Does the same while the node of production is down. The operator voids that."""
+    return _twin_meanwhile(history, voids=True)
+
+
+def twin_kept(history: History) -> str:
+    """Does the same, but the operator keeps it."""
+    return _twin_meanwhile(history, voids=False)
+
+
+def _twin_meanwhile(history: History, voids: bool) -> str:
     if (at := _some_member(history)) is None:
         return ""
     world, tried = history.world, _own_dataset(history, at)
@@ -56,7 +65,6 @@ def twin_meanwhile(history: History) -> str:
     history.rest()
     (alarm,) = _problems(world, at, "branched-log")
     assert "/staging" in alarm["text"] and (tried is None or f"{tried.did} to SUSPENDED" in alarm["text"]), alarm
-    voids = history.rng.random() < 0.7
     *_, void_newest, keep = re.findall(r"'(nsync key rotate[^']*)'", alarm["text"])
     _rotate(history, at, void_newest if voids else keep)
     if tried is not None:
@@ -64,7 +72,7 @@ def twin_meanwhile(history: History) -> str:
             history.hidden[tried] = "suspended"
         world.wait_for_content(tried, is_public=voids)
     assert not _staged(history)
-    return f"of {at.name}, {'voided' if voids else 'kept'}"
+    return f"of {at.name}"
 
 
 def fail_over(history: History) -> str:
