@@ -112,7 +112,7 @@ class CloneCheck:
         was just done."""
         if time.monotonic() >= self._fresh_until_s:
             with ThreadPoolExecutor(1, "nsync-clone") as thread:  # the caller may run an event loop
-                thread.submit(lambda: asyncio.run(self._check(s_max))).result()
+                thread.submit(self._check, s_max).result()
         return self.known_reason()
 
     def known_reason(self) -> Optional[str]:
@@ -129,7 +129,7 @@ class CloneCheck:
         """Checks until it is cancelled, and stores the proofs for other processes. Call it once
         the node listens."""
         while True:
-            await self._check(CHECK_S_MAX)
+            await asyncio.to_thread(self._check, CHECK_S_MAX)
             if (proven_ms := self._proven_ms) != self._stored_ms:
                 with suppress(*_FAILURES):  # the next round tries again
                     await asyncio.to_thread(self._store, proven_ms)
@@ -142,10 +142,11 @@ class CloneCheck:
 
     # ---- asking
 
-    async def _check(self, s_max: float) -> None:
+    def _check(self, s_max: float) -> None:
+        """Uses an event loop of its own, since it also waits for the database."""
         began_s = time.monotonic()
         try:
-            finding = await self._find(s_max)
+            finding = asyncio.run(self._find(s_max))
         except _FAILURES as error:
             LOG.debug("the database could not be marked: %r", error)
             finding = Finding.UNKNOWN
