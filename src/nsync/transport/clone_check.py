@@ -74,7 +74,7 @@ _FAILURES = (NsyncError, SQLAlchemyError, OSError, aiohttp.ClientError, asyncio.
 _PLACEHOLDERS = (".example.org", ".example", ".invalid")
 
 
-class Finding(Enum):
+class CloneFinding(Enum):
     """The result of one check."""
 
     ORIGINAL = auto()
@@ -149,44 +149,44 @@ class CloneCheck:
             finding = asyncio.run(self._find(s_max))
         except _FAILURES as error:
             LOG.debug("the database could not be marked: %r", error)
-            finding = Finding.UNKNOWN
+            finding = CloneFinding.UNKNOWN
         # If the URL leads each of two machines to the other one, both would stop.
-        if finding is Finding.ORIGINAL or time.monotonic() - self._reached_s < REACHED_S:
+        if finding is CloneFinding.ORIGINAL or time.monotonic() - self._reached_s < REACHED_S:
             self._proven_ms = 0
-        elif finding is Finding.CLONE:
+        elif finding is CloneFinding.CLONE:
             self._proven_ms = wall_ms()
         now_s = time.monotonic()
         # An original that comes back must be noticed soon. A URL is seldom moved.
-        fresh_s = FRESH_S if finding is Finding.UNKNOWN else 2 * CHECK_S
+        fresh_s = FRESH_S if finding is CloneFinding.UNKNOWN else 2 * CHECK_S
         self._fresh_until_s = now_s + min(max(fresh_s, FRESH_TIMES * (now_s - began_s)), FRESH_S_MAX)
 
-    async def _find(self, s_max: float) -> Finding:
+    async def _find(self, s_max: float) -> CloneFinding:
         if not _can_be_called(self._me):
-            return Finding.UNKNOWN
+            return CloneFinding.UNKNOWN
         began_s = time.monotonic()
         # Without a mark first. Most checks end here, and so never use the database.
         for _ in range(ASKS):
             finding = await self._ask_until(secrets.token_bytes(CHALLENGE_BYTES), began_s + s_max)
-            if finding is not Finding.UNKNOWN or time.monotonic() - began_s > RETRY_S_MAX:
+            if finding is not CloneFinding.UNKNOWN or time.monotonic() - began_s > RETRY_S_MAX:
                 break
-        if finding is not Finding.CLONE:
+        if finding is not CloneFinding.CLONE:
             return finding
-        challenge, findings = secrets.token_bytes(CHALLENGE_BYTES), set[Finding]()
+        challenge, findings = secrets.token_bytes(CHALLENGE_BYTES), set[CloneFinding]()
         with shared_marks.marked(self._engine, challenge):
             for _ in range(ASKS):
                 findings.add(await self._ask_until(challenge, began_s + s_max))
-                if Finding.ORIGINAL in findings:
-                    return Finding.ORIGINAL
-        return Finding.CLONE if Finding.CLONE in findings else Finding.UNKNOWN
+                if CloneFinding.ORIGINAL in findings:
+                    return CloneFinding.ORIGINAL
+        return CloneFinding.CLONE if CloneFinding.CLONE in findings else CloneFinding.UNKNOWN
 
-    async def _ask_until(self, challenge: bytes, end_s: float) -> Finding:
+    async def _ask_until(self, challenge: bytes, end_s: float) -> CloneFinding:
         try:
             return await asyncio.wait_for(self._ask(challenge), end_s - time.monotonic())
         except _FAILURES as error:
             LOG.debug("%s proves nothing: %r", self._me.url, error)
-            return Finding.UNKNOWN
+            return CloneFinding.UNKNOWN
 
-    async def _ask(self, challenge: bytes) -> Finding:
+    async def _ask(self, challenge: bytes) -> CloneFinding:
         """Asks over a new connection, since an old one may lead where the URL once led."""
         self._sent.add(challenge)
         try:
@@ -206,12 +206,12 @@ class CloneCheck:
             answer = json.loads(body)
             sees, key, signature = answer["sees"], bytes.fromhex(answer["key"]), bytes.fromhex(answer["signature"])
         except (ValueError, KeyError, TypeError, RecursionError):  # as from an earlier release, or a proxy
-            return Finding.UNKNOWN
+            return CloneFinding.UNKNOWN
         if not verify(key, _PURPOSE, self._message(challenge, sees is True), signature):
-            return Finding.UNKNOWN
+            return CloneFinding.UNKNOWN
         if key not in self._keys and key not in await self._newest_keys():
-            return Finding.UNKNOWN
-        return Finding.ORIGINAL if sees is True else Finding.CLONE
+            return CloneFinding.UNKNOWN
+        return CloneFinding.ORIGINAL if sees is True else CloneFinding.CLONE
 
     async def _newest_keys(self) -> set[bytes]:
         """Returns the keys of this instance, with those that the original has got since."""

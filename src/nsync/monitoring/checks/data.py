@@ -52,8 +52,9 @@ def branched_logs(subject: Subject) -> Iterator[Fault]:
 
 
 def _choice(branch: OtherBranch, others: Sequence[OtherBranch]) -> str:
-    kept = "".join(f" --keep {other.end.text()}" for other in others if other is not branch)
-    return f"{branch}. To void these changes: 'nsync key rotate --stolen{kept}'."
+    kept = [f"--keep {other.end.text()}" for other in others if other is not branch]
+    command = " ".join(["nsync key rotate --stolen", *kept])
+    return f"{branch}. To void these changes: '{command}'."
 
 
 def clone(subject: Subject) -> Iterator[Fault]:
