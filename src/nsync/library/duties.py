@@ -18,7 +18,7 @@ from nsync.core.log.heads import PeerWord, heads_digest
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Scope
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, encode_op
-from nsync.library import inventories
+from nsync.library import clock_guard, inventories
 from nsync.library.database import LibraryDatabase
 from nsync.store import feed, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
@@ -38,6 +38,8 @@ def answer_grantees(database: LibraryDatabase) -> None:
     with database.reading() as tx:
         if not _owed(tx, me):
             return
+    if database.why_not_signing() is not None:
+        return
     with database.writing() as tx:
         list(tx.publish_all(_owed(tx, me), me.author, key.sign, wall_ms()))  # it adds the closes
 
@@ -58,6 +60,8 @@ def describe_own_data(database: LibraryDatabase) -> None:
         used = tx.catalogue.names.scopes(schema.did.c.type.is_not(None))
         scopes = [scope for scope in used if tx.charter.is_home(me, scope)]
         statements = [*_changed_scopes(tx, me, scopes), *inventories.outdated(tx, me, scopes, before)]
+    if statements and database.why_not_signing() is not None:
+        return
     with database.writing() as tx:
         if _cursor(tx) != before:  # another process was faster, and its sums belong to its cursor
             return
@@ -98,7 +102,7 @@ def word(tx: Transaction) -> PeerWord:
 
 def problems(tx: Transaction, instance: str) -> list[str]:
     """Returns what `nsync status` at the peers asks of this instance."""
-    found, me = [], tx.charter.by_name(instance)
+    found, me = clock_guard.stamp_problems(tx, instance), tx.charter.by_name(instance)
     if me is not None and len(tx.branches.of(me.author)) > 1:
         found.append(
             "two databases have signed with this key, as after a restore; stop the other one, and rotate the key"

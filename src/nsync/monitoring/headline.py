@@ -31,7 +31,7 @@ NAMES_MAX = 3
 NOT_ALL_COMPLETE, CATCHING_UP = "not all complete", "catching up"
 
 _SAID_OF_PEERS = ("peer-silent", "peer-fails")
-_HIDES_DATA = ("unknown-schema", "refused-log", "damaged-segment", "parked")
+_HIDES_DATA = ("unknown-schema", "refused-log", "stamp-ahead", "damaged-segment", "parked")
 """Lists the problems with which a public dataset may be missing here."""
 _UNSEEN = ("not-captured", "clock", "closed-key")
 """Lists the problems with which a change here does not lead to a new comparison."""
@@ -42,6 +42,8 @@ def sentence(here: InstanceSummary) -> str:
     problems = here.problems
     if here.has_left:
         return "this instance has left the federation, or was expelled: nothing is published or received"
+    if any(problem.code == "clone" for problem in problems):  # all else is about the original
+        return CHECKS["clone"].one
     if stalled := next((problem for problem in problems if problem.code == "stalled"), None):
         others = [problem for problem in problems if problem is not stalled]
         return " · ".join([f"the node cannot work: {stalled.text}", *_to_do(others)])

@@ -7,7 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.preservation.histories import EACH_ACT, FIRST_STEPS, History, choose
+from tests.support.preservation import wrong_clocks
+from tests.support.preservation.histories import EACH_ACT, FIRST_STEPS, History, choose, name_of
+from tests.support.preservation.twins import fail_over, twin_beside, twin_kept, twin_voided
 from tests.support.preservation.world import World, three_instances
 from tests.support.testbeds import rucio
 
@@ -39,13 +41,25 @@ def test_no_count_is_too_high_and_no_last_copy_goes_with_all_features_together(e
         history = History(world, 9)
         done = history.play([*EACH_ACT, end])
         print(*history.steps, sep="\n")
-    assert set(done) == {*EACH_ACT, end}
+    assert set(done) == {*map(name_of, EACH_ACT), end}
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(100, 102))
 def test_copies_is_true_after_a_long_history(world: World, seed: int) -> None:
     play(world, seed if world.bed.db == "postgresql" else seed + 100, 20)
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+@pytest.mark.timeout(2400)
+def test_all_agree_with_production_after_test_systems_and_failovers() -> None:
+    with three_instances("postgresql") as world:
+        world.configure("heard_within", "5")
+        history = History(world, 1)
+        accidents = (twin_beside, twin_voided, fail_over, "count", twin_kept, fail_over)
+        history.play(["publish", "mirror_everywhere", *accidents, "check"])
+        print(*history.steps, sep="\n")
 
 
 @pytest.mark.long
@@ -81,3 +95,15 @@ def test_a_wrong_count_and_a_lost_file_are_noticed(world: World) -> None:
     world.wait(lambda: len(alone.stored(world.atlas)) == 1)  # the necromancer, and then the reaper
     with pytest.raises(AssertionError, match="has lost a file at atlas"):
         history.check_nothing_is_lost()
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+def test_all_agree_after_wrong_clocks_at_a_home_and_at_a_mirror() -> None:
+    acts = (wrong_clocks.clock_ahead, wrong_clocks.clock_behind, wrong_clocks.wrong_stamp_at_a_mirror)
+    steps = ["publish", "mirror_everywhere", "back_up", *acts, "count", wrong_clocks.wrong_stamp_at_a_home]
+    with three_instances("postgresql") as world:
+        history = History(world, 9)
+        done = history.play([*steps, "restore", "check"])
+        print(*history.steps, sep="\n")
+    assert set(done) >= set(map(name_of, steps))

@@ -11,6 +11,10 @@ files on the disks.
 | | `nsync copies` at every instance equals a count over the disks. |
 
 A seed gives the same choices, but the daemons have their own pace. So a failure prints the steps.
+
+To add a step, write a method of `History`, or in another module a function that takes the history.
+It returns what it did, or "" if it could do nothing. Then list it in `CHOICES` and `EACH_ACT`: a
+method by its name, and a function as it is.
 """
 
 from __future__ import annotations
@@ -19,12 +23,14 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import NamedTuple, Optional
+from typing import NamedTuple, Optional, Union
 
 from nsync.testbed import federation
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
+from tests.support.preservation import wrong_clocks
 from tests.support.preservation.heirs import heir_of_atlas
+from tests.support.preservation.twins import fail_over, twin_beside, twin_kept, twin_voided
 from tests.support.preservation.world import Dataset, World
 from tests.support.testbeds import operate
 from tests.support.waiting import TimedOut
@@ -33,6 +39,13 @@ FILES_MAX = 3
 """Keeps datasets so small that two losses often meet the same file."""
 
 _CHARTER = "SELECT value FROM nsync_kept WHERE name = 'charter hashes'"
+_IS_WITHDRAWN = "SELECT 1 FROM nsync_parked WHERE scope = :scope AND name = :name AND code = 'withdrawn'"
+
+Step = Union[str, Callable[["History"], str]]
+
+
+def name_of(step: Step) -> str:
+    return step if isinstance(step, str) else step.__name__
 
 
 class Copy(NamedTuple):
@@ -168,6 +181,9 @@ class History:
         data = self.datasets[0]
         return ", ".join(self._add(Mirror(at, data.scope, ""), data) for at in self.members if at != data.home)
 
+    def mirror_at(self, at: RucioInstance, data: Dataset) -> str:
+        return self._add(Mirror(at, data.scope, data.name), data)
+
     def _add(self, mirror: Mirror, data: Dataset) -> str:
         at = mirror.at
         if mirror in self.mirrors.values():
@@ -215,7 +231,8 @@ class History:
         return self.datasets[-1].did
 
     def correct(self) -> str:
-        """Replaces the bytes of an imported file at its address. Mirrors keep the old ones."""
+        """Replaces the bytes of an imported file at its address. Mirrors keep the old ones, and
+        learn that they are withdrawn."""
         if not (records := [data for data in self.public if data.imported]):
             return ""
         self.rest()
@@ -227,6 +244,8 @@ class History:
         self.rest()
         assert data.is_whole(data.home), "the old DID has taken the new bytes with it"
         assert {path: path.read_bytes() for path in old} == old
+        for copy in mirrored:
+            assert self.world.query(copy.at, _IS_WITHDRAWN, scope=data.scope, name=copy.file), f"{copy} is not told"
         return data.did
 
     def import_again(self) -> str:
@@ -256,6 +275,18 @@ class History:
     def obey(self) -> str:
         """Lets belle2 delete all that it mirrors, as a home may ask after a withdrawal."""
         return self._remove(sorted(self._mirrors_at([self.world.belle2])), "--last-copies")
+
+    def delete_withdrawn(self) -> str:
+        """Lets all holders delete the withdrawn data as `status` advises. Their mirrors stay, and
+        owe the copies again after an undo."""
+        self.world.start_all()
+        self.rest()
+        held = {copy for copy in self.safe if self.hidden.get(copy.data) == "withdrawn" and copy.at != copy.data.home}
+        for at, data in {(copy.at, copy.data) for copy in held}:
+            operate(at, "did", "release", "--last-copies", data.did)
+        self.safe -= held
+        self.world.wait(lambda: not any(copy.is_right for copy in held), lambda: held)
+        return ", ".join(sorted(map(repr, held)))
 
     def _mirrors_at(self, instances: Sequence[RucioInstance]) -> dict[str, Mirror]:
         return {name: mirror for name, mirror in self.mirrors.items() if mirror.at in instances}
@@ -439,20 +470,21 @@ class History:
         self.is_checked = True
         return f"{len(self.safe)} right copies"
 
-    def play(self, steps: Sequence[str]) -> Counter[str]:
-        """Does the steps, which are named as the methods. Returns how often each did something."""
+    def play(self, steps: Sequence[Step]) -> Counter[str]:
+        """Does the steps. Returns how often each did something."""
         done = Counter[str]()
         for step in steps:
+            name = name_of(step)
             try:
-                did = getattr(self, step)()
+                did = getattr(self, step)() if isinstance(step, str) else step(self)
                 self.check_nothing_is_lost()
             except AssertionError as error:
-                raise AssertionError("\n".join([*self.steps, f"{step} FAILS: {error}"])) from error
+                raise AssertionError("\n".join([*self.steps, f"{name} FAILS: {error}"])) from error
             except TimedOut as error:
-                raise TimedOut("\n".join([*self.steps, f"{step} HANGS: {error}"])) from error
+                raise TimedOut("\n".join([*self.steps, f"{name} HANGS: {error}"])) from error
             if did:
-                self.steps.append(f"{step} {did}")
-                done[step] += 1
+                self.steps.append(f"{name} {did}")
+                done[name] += 1
         return done
 
 
@@ -463,18 +495,24 @@ CHOICES = (
     *[("storage",), ("revoke",), ("rest",)] * 2,
     *[("publish",), ("grow",), ("unmirror",), ("check", "unmirror")],
     *[("import_",), ("suspend",), ("withdraw",), ("withdraw", "obey"), ("bring_back", "count")],
+    *[("withdraw", "delete_withdrawn"), ("withdraw", "delete_withdrawn", "bring_back")],
     *[("back_up",), ("restore", "count"), ("silence",)],
     *[("import_", "correct"), ("correct",), ("import_again",), ("replace_root",)],
+    *[(twin_beside,), (twin_voided, "count"), (twin_kept, "count"), (fail_over, "count")],
+    *[(wrong_clocks.clock_ahead, wrong_clocks.clock_behind)],
+    *[(wrong_clocks.wrong_stamp_at_a_home,), (wrong_clocks.wrong_stamp_at_a_mirror, "count")],
 )
 
 EACH_ACT = (
     *("publish", "import_", "mirror_everywhere", "correct", "back_up", "replace_root"),
+    *("withdraw", "delete_withdrawn", "bring_back", "check"),
     *("withdraw", "suspend", "import_again", "obey", "bring_back", "count", "restore", "count"),
+    twin_beside,
     *("damage", "check", "silence"),
 )
 """A history with each feature once. `leave` or `inherit` can end it."""
 
 
-def choose(seed: int, count: int) -> list[str]:
+def choose(seed: int, count: int) -> list[Step]:
     """Returns the steps of a history with `count` random choices."""
     return [*FIRST_STEPS, *(step for steps in random.Random(seed).choices(CHOICES, k=count) for step in steps), "check"]
