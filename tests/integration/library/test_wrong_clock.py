@@ -9,7 +9,13 @@ import pytest
 
 import nsync
 from nsync import ConfigError, Namespace, NoEffectWarning, SigningKey, dataset
+from nsync.core.charter.invitation import Invitation
+from nsync.library import joining
+from nsync.store import documents
+from nsync.store.sql.transactions import writing
 from nsync.testbed.layout import free_ports
+from tests.support.fixed_keys import KEYS, NAMES, ROOTS, charter_document, learn_documents, load
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.quick,
@@ -66,3 +72,43 @@ def test_a_stamp_is_the_databases_or_both_sides_are_told(pair, store_url):
     for (problem,) in (atlas.problems(), cms.problems()):
         assert problem.startswith("change 1 of atlas is stamped")
     assert not list(cms)
+
+
+def joined(directory, name, urls):
+    """Opens the directory of a program that has joined before."""
+    directory.mkdir()
+    KEYS[name].save(directory / "nsync.key")
+    ROOTS[name].save(directory / "root.key")
+    charter = load(charter_document(urls))
+    with Namespace.open(f"sqlite:///{directory / 'nsync.db'}", charter) as empty:
+        learn_documents(empty.log.engine, urls)
+        with writing(empty.log.engine) as connection:
+            documents.put_in_effect(connection, name)
+    invitation = Invitation(urls["belle2"], charter.federation, bytes(16), ())
+    return Namespace.join(directory=str(directory), invitation=str(invitation), name=name, url=urls[name], scopes=[])
+
+
+def test_a_joined_program_goes_back_by_rotating_its_key(tmp_path, monkeypatch):
+    monkeypatch.setattr(joining, "_manifest", lambda *_: None)  # those of the tests have an empty list of pins
+    urls = {name: f"http://127.0.0.1:{port}" for name, port in zip(NAMES, free_ports(3))}  # belle2 never answers
+    with joined(tmp_path / "atlas", "atlas", urls) as atlas, joined(tmp_path / "cms", "cms", urls) as cms:
+        atlas.publish(
+            dataset("atlas.o:d"), nsync.opendata("atlas.o:d", "PUBLIC"), nsync.grant("cms", "atlas.o", "read")
+        )
+        with clock_ahead(MONTH_S):
+            atlas.publish(nsync.grant("cms", "atlas.x", "read"))
+        with pytest.warns(NoEffectWarning, match="rotate_key"):
+            atlas.publish(nsync.opendata("atlas.o:d", "SUSPENDED"), nsync.revoke("cms", "atlas.o"))
+        with cms.gossip() as theirs:
+            with atlas.gossip() as ours:
+                ours.sync()
+            theirs.sync()
+            assert cms["atlas.o:d"].opendata == "PUBLIC" and "of atlas is stamped" in str(cms.problems())
+
+            atlas.rotate_key()
+            assert not atlas.problems() and atlas["atlas.o:d"].opendata == "SUSPENDED"
+            with atlas.gossip():
+                atlas.publish(dataset("atlas.o:e"), strict=True)
+                wait_until(lambda: "atlas.o:e" in cms and not cms.progress().behind, cms.progress)
+        assert cms["atlas.o:d"].opendata == "SUSPENDED" and not cms.problems()
+        assert [grant.scope for grant in cms.grants()] == ["atlas.x"]
