@@ -73,7 +73,7 @@ def test_a_command_with_a_wrong_clock_is_refused_or_gets_the_databases_time(site
 
 
 @pytest.mark.parametrize(
-    "sites", [NEWEST, *(pytest.param(commit, marks=pytest.mark.long) for commit in (None, OLDEST))], indirect=True
+    "sites", [None, *(pytest.param(commit, marks=pytest.mark.long) for commit in (NEWEST, OLDEST))], indirect=True
 )
 def test_one_command_leads_back_from_a_stamp_that_got_out(sites: Pair) -> None:
     atlas, cms = sites
@@ -100,7 +100,8 @@ def test_one_command_leads_back_from_a_stamp_that_got_out(sites: Pair) -> None:
 
     for site in sites:
         site.publish_dataset(site.name, f"then-{site.name}")
-    wait_for(lambda: public(atlas) == public(cms) == {"later", "then-atlas", "then-cms"}, *sites)
+    # A withdrawal leaves the rows of its home as they are.
+    wait_for(lambda: public(atlas) - {"withdrawn"} == public(cms) == {"later", "then-atlas", "then-cms"}, *sites)
     backlog = "SELECT 1 FROM nsync_branch WHERE applied < last"
     if cms.commit is None:
         wait_for(lambda: not cms.query(backlog), *sites)
