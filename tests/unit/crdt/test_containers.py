@@ -1,0 +1,60 @@
+"""Tests the versions of a set or map, and deltas that overlap."""
+
+from __future__ import annotations
+
+import zlib
+
+import msgpack
+import pytest
+
+from nsync.crdt import ORSet
+
+
+def test_a_version_may_say_that_nothing_of_an_author_is_known():
+    files = ORSet("ab")
+    assert len(files.delta(since=dict.fromkeys(files.version, 0))) == 2
+
+
+@pytest.mark.parametrize("version", [{"a": -1}, {"a": True}, {"a": 1.0}, {b"a": 1}])
+def test_a_version_has_names_and_counts(version):
+    with pytest.raises(TypeError, match="since"):
+        ORSet().delta(since=version)
+
+
+@pytest.mark.parametrize("known", [1, 2, 3])
+def test_a_delta_that_overlaps_what_is_known_is_merged_once(known):
+    """A change that a copy has already, or has seen replaced, must not be stored again."""
+    sender, receiver = ORSet(), ORSet()
+    for element in range(3):
+        sender.add(element)
+        if element < known:
+            receiver.merge(sender)
+    whole = sender.delta()
+    for element in range(known):
+        receiver.remove(element)
+    before = receiver.copy()
+    before.merge(sender)
+    assert receiver.merge(whole) == set(range(known, 3))
+    assert receiver.delta().to_bytes() == before.delta().to_bytes()
+
+
+def test_a_delta_that_comes_again_changes_nothing():
+    sender, receiver = ORSet("abc"), ORSet()
+    receiver.merge(sender)
+    early = sender.version
+    sender.update("de")
+    for _ in range(2):
+        receiver.merge(sender.delta())
+        for since in (None, early):
+            assert receiver.delta(since).to_bytes() == sender.delta(since).to_bytes()
+
+
+def test_a_delta_cannot_rewrite_changes_that_are_known():
+    def adding(*elements):
+        writes = [[seq, 0, seq, element, msgpack.packb(None), []] for seq, element in enumerate(elements, 1)]
+        body = msgpack.packb([1, "set", [["author", 0, len(writes), writes]]])
+        return body + zlib.crc32(body).to_bytes(4, "big")
+
+    files = ORSet()
+    files.merge(adding("a", "b"))
+    assert files.merge(adding("x", "y", "c")) == {"c"} and files == {"a", "b", "c"}
