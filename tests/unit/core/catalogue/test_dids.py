@@ -3,6 +3,7 @@ R3.6)."""
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import Any
 
 import pytest
@@ -13,7 +14,9 @@ from nsync.core.catalogue.readings import NEWEST_RULE
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attribute, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
+from tests.support.fixed_keys import NAMES
 from tests.support.stores.memory_federation import Federation, did, exists, field
+from tests.support.stores.outcomes import by_the_rules
 
 ENERGY = f"{fields.JSON_PREFIX}energy"
 
@@ -81,13 +84,14 @@ def test_of_values_said_at_once_the_newest_shows_and_the_other_is_told() -> None
     assert shared.atlas.state.conflicts == {}
 
 
-def test_an_entry_shows_a_bounded_number_of_fields_and_tells_of_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dids, "META_FIELDS_MAX", 3)
+def test_an_entry_shows_a_bounded_number_of_fields_and_tells_of_the_others() -> None:
     shared = Federation()
     shared.begin("f1")
-    shared.atlas.say(*(field("f1", f"{fields.JSON_PREFIX}k{number}", "1") for number in range(5)))
-    shared.sync()
-    assert [name for name, _ in shared.entry("f1").meta] == [f"{fields.JSON_PREFIX}k{number}" for number in range(3)]
+    names = [f"{fields.JSON_PREFIX}k{number:04}" for number in range(1002)]
+    shared.atlas.say(*(field("f1", name, "1") for name in names))
+    assert shared.atlas.state.outcome == by_the_rules(shared.atlas.state.history)
+    assert [name for name, _ in shared.entry("f1").meta] == names[:1000]
+    assert shared.conflict(did("f1"))[1:3] == ("the first 1000 by name", "2 more, from json.k1000 on")
     assert shared.rule(did("f1")) == dids.META_RULE
 
 
@@ -151,3 +155,15 @@ def test_a_replica_is_of_what_its_instance_last_said_the_file_is() -> None:
     shared.sync()
     assert shared.shown(replica)
     assert shared.atlas.state.conflicts == {}
+
+
+@pytest.mark.parametrize(("first", "holder"), list(permutations(NAMES, 2)))
+def test_a_replica_of_the_losing_content_is_hidden_whoever_holds_it(first: str, holder: str) -> None:
+    shared = Federation()
+    winner, loser = getattr(shared, first), getattr(shared, holder)
+    right, wrong = (Replica(did("f1"), Rse(name, "DISK")) for name in (first, holder))
+    winner.say(exists("f1", size=1), Assert(right.rse, True), Assert(right, "p"))
+    shared.acknowledge()
+    loser.say(exists("f1", size=2), Assert(wrong.rse, True), Assert(wrong, "p"))
+    shared.sync()
+    assert shared.shown(right) and not shared.shown(wrong) and shared.rule(wrong) == identity.RULE
