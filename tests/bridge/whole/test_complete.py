@@ -135,8 +135,11 @@ def test_a_dataset_is_incomplete_with_its_cause(whole, fault, caplog):
     assert listed(cms) == {"d": ("incomplete", expected[1])}
     for at in whole:
         assert status(at, whole).exit_code == 4 and "everywhere" not in says(at, whole)
-    (theirs,) = (one for one in status(atlas, whole).problems if one.code == "incomplete-at-peer")
-    assert f"atlas:d ({expected[1]})" in theirs.text
+    problems = [one for one in status(atlas, whole).problems if one.code.startswith("incomplete")]
+    if expected[0] in ("lost", "unreadable"):  # one line, although both members lack the file
+        assert [one.code for one in problems] == ["incomplete"]
+    else:
+        assert problems[-1].code == "incomplete-at-peer" and f"atlas:d ({expected[1]})" in problems[-1].text
 
 
 def test_everywhere_needs_the_word_of_each_peer(whole):
