@@ -393,7 +393,8 @@ _ROWS = (
                 "1 dataset without a home has no second copy", "{} datasets without a home have no second copy",
                 fix="nsync copies", is_note=True, doctor="data without a home",
                 advice="You hold [data whose home is gone](copies.md#data-without-a-home), and they have fewer than two"
-                       " copies. Keep your files, and ask another member to mirror them."),
+                       " copies. Keep your files, and ask another member to mirror them. This note also lists the"
+                       " [lost data](completeness.md#lost-data) of a home that has left."),
     HealthCheck("unlisted-key", QUICK, federation.void_keys,
                 "1 key is not listed by its organisation", "{} keys are not listed by their organisations",
                 fix="nsync charter show", is_note=True, doctor="unlisted keys",
