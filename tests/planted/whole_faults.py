@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 
 from nsync.core.catalogue import inventory, large_fields
+from nsync.core.namespace import canonical_json
 from nsync.monitoring import headline
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
@@ -14,7 +15,6 @@ from nsync.rucio_bridge.completeness.inspection import _Inspection
 from nsync.rucio_bridge.drain import withholding
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.sums.table import ChangedRanges
-from nsync.rucio_bridge.tables import metadata
 from tests.planted.faults import Fault, function, method, whole_entry, wrapped
 
 SUMS = "bridge.whole.test_sums::test_files_in_sheets_and_runs_mark_their_ranges"
@@ -51,7 +51,7 @@ WHOLE_FAULTS = [
     ),
     Fault(
         "a long number is rounded",
-        method(metadata, "_loaded", json.JSONDecoder(parse_int=_rounded).decode),
+        method(canonical_json, "_AS_STORED", json.JSONDecoder(parse_int=_rounded)),
         f"{KNOWN}[a long number]",
     ),
     Fault(

@@ -121,6 +121,11 @@ def normal_json(document: str) -> str:
         return document
 
 
+def read_as_stored(document: str) -> Any:
+    """Returns the value that Rucio returns after PostgreSQL has stored `document`."""
+    return _AS_STORED.decode(document)
+
+
 def _whole(digits: Any) -> Any:
     """Reads a whole number. PostgreSQL writes 1e+20 with all its digits; beyond 64 bits, the short
     form is taken if it is exactly the same number."""
@@ -135,4 +140,4 @@ def _fraction(digits: str) -> Any:
     return _whole(Decimal(digits)) if "e+" in digits else float(digits) + 0.0
 
 
-read_as_stored = json.JSONDecoder(parse_int=_whole, parse_float=_fraction).decode
+_AS_STORED = json.JSONDecoder(parse_int=_whole, parse_float=_fraction)
