@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 from rucio.db.sqla.constants import DIDType
-from sqlalchemy import event, text
+from sqlalchemy import Engine, event, text
 
 from nsync.cli.main import user_text
 from nsync.core.namespace.keys import Did
@@ -99,6 +99,31 @@ def test_a_changeset_does_not_wait_with_the_rows_of_the_one_before(members, monk
     with crossed(cms, TOUCH.format("d.f1")):
         cms.work()
     assert corrected(cms) == {"d.f0", "d.f1"}
+
+
+def test_a_changeset_waits_only_once_for_a_table_whose_index_is_being_made(members):
+    """During each such wait, PostgreSQL would end a migration that asks for the whole table."""
+    atlas, cms = members
+    atlas.attach("atlas", "d", [FILES[3].names])
+    send(atlas, cms)
+    failed = []
+
+    def note(context):
+        failed.append(context.statement)
+
+    with ThreadPoolExecutor(1) as thread:
+        with cms.engine.begin() as migration:
+            migration.exec_driver_sql("CREATE INDEX newer ON contents (created_at)")
+            event.listen(Engine, "handle_error", note)
+            try:
+                working = thread.submit(cms.work)
+                wait_until(lambda: len(failed) >= 4, "some tries")
+            finally:
+                event.remove(Engine, "handle_error", note)
+            migration.exec_driver_sql("DROP INDEX newer")
+        working.result()
+    assert set(failed[1:]) == {lock_waits.NO_MIGRATION}
+    assert cms.query("SELECT length FROM dids WHERE name = 'record'") == [(4,)]
 
 
 def test_rows_that_are_known_before_cost_no_second_try(members):

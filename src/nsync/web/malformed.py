@@ -38,6 +38,12 @@ _NOT_FOR_HEADERS = re.compile(r"[^ -~]")
 _REFUSED_VALUES = "nsync.refused_values"
 """The key in the WSGI environment of a list, which gets the errors of the database about values. An
 inner request shares it with the outer one."""
+_OUTAGES = "nsync.outages"
+"""The same for errors by which the database cannot serve anybody."""
+_OF_AN_OUTAGE = ("08", "25006", "53", "57P", "58")
+"""Begins the SQLSTATEs of a lost connection, a read-only server, a lack of disk or memory, a
+shutdown, and an error of the system."""
+NOT_NOW = "this server cannot answer now; try again later"
 _WRONG_TYPE = ("42804", "42846", "42883")
 """The SQLSTATEs datatype_mismatch, cannot_coerce and undefined_function."""
 _OF_THE_REQUEST = ("InvalidObject", "InvalidMetadata", "InvalidValueForKey")
@@ -48,6 +54,7 @@ _UNFIT = "a value of the request is too long, too large or of the wrong type for
 def check_path() -> None:
     """Raises InvalidObject if the path of the present request has a control character."""
     flask.request.environ.setdefault(_REFUSED_VALUES, [])
+    flask.request.environ.setdefault(_OUTAGES, [])
     if _CONTROL.search(flask.request.path):
         raise InvalidObject("the request has a character that is not allowed in names")
 
@@ -140,8 +147,13 @@ def watch_databases() -> None:
 
 
 def _note(context: ExceptionContext) -> None:
-    if flask.has_request_context() and is_refused_value(context.sqlalchemy_exception):
+    if not flask.has_request_context() or context.is_pre_ping:
+        return
+    code = getattr(context.original_exception, "sqlstate", None) or ""
+    if is_refused_value(context.sqlalchemy_exception):
         flask.request.environ.get(_REFUSED_VALUES, []).append(context.original_exception)
+    elif context.is_disconnect or code.startswith(_OF_AN_OUTAGE):
+        flask.request.environ.get(_OUTAGES, []).append(context.original_exception)
 
 
 def is_refused_value(error: Optional[BaseException]) -> bool:
@@ -156,7 +168,10 @@ def corrected(response: flask.Response) -> flask.Response:
     refused_values = flask.request.environ.get(_REFUSED_VALUES)
     if refused_values is None:
         return response
-    if response.status_code == 500 and refused_values:
+    if response.status_code >= 400 and response.status_code != 503 and flask.request.environ.get(_OUTAGES):
+        # Rucio's views give such an error any status, and show the statement with its values.
+        response = generate_http_error_flask(503, "ServiceUnavailable", NOT_NOW)
+    elif response.status_code == 500 and refused_values:
         response = generate_http_error_flask(400, InvalidObject(_UNFIT))
     elif response.status_code == 500 and response.headers.get("ExceptionClass") in _OF_THE_REQUEST:
         response.status_code = 400

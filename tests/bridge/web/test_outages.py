@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import count
@@ -110,6 +111,22 @@ def test_a_token_that_was_first_used_in_a_read_only_spell_works_after_it(atlas: 
     finally:
         postgres_server.execute(f"ALTER DATABASE {database} RESET default_transaction_read_only")
     assert ask(client, token, "GET", DID).status_code == 200
+
+
+@pytest.mark.parametrize("cause", ["read_only_sql_transaction", "admin_shutdown"])
+@pytest.mark.parametrize("table", [r"INSERT INTO \S*dids ", "account_attr_map"])
+def test_what_rucio_makes_of_an_outage_in_its_own_statements_becomes_503(atlas: Served, table: str, cause: str) -> None:
+    def fail(_connection, _cursor, statement: str, values, _context, is_many: bool):
+        if not re.search(table, statement):
+            return statement, values
+        return f"DO $$ BEGIN RAISE USING ERRCODE = '{cause}'; END $$", [{}] if is_many else {}
+
+    event.listen(Engine, "before_cursor_execute", fail, retval=True)
+    try:
+        answer = ask(atlas[1], new_token(), "POST", f"/dids/{SHARED}/new", {"type": "DATASET"})
+    finally:
+        event.remove(Engine, "before_cursor_execute", fail)
+    assert answer.status_code == 503 and "psycopg" not in answer.text
 
 
 def test_a_token_is_stored_again_after_a_failover_has_lost_it(atlas: Served) -> None:

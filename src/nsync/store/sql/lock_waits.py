@@ -41,6 +41,20 @@ of that work. PostgreSQL also locks a table for a moment to add a page to it, an
 adds a million rows beside others would otherwise never end."""
 
 LOCK_NOT_AVAILABLE = "55P03"
+NO_MIGRATION = """
+    DO $$ DECLARE held name; BEGIN
+        SELECT c.relname INTO held FROM pg_locks l
+        JOIN pg_class c ON c.oid = l.relation AND c.relkind IN ('r', 'p') AND NOT starts_with(c.relname, 'nsync_')
+        WHERE l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+        AND c.relnamespace = quote_ident(current_schema())::regnamespace
+        AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock') AND l.granted;
+        IF FOUND THEN
+            RAISE lock_not_available USING MESSAGE = 'another transaction has locked the table ' || held;
+        END IF;
+    END $$"""
+"""Fails as a time-out does while somebody lets a table be read, but not written, as CREATE INDEX
+does. If that transaction asks for the whole table while a writer that has read it waits, PostgreSQL
+ends it at once. So a writer that may have met such a lock begins its next tries with this."""
 _ROW_ADDRESS = re.compile(r"\(\d+,\d+\)")
 """Finds the row in the context of a time-out, in any language of the server."""
 
@@ -73,6 +87,11 @@ class Tries:
     def wait_ms(self) -> int:
         """Returns how long the present try waits for a lock."""
         return min(max(WRITER_WAIT_MS, round(self._lost_s * 1000 * WAIT_SHARE)), WAIT_MS_MAX)
+
+    @property
+    def may_have_met_a_table(self) -> bool:
+        """Tells whether a try has ended at a lock that was not that of a row."""
+        return self._lost_s > 0
 
     @property
     def has_waited_long(self) -> bool:

@@ -44,7 +44,6 @@ _UNCHECKED = ("/auth/", "/nsync/")
 The paths of nsync check who asks, or ask Rucio's paths with the same token (web.query.views)."""
 
 _MALFORMED = "the request is malformed"
-_NOT_NOW = "this server cannot answer now; try again later"
 
 
 class Visit(NamedTuple):
@@ -187,7 +186,7 @@ def failure(error: Exception) -> flask.Response:
         LOG.info("a request is malformed: %s", error)
         return refusal(400, InvalidObject(_MALFORMED))
     LOG.warning("%s %r cannot be answered now: %s", flask.request.method, flask.request.path, _reason(error))
-    response: flask.Response = generate_http_error_flask(503, "ServiceUnavailable", _NOT_NOW)
+    response: flask.Response = generate_http_error_flask(503, "ServiceUnavailable", malformed.NOT_NOW)
     return response
 
 
