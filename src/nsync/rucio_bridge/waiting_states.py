@@ -1,7 +1,9 @@
 """Holds back new PUBLIC states while the node is behind (R7.21).
 
 Such a state is not written into Rucio. It is noted in `nsync_unwritten`, like the fields of a
-parked DID. A DID that is no open data here yet also waits with its document, DOI and record id.
+parked DID. A DID that is no open data here yet also waits with its document, DOI and record id,
+unless it comes back in the own log. Then it waits as SUSPENDED, since its rows must be whole if a
+withdrawal follows (R4.5).
 """
 
 from __future__ import annotations
@@ -37,9 +39,11 @@ def hold_back(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping
         if target.opendata == fields.PUBLIC != row.opendata
     }
     scopes = tx.backlog.held_up(tx.catalogue, (did.scope for did in new)) if new else set()
+    is_own = tx.applying is not None and tx.charter.name_of(tx.applying) == tx.me.name
     noted = []
-    for did, row in new.items():
+    for did, found in new.items():
         if did.scope in scopes:
+            row = found._replace(opendata=fields.SUSPENDED) if is_own else found
             waiting = _OF_OPEN_DATA if row.opendata is None else (fields.OPENDATA,)
             targets[did] = targets[did].with_values({field: getattr(row, field) for field in waiting})
             noted += [(*key_columns(did), field, REASON if field == fields.OPENDATA else None) for field in waiting]

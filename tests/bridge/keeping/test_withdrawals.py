@@ -54,7 +54,7 @@ def states(at):
 # ---- the home
 
 
-@pytest.mark.parametrize("links_max", [pytest.param(1000, marks=pytest.mark.long), 1], ids=["whole", "in parts"])
+@pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
 def test_a_restored_home_learns_its_withdrawals_and_can_undo_them(either, machines, links_max):
     atlas, cms, _ = either
     atlas.publish_dataset(*D.names)
@@ -103,7 +103,7 @@ def test_a_restored_home_detaches_a_withdrawn_file_and_follows_an_undo(federatio
 
 @pytest.mark.parametrize("is_in_backup", [False, True])
 def test_a_restored_home_suspends_what_an_earlier_release_has_withdrawn(federation, machines, is_in_backup):
-    """A state that the backup lacks is never written (R7.21)."""
+    """A state that the backup lacks waits as SUSPENDED, and never becomes PUBLIC (R7.21)."""
     atlas, cms, _ = federation
     backup = None if is_in_backup else machines.back_up(atlas)
     atlas.publish_dataset(*D.names)
@@ -114,7 +114,7 @@ def test_a_restored_home_suspends_what_an_earlier_release_has_withdrawn(federati
     audited([atlas, cms])
     again = machines.start(backup, atlas)
     settle([again, cms])
-    assert stated(cms) == {} and states(again) == ({"d": "S"} if is_in_backup else {})
+    assert stated(cms) == {} and states(again) == {"d": "S"}
     with again.engine.connect() as connection:
         assert waiting_states.count(connection) == 0
     withdraw(again, D, reason="said later")
