@@ -274,9 +274,9 @@ def _run(entry: Optional[Mapping[str, Any]]) -> Optional[Run]:
     return Run(ProcessId(**entry["supervisor"]), entry["ready"], children)
 
 
-_PORTS = range(10_000, 30_000)
+_PORTS = range(12_000, 32_000)
 """Holds ports below those that the system gives to other programs. It could give one away before
-the testbed listens on it."""
+the testbed listens on it. Rucio takes whatever listens on 11211 for its memcached."""
 
 
 @cache
