@@ -256,9 +256,7 @@ def test_a_writer_that_gives_up_says_why(members, begin):
     assert re.search(r"dids.*changed nothing.*pg_stat_activity", user_text(raised.value))
 
 
-@pytest.mark.parametrize(
-    ("held", "waits_longer"), [("LOCK TABLE dids IN SHARE MODE", True), (TOUCH.format("d"), False)]
-)
+@pytest.mark.parametrize(("held", "waits_longer"), [("LOCK TABLE dids", True), (TOUCH.format("d"), False)])
 def test_only_work_that_is_lost_over_no_row_lets_a_writer_wait_longer(members, monkeypatch, held, waits_longer):
     _, cms = members
     monkeypatch.setattr(lock_waits, "WAIT_SHARE", 1)
