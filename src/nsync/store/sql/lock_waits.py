@@ -49,7 +49,7 @@ NO_MIGRATION = """
         AND c.relnamespace = quote_ident(current_schema())::regnamespace
         AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock') AND l.granted;
         IF FOUND THEN
-            RAISE lock_not_available USING MESSAGE = 'another transaction has locked the table ' || held;
+            RAISE lock_not_available USING MESSAGE = 'lock timeout: another transaction has locked the table ' || held;
         END IF;
     END $$"""
 """Fails as a time-out does while somebody lets a table be read, but not written, as CREATE INDEX
