@@ -137,7 +137,7 @@ def test_without_a_database_commands_say_so(arguments: list[str], database: str,
 @pytest.mark.parametrize(
     ("url", "text"),
     [
-        ("postgresql://rucio@127.0.0.1:1/rucio", "write 'postgresql+psycopg:'"),
+        ("postgresql+psycopg2://rucio@127.0.0.1:1/rucio", "write 'postgresql+psycopg:'"),
         ("postgresql+psycopg://rucio@127.0.0.1:1/rucio", "the database cannot be opened: connection failed:"),
         ("sqlite+nsync:////none/x.db", "the database cannot be opened: unable to open database file; is it running"),
         ("nonsense", "is not a database URL"),
