@@ -4,8 +4,8 @@
     daemon.run(once=False, sleep_time=10)    # blocks; SIGTERM, SIGINT or daemon.stop() ends it
 
 All other settings are read from the [nsync] section of rucio.cfg. After SIGHUP the node reads
-these options, its key and its TLS files again. If one of them cannot be read, this is logged, and
-nothing changes. The caller sets up the logging.
+these options, its key and its TLS files again. If one of them cannot be read, nothing changes, and
+the log and `nsync status` say why. The caller sets up the logging.
 
 Rucio reads its configuration when it is imported. So Rucio and the database are imported only when
 the node runs.
@@ -27,11 +27,14 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional
 
+from nsync.clocks import wall_ms
 from nsync.errors import CharterChanged, ConfigError, NsyncError
 from nsync.rucio_bridge.host import process
 from nsync.signing import KEY_CHECK_S
 
 if TYPE_CHECKING:
+    from sqlalchemy import Engine
+
     from nsync.instance.config import ReadersPort, Settings
     from nsync.net import EgressProxy
     from nsync.node.node import Node
@@ -138,6 +141,8 @@ class _Daemon:
         self._loop: Optional[asyncio.AbstractEventLoop] = None
         self._stop_node: asyncio.Event
         self._is_over = False
+        self._engine: Optional[Engine] = None
+        """That of the running node."""
         self._reloads: set[asyncio.Task[None]] = set()
 
     def stop(self) -> None:
@@ -180,11 +185,15 @@ class _Daemon:
             while not self._is_over:
                 self._stop_node.clear()
                 try:
-                    await _node(self.settings).run(self._stop_node)
+                    node = _node(self.settings)
+                    self._engine = node.bridge.engine
+                    await node.run(self._stop_node)
                 except CharterChanged as error:
                     await self._use_new_charter(error)
         finally:
             watching.cancel()
+            if self._engine is not None:  # only now, or each restart would look like an outage
+                await asyncio.get_running_loop().run_in_executor(None, _record_end, self._engine)
         return []
 
     async def _watch_key(self) -> None:
@@ -237,10 +246,35 @@ class _Daemon:
                 error,
                 exc_info=not isinstance(error, (NsyncError, configparser.Error)),
             )
+            await self._tell_status(str(error))
             return
         LOG.info("the node restarts with new settings")
         self.settings = new_settings
         self._stop_node.set()
+        await self._tell_status(None)
+
+    async def _tell_status(self, refusal: Optional[str]) -> None:
+        """Records why the new settings are refused; None if they are taken."""
+        from sqlalchemy.exc import DBAPIError
+
+        from nsync.store.peers import running_nodes
+
+        if self._engine is None:
+            return
+        try:
+            await asyncio.get_running_loop().run_in_executor(None, running_nodes.note_refusal, self._engine, refusal)
+        except (DBAPIError, NsyncError) as error:
+            LOG.warning("'nsync status' is not told whether the node has its new settings: %s", error)
+
+
+def _record_end(engine: Engine) -> None:
+    from sqlalchemy.exc import DBAPIError
+
+    from nsync.store.peers import running_nodes
+
+    with suppress(DBAPIError, NsyncError):  # then the record gets old, which says the same
+        running_nodes.note_end(engine, wall_ms())
+    engine.dispose()
 
 
 def _written_ns(path: Path) -> Optional[int]:

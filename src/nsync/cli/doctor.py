@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import Callable
+from typing import TYPE_CHECKING, Callable
 
 import click
 
@@ -11,6 +11,9 @@ from nsync import exit_codes
 from nsync.cli import library
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
+
+if TYPE_CHECKING:
+    from nsync.monitoring.doctor import CheckResult
 
 
 @click.command(epilog=examples("nsync doctor", "nsync doctor --segments"))
@@ -21,7 +24,8 @@ def doctor(segments: bool, json_: bool) -> None:
 
     The command runs all checks of 'nsync status', and also checks Rucio's release, the
     configuration, the key files, the triggers, the address and TLS of the node, and whether others
-    can read your public files.
+    can read your public files. Each problem ends with its code, which 'nsync status' and the manual
+    use too.
 
     With --segments it also verifies the signatures of the stored logs, and records damaged
     segments. This takes a minute for 5 million ops, and the node can stay running.
@@ -33,11 +37,18 @@ def doctor(segments: bool, json_: bool) -> None:
         as_json([result.as_json() for result in found])
     else:
         for result in found:
-            mark = "ok" if result.problem is None else "note" if result.is_note else "PROBLEM"
-            text = result.problem or (result.release and f"release {result.release}")
-            click.echo(f"{mark:8}{result.check}{f': {text}' if text else ''}")
+            _print(result)
     if any(result.needs_attention for result in found):
         raise SystemExit(exit_codes.ATTENTION)
+
+
+def _print(result: CheckResult) -> None:
+    if result.problem is None:
+        release = f": release {result.release}" if result.release else ""
+        click.echo(f"{'ok':8}{result.check}{release}")
+    mark = "note" if result.is_note else "PROBLEM"
+    for code, text in result.parts:
+        click.echo(f"{mark:8}{result.check}: {text} [{code}]")
 
 
 def _progress() -> Callable[[int, int], None]:

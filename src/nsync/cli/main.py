@@ -21,13 +21,16 @@ import click
 import nsync
 from nsync import exit_codes
 from nsync.cli.options import examples
-from nsync.errors import NsyncError
+from nsync.errors import CharterChanged, NsyncError
 from nsync.rucio_bridge.host import process, release
 from nsync.rucio_bridge.host.server_file import use_server_file, why_unreadable
 
 CONNECT_S_MAX = 10
 """Limits how long a command waits for a PostgreSQL server that does not answer, unless the URL
 does. It also holds for Rucio's modules, which connect while they are imported."""
+
+RESTARTS_MAX = 5
+"""How often a command starts again by itself. The rotation of a key alone makes two manifests."""
 
 OBJECTS_BEFORE_GC = 50_000
 """Sets how many new objects Python counts before it looks for garbage. Importing Rucio makes
@@ -173,13 +176,25 @@ def call(command: Callable[..., object], name: str) -> None:
     gc.set_threshold(OBJECTS_BEFORE_GC)
     atexit.register(gc.freeze)  # otherwise Python looks for garbage once more before it ends
     try:
-        command(prog_name=name)
+        _with_newest_charter(partial(command, prog_name=name))
     except Exception as error:
         text = user_text(error)
         if text is None:
             raise
         click.echo(f"Error: {text}", err=True)
         sys.exit(exit_codes.FAILED)
+
+
+def _with_newest_charter(command: Callable[[], object]) -> None:
+    """Runs `command`, and starts it again if a charter or manifest takes effect meanwhile. It then
+    reads its settings anew. That is as safe as running it again after an interruption."""
+    for _ in range(RESTARTS_MAX):
+        try:
+            command()
+            return
+        except CharterChanged:
+            click.echo("a new charter or manifest has just taken effect; starting again", err=True)
+    command()
 
 
 def user_text(error: Exception) -> Optional[str]:

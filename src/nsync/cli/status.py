@@ -45,7 +45,7 @@ def _print(found: CheckedInstance) -> None:
     click.echo(found.headline)
     for problem in report.summary.problems:
         if problem.code != "node-down":  # the headline has all of it
-            click.echo(f"\n{problem.code}: {problem.text}\n  {problem.command}")
+            click.echo(f"\n{problem.code}: {problem.text}\n  {problem.command}".rstrip())
     if report.progress.behind or report.catching_up.waiting_records:
         own = f"; {counted(report.found.outbox, 'local change')} not published yet" if report.found.outbox else ""
         click.echo(f"\ncatching up: {report.progress}{report.catching_up}{own}")

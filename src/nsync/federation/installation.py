@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from shlex import quote
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, Engine
@@ -20,11 +21,12 @@ from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.dry_run import DryRun, dry_run
 from nsync.rucio_bridge.host.engine import any_engine, get_engine
 from nsync.rucio_bridge.host.schema_version import unknown_schema
-from nsync.rucio_bridge.operations.foreign_data import BroughtData, Removed
+from nsync.rucio_bridge.operations.foreign_data import BroughtData, Removed, still_public
 from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import retried, writing
+from nsync.wording import counted
 
 _FOR_A_DBA = """\
 -- Run this on the database {database}, as the role that owns Rucio's tables in the schema {schema}. The role of
@@ -131,12 +133,28 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
     if data:
         _require_no_node(engine)
         question += " The DIDs and replicas of other organisations are removed from this Rucio."
+    elif tables:
+        _warn_of_public_data(engine, dialogue)
     dialogue.confirm(question)
     dropped = triggers.remove_live(engine)
     removed = BroughtData(bridge_of(config.read()).database).remove() if data else None
+    if data:
+        _warn_of_public_data(engine, dialogue)
+        dialogue.note("The scopes of other organisations stay, since Rucio cannot delete a scope.")
     if tables:
         migrations.drop(engine)
     return Uninstalled(dropped, removed)
+
+
+def _warn_of_public_data(engine: Engine, dialogue: Dialogue) -> None:
+    with engine.connect() as connection:
+        count, example = still_public(connection) if unknown_schema(connection) is None else (0, None)
+    if count:
+        command = f"rucio opendata did update {quote(str(example))} --state suspended"
+        dialogue.warn(
+            f"this Rucio goes on showing {counted(count, 'PUBLIC DID')} of other organisations, such as {example}. No"
+            f" later correction, suspension or withdrawal reaches it. To stop showing one: '{command}'"
+        )
 
 
 def remove_sql(tables: bool = False) -> list[str]:

@@ -32,7 +32,7 @@ class Fault(NamedTuple):
     text: str
     """What is wrong, with the names and the reason."""
     fix: Optional[str] = None
-    """The command that fixes it, if it is not the one in the row of the check."""
+    """The command that fixes it, if not that in the row of the check; empty if none does."""
     things: int = 1
     """How many things this is about."""
     who: str = ""
@@ -80,6 +80,8 @@ class Subject:
         self.live = live
         self.corrected: Sequence[str] = ()
         """What 'nsync doctor --segments' has just corrected in the stored logs."""
+        self.reads_config = False
+        """Whether the rucio.cfg of this process may be examined, as 'nsync doctor' does."""
         self._settings = settings
         self._cached: dict[object, Any] = {}
 

@@ -6,6 +6,7 @@ that it reports.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 from nsync.clocks import wall_ms
@@ -23,6 +24,8 @@ class CheckResult(NamedTuple):
     """The cause, and the command that fixes it; None if all is well."""
     is_note: bool = False
     """Tells whether the problem needs no attention."""
+    parts: Sequence[tuple[str, str]] = ()
+    """The code and the text of each cause in `problem`. The codes are those of `nsync status`."""
     release: Optional[str] = None
     """The release of Rucio. Only the check `rucio` has it."""
 
@@ -33,7 +36,9 @@ class CheckResult(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Returns the result as `nsync doctor --json` prints it."""
-        return {key: value for key, value in self._asdict().items() if key != "release" or self.check == "rucio"}
+        codes = list(dict.fromkeys(code for code, _ in self.parts))
+        result = {"check": self.check, "problem": self.problem, "is_note": self.is_note, "codes": codes}
+        return {**result, "release": self.release} if self.check == "rucio" else result
 
 
 def report(read_segments: Optional[OnProgress] = None) -> list[CheckResult]:
@@ -51,5 +56,6 @@ def report(read_segments: Optional[OnProgress] = None) -> list[CheckResult]:
     except (ImportError, AttributeError) as error:  # Rucio's modules are of two releases, and do not fit together
         if (mixed := release.mixed()) is None:
             raise
-        return [CheckResult("rucio packages", f"{mixed}. Until then nothing else can be checked: {error}")]
+        text = f"{mixed}. Until then nothing else can be checked: {error}"
+        return [CheckResult("rucio packages", text, parts=[("mixed-releases", text)])]
     return [CheckResult(*finding, release.installed() if finding.check == "rucio" else None) for finding in found]

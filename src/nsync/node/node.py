@@ -133,7 +133,7 @@ class Node:
     # ---- running until it is stopped
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Runs until `stop` is set."""
+        """Runs until `stop` is set. Its record stays, since the process may start another node."""
         with self._shutting_down():
             await self._check_sidecar()
             async with self._answering_readers():
@@ -161,7 +161,6 @@ class Node:
             await listener.stop()
             with suppress(DBAPIError):
                 await self.peer_table_writer.write()
-                await self._observing.write_record(ended=True)
 
     async def _until_stopped(self, stop: asyncio.Event) -> None:
         """Waits for `stop`, and sends the replicas that have gathered. If that fails, they leave

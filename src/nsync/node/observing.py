@@ -150,10 +150,10 @@ class Observing:
                 self.outage_log.end()
         return Pause(wait_s=BEAT_S)
 
-    async def write_record(self, ended: bool = False) -> None:
+    async def write_record(self) -> None:
         """Writes the record in the nsync tables."""
         record = NodeRecord(
-            this_process(), wall_ms(), ended, self._attempts.failure(Activity.WORKING, Activity.STORING)
+            this_process(), wall_ms(), problem=self._attempts.failure(Activity.WORKING, Activity.STORING)
         )
         await asyncio.get_running_loop().run_in_executor(self.recorder, running_nodes.write, self._engine, record)
 

@@ -196,4 +196,4 @@ def require_charter(connection: Connection, charter: Charter) -> None:
     """Raises CharterChanged if another charter is in effect in the database now. This process would
     write by the rules of the old one."""
     if documents.hash_in_effect(connection) not in (None, charter.hash):
-        raise CharterChanged("another charter or manifest is in effect in this database now; the node restarts with it")
+        raise CharterChanged("another charter or manifest is in effect in this database now; start again with it")

@@ -41,7 +41,7 @@ FIXES = {
     REOPENED: "close the collection again to publish what was attached, or detach it",
     WITHDRAWN: (
         "it is PUBLIC here, or in a shared collection: make it SUSPENDED, or detach it. Or share it again"
-        " with 'nsync did withdraw --undo'"
+        " with 'nsync did withdraw --undo DID'"
     ),
     TOO_MANY: "if they are meant to be public, run: {allow}. Otherwise undo the change in Rucio or in rucio.cfg",
 }

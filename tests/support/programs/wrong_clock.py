@@ -33,5 +33,9 @@ def nsync(
 ) -> subprocess.CompletedProcess[str]:
     """Runs the command on a host whose clock is `error_s` ahead. If it `is_alone`, nothing can tell
     it: the database has the same clock, and no peer answers."""
-    command = [sys.executable, "-c", _PROGRAM, str(error_s), str(is_alone), *arguments]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+    words = command(error_s, *arguments, is_alone=is_alone)
+    return subprocess.run(words, env=environment, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+
+
+def command(error_s: int, *arguments: str, is_alone: bool = False) -> list[str]:
+    return [sys.executable, "-c", _PROGRAM, str(error_s), str(is_alone), *arguments]

@@ -60,6 +60,19 @@ def needs_manifest(known: KnownDocuments, organisation: str) -> bool:
     return not has_signed(manifest, member)
 
 
+def has_new_heir(known: KnownDocuments, organisation: str) -> bool:
+    """Tells whether a member has another heir than when its root keys last signed a manifest. That
+    heir runs no instance of it yet."""
+    heir, manifest = heir_of(known, organisation), known.manifest(organisation)
+    if heir is None or manifest is None:
+        return False
+    for version in reversed(known.charter_chain()):
+        member = known.lines.versions[version].organisation(organisation)
+        if member is not None and has_signed(manifest, member):
+            return heir_in(entries_of(known.document(version))[organisation]) != heir
+    return True
+
+
 def awaits_review(known: KnownDocuments, organisation: str) -> bool:
     """Tells whether the manifest in effect may be a thief's, so that no new root key may build on
     it."""

@@ -36,7 +36,7 @@ def stale(subject: Subject) -> Iterator[Fault]:
     for source in subject.cached(sources):
         if not source.runs(subject.now_ms) and (source.every_s is not None or (source.pass_ms and not source.problem)):
             what = "its import was stopped" if source.every_s is None else "no running import follows it any more"
-            way = f"run 'nsync import rucio' for it again, or 'nsync import source forget {source.name}'"
+            way = f"start that import again, with its options, or run 'nsync import source forget {source.name}'"
             yield Fault(f"source {source.name}: {what}, and {source.said_age(subject.now_ms)}; {way}")
         elif source.every_s is not None and (source.age_s(subject.now_ms) or 0) > STALE_S + 2 * source.every_s:
             way = "" if source.problem or source.waits else "; raise --rate, or narrow the selection"

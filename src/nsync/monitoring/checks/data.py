@@ -112,7 +112,8 @@ def conflicts(subject: Subject) -> Iterator[Fault]:
 def unprotected_replicas(subject: Subject) -> Iterator[Fault]:
     """Finds the replicas that a restored Rucio got back, and that no rule protects."""
     for returned_files in subject.report.returned:
-        yield Fault(str(returned_files), f"rucio rule add {returned_files.did} --copies 1 --rses {returned_files.rse}")
+        command = ["rucio", "rule", "add", returned_files.did, "--copies", "1", "--rses", returned_files.rse]
+        yield Fault(str(returned_files), shlex.join(command))
 
 
 # ---- what others get from here

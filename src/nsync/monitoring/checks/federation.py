@@ -8,9 +8,10 @@ from nsync.core.charter import departures, requests
 from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.documents import MANIFEST, CharterBody
 from nsync.core.charter.listed_keys import unlisted_keys
-from nsync.core.charter.roots import heir_of, needs_manifest
+from nsync.core.charter.roots import has_new_heir, heir_of, needs_manifest
 from nsync.core.charter.splits import member_changes, unsettled_lines
 from nsync.errors import some_of
+from nsync.instance import names
 from nsync.instance.checks import Fault, Subject
 from nsync.instance.state import PeerSummary
 from nsync.store import documents, join_requests
@@ -108,8 +109,15 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
             f"{me.name} has left the federation, or was expelled; stop its node. 'nsync charter show' has the details"
         )
         yield Fault(text, "nsync bridge remove --tables")
-    elif me.is_closed or subject.settings.charter.key_of(me.author) is None:
-        yield Fault("nothing is published: the manifest in effect has revoked the key of this instance")
+    elif me.is_closed:
+        newest = names.instance(subject.settings.charter, me.name).key
+        yield Fault(
+            f"nothing is published: the key on this host is revoked, and {me.name} has the newer key {newest.hex()}."
+            " Put that into the file that [nsync] key names; a running node takes it by itself. Only if it is lost:"
+            " 'nsync key rotate'"
+        )
+    elif subject.settings.charter.key_of(me.author) is None:
+        yield Fault("nothing is published until the node has put the manifest with the key on this host in effect")
 
 
 def old_keys(subject: Subject) -> Iterator[Fault]:
@@ -121,13 +129,29 @@ def old_keys(subject: Subject) -> Iterator[Fault]:
 
 def old_roots(subject: Subject) -> Iterator[Fault]:
     """Finds the members whose new root keys have not signed a manifest yet."""
-    known = documents.known(subject.connection)
+    known, mine = documents.known(subject.connection), subject.settings.me.organisation
     for member in subject.settings.charter.organisations:
-        if needs_manifest(known, member.name):
-            text = f"the replaced root keys of {member.name} can list keys for it until a new one signs a manifest"
-            who = heir_of(known, member.name) or member.name
-            is_own = subject.settings.me.organisation in (who, member.name)
-            yield Fault(text, f"nsync charter roots {member.name} --root KEY", who="" if is_own else who)
+        if not needs_manifest(known, member.name):
+            continue
+        text = f"the replaced root keys of {member.name} can list keys for it until a new one signs a manifest"
+        holder = heir_of(known, member.name) or member.name
+        if holder == mine and has_new_heir(known, member.name):
+            yield Fault(
+                f"{text}. {mine} is its heir, so get an invitation here, and start a sidecar with it"
+                f" (docs/operator/ending.md): 'nsync join INVITATION --sidecar DATABASE --url URL --name"
+                f" {member.name}-heir --root KEY --mirrors all --serve'",
+                "nsync invite",
+            )
+        elif holder == mine or (member.name == mine and not has_new_heir(known, member.name)):
+            # Each key must be named. Otherwise the command would propose to drop the others.
+            keys = " ".join(f"--root {root.hex()}" for root in sorted(member.roots))
+            if len(member.roots) == 1:
+                yield Fault(f"{text}. KEY is the file of that key", f"nsync charter roots {member.name} --root KEY")
+            else:
+                text += ". Give the file of one of them in place of its public key"
+                yield Fault(text, f"nsync charter roots {member.name} {keys}")
+        else:
+            yield Fault(f"{text}. That is up to {holder}", who=holder)
 
 
 def other_lines(subject: Subject) -> Iterator[Fault]:
@@ -189,11 +213,11 @@ def approvals(subject: Subject) -> Iterator[Fault]:
     for request in requests.waiting(known, join_requests.waiting(subject.connection, subject.now_ms)):
         if request.obstacle is not None:
             continue
-        what, names = title(request.document), " and ".join(request.entries)
+        what, askers = title(request.document), " and ".join(request.entries)
         if not request.proposers:
-            yield Fault(f"{names} asks to join the federation")
+            yield Fault(f"{askers} asks to join the federation")
         elif request.document.hash in lacking or (organisation not in request.proposers and not subject.has_left):
-            yield Fault(f"{what} needs the signature of {organisation}, for {names}")
+            yield Fault(f"{what} needs the signature of {organisation}, for {askers}")
     for manifest in map(known.document, sorted(lacking)):
         if manifest.kind == MANIFEST:
             yield Fault(f"{title(manifest)} needs the signature of {organisation}")
@@ -238,8 +262,12 @@ def narrow_majority(subject: Subject) -> Iterator[Fault]:
 
 def waiting_documents(subject: Subject) -> Iterator[Fault]:
     """Finds a charter or manifest that is stored here, and not in effect."""
-    if subject.report.documents_wait:
-        yield Fault(
-            "a new charter or manifest is not in effect yet. Start the node, and see the check rucio_schema of 'nsync"
-            " doctor'"
-        )
+    if not subject.report.documents_wait:
+        return
+    text = "a new charter or manifest is not in effect yet"
+    if subject.schema_problem:
+        yield Fault(f"{text}, since nothing is written into this Rucio (unknown-schema)")
+    elif not subject.summary.runs:
+        yield Fault(f"{text}, since the node is not running", "nsync serve")
+    else:
+        yield Fault(f"{text}. The node does that within seconds; otherwise its log says why", "nsync status")

@@ -14,6 +14,7 @@ from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_bridge.capture import partitions, triggers
 from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.store.peers import running_nodes
 from nsync.store.sql import pooler
 from nsync.transport.http import tls
 from nsync.transport.http.client import fetch_documents
@@ -30,7 +31,7 @@ def unsuitable_database(subject: Subject) -> Iterator[Fault]:
 def outdated_tables(subject: Subject) -> Iterator[Fault]:
     """Finds that the nsync tables are missing, or of another revision."""
     if subject.tables_problem:
-        yield Fault(subject.tables_problem)
+        yield Fault(subject.tables_problem, "")  # the cure depends on the cause, and the text names it
 
 
 def unknown_schema(subject: Subject) -> Iterator[Fault]:
@@ -82,7 +83,15 @@ def wrong_triggers(subject: Subject) -> Iterator[Fault]:
 
 
 def wrong_options(subject: Subject) -> Iterator[Fault]:
-    """Finds an option of [nsync] with a wrong value, and options that nothing reads."""
+    """Finds settings that a running node has refused, an option of [nsync] with a wrong value, and
+    options that nothing reads."""
+    for reason in running_nodes.refused_settings(subject.connection, subject.now_ms):
+        yield Fault(
+            f"the node has refused its new settings, and runs with ALL the old ones: {reason}. Afterwards send it"
+            " SIGHUP again, or restart it"
+        )
+    if not subject.reads_config:
+        return
     if subject.settings_problem:
         yield Fault(subject.settings_problem)
     elif unknown := options.unknown():
@@ -121,9 +130,13 @@ def silent_address(subject: Subject) -> Iterator[Fault]:
     try:
         asyncio.run(fetch_documents(me.url, me.tls, config.egress_proxy()))
     except NsyncError as error:
-        yield Fault(
-            f"{error}. Start the node with 'nsync serve'. If peers should call another address: 'nsync init --url URL'"
-        )
+        if not subject.summary.runs:
+            yield Fault(f"{error}. Start the node with 'nsync serve'")
+        else:
+            yield Fault(
+                f"{error}. The node runs, so check [nsync] listen, and the firewall or proxy in front of it. If peers"
+                " should call another address: 'nsync init --url URL'"
+            )
 
 
 # ---- Rucio's server

@@ -10,6 +10,7 @@ the metrics                 Cost.QUICK      how many things each check has found
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Engine
@@ -33,12 +34,14 @@ problems of one name are one finding."""
 
 
 class Finding(NamedTuple):
-    """Holds one line of `nsync doctor`."""
+    """Holds what `nsync doctor` has found under one name."""
 
     check: str
     problem: Optional[str]
-    """The cause, where it is, and the command that fixes it; None if all is well."""
+    """The causes, where they are, and the commands that fix them; None if all is well."""
     is_note: bool = False
+    parts: Sequence[tuple[str, str]] = ()
+    """The code and the text of each cause."""
 
 
 def readiness(subject: Subject) -> Reasons:
@@ -90,7 +93,7 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
     corrected = () if read_segments is None else _verify_segments(engine, now_ms, read_segments)
     with engine.connect() as connection:
         subject = Subject(connection, now_ms)
-        subject.corrected = corrected
+        subject.corrected, subject.reads_config = corrected, True
         found = _worded(run_checks(subject, Cost.SLOW))
     named: dict[str, dict[HealthCheck, list[Problem]]] = {}
     for check, problems in found.items():
@@ -110,19 +113,28 @@ def _worded(found: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[P
 
 
 def _findings(name: str, found: dict[HealthCheck, list[Problem]]) -> list[Finding]:
-    problems = [problem for of_check in found.values() for problem in of_check]
     is_note = all(check.is_note for check in found)
-    joined = "; ".join(_with_fix(problem) for problem in problems if problem.code not in _LISTED)
-    texts = [
-        *filter(None, [joined]),
-        *(f"{_LISTED[problem.code]}: {problem.text}" for problem in problems if problem.code in _LISTED),
-    ]
-    return [Finding(name, text, is_note) for text in texts] or [Finding(name, None, is_note)]
+    joined, listed = [], []
+    for problem in chain.from_iterable(found.values()):
+        if problem.code in _LISTED:
+            text = f"{_LISTED[problem.code]}: {problem.text}"
+            listed.append(Finding(name, text, is_note, [(problem.code, text)]))
+        else:
+            joined.append((problem.code, _with_fix(problem)))
+    if joined:
+        return [Finding(name, "; ".join(text for _, text in joined), is_note, joined), *listed]
+    return listed or [Finding(name, None, is_note)]
 
 
 def _with_fix(problem: Problem) -> str:
     is_said = problem.command in problem.text or problem.command.startswith("nsync doctor")
-    return problem.text if is_said else f"{problem.text}; run '{problem.command}'"
+    if is_said:
+        return problem.text
+    return (
+        f"{problem.text}; run: {problem.command}"
+        if "'" in problem.command
+        else f"{problem.text}; run '{problem.command}'"
+    )
 
 
 def _verify_segments(engine: Engine, now_ms: int, on_progress: damage.OnProgress) -> Sequence[str]:

@@ -59,10 +59,11 @@ class HealthCheck(NamedTuple):
 
     def run(self, subject: Subject) -> list[Problem]:
         """Returns what this check finds."""
-        return [
-            Problem(self.code, fault.text, fault.fix or self.fix, fault.things, fault.who, fault.is_rest)
-            for fault in self.find(subject)
-        ]
+        problems = []
+        for fault in self.find(subject):
+            command = self.fix if fault.fix is None else fault.fix
+            problems.append(Problem(self.code, fault.text, command, fault.things, fault.who, fault.is_rest))
+        return problems
 
     def words(self, count: int) -> str:
         """Says in a few words that `count` such things are wrong."""
@@ -86,12 +87,13 @@ _ROWS = (
     HealthCheck("outdated-tables", PROBE, installation.outdated_tables,
                 "the database has no nsync tables of this revision",
                 fix="nsync bridge install", needs=Needs.DATABASE, doctor="tables", ready="database",
-                advice="The nsync tables are missing, of another release, or not accessible. Run `nsync bridge"
-                       " install`."),
-    HealthCheck("wrong-option", SLOW, installation.wrong_options,
+                advice="The nsync tables are missing or old: run `nsync bridge install`. If they are newer or not"
+                       " accessible, the message says what to do."),
+    HealthCheck("wrong-option", QUICK, installation.wrong_options,
                 "an option of [nsync] is wrong",
                 needs=Needs.TABLES, doctor="configuration",
-                advice="An [option](configuration.md) is unknown, or has a wrong value."),
+                advice="The node has refused new settings, and runs with the old ones. `nsync doctor` also finds an"
+                       " [option](configuration.md) that is unknown, or has a wrong value."),
     HealthCheck("key-file", SLOW, installation.unusable_key_files,
                 "a key file cannot be used",
                 doctor="configuration",
@@ -150,9 +152,9 @@ _ROWS = (
                        " signer's, that instance runs [`nsync key rotate`](members.md#a-wrong-clock)."),
     HealthCheck("closed-key", QUICK, federation.closed_key,
                 "nothing is published, as the key here is revoked",
-                fix="nsync key rotate", doctor="keys",
-                advice="Your key is revoked, so nothing is published. Run `nsync key rotate`. This code also appears"
-                       " after you have left or were expelled."),
+                doctor="keys",
+                advice="The key on this host is revoked, so nothing is published. Give the node the instance's newest"
+                       " key. This code also appears after you have left or were expelled."),
     HealthCheck("other-charter", QUICK, federation.other_lines,
                 "the charter has split into two lines",
                 fix="nsync join INVITATION", doctor="documents",
@@ -168,7 +170,7 @@ _ROWS = (
                 "a replacement of root keys is not finished",
                 fix="nsync charter show", doctor="keys",
                 advice="A member has new [root keys](root_keys.md), and none has signed a manifest yet. Their holder"
-                       " runs `nsync charter roots` again."),
+                       " runs `nsync charter roots` again; a new heir [starts its sidecar](ending.md)."),
     HealthCheck("old-key", SLOW, federation.old_keys,
                 "an old key is not revoked yet",
                 fix="nsync key rotate", doctor="keys",
@@ -228,7 +230,8 @@ _ROWS = (
     HealthCheck("documents-wait", QUICK, federation.waiting_documents,
                 "a newer charter or manifest is not in effect",
                 fix="nsync doctor", doctor="documents",
-                advice="A newer charter or manifest is not in effect. Start the node, and see `unknown-schema`."),
+                advice="A newer charter or manifest is not in effect. The node puts it in effect, unless it is down or"
+                       " reports `unknown-schema`."),
     HealthCheck("parked", QUICK, waiting.parked_facts,
                 "1 fact is parked", "{} facts are parked",
                 fix="nsync conflict list", doctor="parked facts",

@@ -80,18 +80,28 @@ def kept_rows(subject: Subject) -> Iterator[Fault]:
 
 def last_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files of which no other instance offers a replica."""
-    advice = (
-        "No other instance offers a replica, so this may be the last copy. The home has taken the files out,"
-        " perhaps on purpose ('nsync log' shows who and when): ask it. Then keep them under a rule of your own, or"
-        " release them: 'nsync did release'"
-    )
-    return _kept(subject, lambda group: group.last, lambda _: advice)
+
+    def advice(groups: Sequence[KeptGroup]) -> str:
+        file = groups[0].example
+        protect = f"rucio rule add {quote(file.dataset)} --copies 1 --rses {quote('|'.join(file.rses) or 'RSE')}"
+        return (
+            "No other instance offers a replica, so this may be the last copy. The home has taken the files out,"
+            f" perhaps on purpose ('nsync log {quote(file.taken_from)}' shows who and when): ask it. To keep them,"
+            f" run '{protect}', and when that rule is OK, 'nsync did release {quote(file.rule_did)}'. To delete them,"
+            " add --last-copies to the second command, and leave out the first"
+        )
+
+    return _kept(subject, lambda group: group.last, advice)
 
 
 def kept_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files that other instances still offer."""
-    advice = "Other instances offer replicas too; 'nsync did release' releases the copies here"
-    return _kept(subject, lambda group: 0 if group.last else group.files, lambda _: advice)
+
+    def advice(groups: Sequence[KeptGroup]) -> str:
+        release = f"nsync did release {quote(groups[0].example.rule_did)}"
+        return f"Other instances offer replicas too; '{release}' releases the copies here"
+
+    return _kept(subject, lambda group: 0 if group.last else group.files, advice)
 
 
 def withdrawn_copies(subject: Subject) -> Iterator[Fault]:

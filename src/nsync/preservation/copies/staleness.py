@@ -80,6 +80,16 @@ class Doubts:
         return None
 
     @property
+    def is_counting(self) -> bool:
+        """Tells whether a working node has changes to fetch, publish or count. Waiting then ends
+        doubts."""
+        subject, connection = self._subject, self._tx.connection
+        here = subject.summary
+        if not here.runs or here.has_left or subject.schema_problem or subject.missing_triggers:
+            return False
+        return bool(here.waiting or job.has_old_basis(self._tx) or copies.tally(connection).due)
+
+    @property
     def changed(self) -> set[Did]:
         """Returns what the changes in the outbox concern, unless there is a doubt `of_all`."""
         return set() if self.of_all else self._captured or set()
@@ -105,7 +115,7 @@ class Doubts:
             return Doubt(INCOMPLETE, self._short[did])
         if found := self._incomplete.get(did):
             what = "it" if found[0] == did else f"{found[0]}, which holds it,"
-            return Doubt(INCOMPLETE, f"{what} is incomplete here ({found[1]}); 'nsync did status' says why")
+            return Doubt(INCOMPLETE, f"{what} is incomplete here ({found[1]}); 'nsync did status {found[0]}' says why")
         return self.of_all or (_CHANGED if is_due or did in self.changed else None)
 
     @cached_property

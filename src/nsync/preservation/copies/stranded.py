@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection
 from typing import Optional
 
@@ -14,10 +15,14 @@ from nsync.wording import counted, size
 
 LISTED_MAX = 50
 """How many datasets are named. More would push the advice off the screen."""
+COUNT_S_MAX = 90.0
+"""How long a command waits for the node to count what has just changed."""
+POLL_S = 0.5
 
 
 def warn(dialogue: Dialogue, expelled: Optional[str] = None) -> None:
     """Warns before the organisation `expelled` is expelled, or else before this instance leaves."""
+    _wait_for_counts(dialogue)
     with report.opened(CopyFilter()) as counts:
         me = counts.settings.me
         member = counts.settings.charter.organisation(expelled or me.organisation)
@@ -31,17 +36,32 @@ def warn(dialogue: Dialogue, expelled: Optional[str] = None) -> None:
 
 def warn_of_storage(dialogue: Dialogue, instance: str) -> None:
     """Warns before the replicas of another instance of this organisation are removed."""
+    _wait_for_counts(dialogue)
     with report.opened(CopyFilter()) as counts:
         member = counts.settings.charter.organisation(counts.settings.me.organisation)
         assert member is not None, "each instance has an organisation"
-        warn_of(counts, member, [instance], dialogue, with_own_data=True)
+        warn_of(counts, member, [instance], dialogue, storage_gone=True)
+
+
+def _wait_for_counts(dialogue: Dialogue) -> None:
+    """Waits while the node is about to count anew. Otherwise the warning would miss the newest
+    datasets, and name some that have a copy."""
+    end_s, is_said = time.monotonic() + COUNT_S_MAX, False
+    while time.monotonic() < end_s:
+        with report.opened(CopyFilter()) as counts:
+            if not counts.doubts.is_counting:
+                return
+        if not is_said:
+            dialogue.note("waiting until the node has counted the copies")
+            is_said = True
+        time.sleep(POLL_S)
 
 
 def warn_of(
-    counts: CopyList, member: Organisation, leaving: Collection[str], dialogue: Dialogue, with_own_data: bool = False
+    counts: CopyList, member: Organisation, leaving: Collection[str], dialogue: Dialogue, storage_gone: bool = False
 ) -> None:
-    """Warns before the instances `leaving` of a member leave. `with_own_data` examines all data of
-    the member, since the replicas of a silent instance are in no count."""
+    """Warns before the instances `leaving` of a member leave. With `storage_gone` all data of
+    the member are examined, since the replicas of a silent instance are in no count."""
     staying = {instance.name for instance in member.instances if not instance.is_closed}.difference(leaving)
     if not staying:
         dialogue.note(
@@ -52,7 +72,7 @@ def warn_of(
     lines, unsettled = [], 0
     for dataset, doubt in counts.datasets():
         is_held = any(rse.instance in leaving for holding in dataset.holdings for rse in holding.rses)
-        is_own = dataset.home == member.name and (with_own_data or not staying)
+        is_own = dataset.home == member.name and (storage_gone or not staying)
         if not is_held and not is_own and dataset.counted_ms:
             continue
         if dataset.files and not _has_other_copy(dataset, leaving):
@@ -63,7 +83,13 @@ def warn_of(
         heading = f"NO OTHER COPY is known of {counted(len(lines), 'public dataset')}:"
         if len(lines) > LISTED_MAX:
             lines[LISTED_MAX:] = [f"  and {len(lines) - LISTED_MAX} more; see 'nsync copies --fewer-than 2'"]
-        advice = f"Let another member run 'nsync mirror add' while the storage of {member.name} still answers."
+        advice = f"Let another member mirror them while the storage of {member.name} still answers."
+        if storage_gone:
+            advice = (
+                "With --storage-gone these count as lost; a curator can then give them a tombstone"
+                " (docs/operator/ending.md). If the storage is not gone yet, leave the option out until they are"
+                " mirrored."
+            )
         dialogue.warn("\n".join([heading, *lines, advice]))
     reasons = [*filter(None, [counts.may_lack()]), *counts.remarks()]
     if unsettled:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
+from shlex import quote
 from typing import Optional
 
 from nsync.core.catalogue.entries import Conflict, ReplicaEntry, RseEntry
@@ -33,7 +34,7 @@ FIXES = {
         " nobody has them, {home} accepts the loss by reopening and closing the dataset"
     ),
     codes.PARKED: "'nsync conflict list' says why this Rucio cannot store it",
-    codes.HIDDEN: "'nsync did unhide' shows it again",
+    codes.HIDDEN: "'nsync did unhide DID' shows it again",
     codes.REMOVED: "'nsync diff {scope} --repair --keep-local-keys' lists what is missing, and writes it again",
     codes.EDITED: "'nsync diff {scope} --repair --keep-local-keys' lists the differences, and undoes them",
     codes.TAKEN: "give the local DID another record id; the node then writes this one within 30 s",
@@ -44,8 +45,8 @@ FIXES = {
         " document"
     ),
     codes.UNREADABLE: (
-        "{home} or a mirror makes a replica available at a shared RSE; if the file is in an archive, {home} attaches"
-        " the archive to open data. If nobody has the file, {closing}"
+        "a member that has the file makes a replica available at a shared RSE; if the file is in an archive, {home}"
+        " attaches the archive to open data. If nobody has the file, {closing}"
     ),
 }
 """What to do, by cause."""
@@ -56,7 +57,7 @@ CLOSING = (
 """How a loss stops being reported. A curator can do that for an heir too."""
 FIX_UNREADABLE_HERE = (
     "another instance offers a replica, so the cause is in this Rucio: see whether its RSE is parked"
-    " ('nsync conflict list') or cannot be read ('rucio rse show'),"
+    " ('nsync conflict list') or cannot be read ('rucio rse show RSE'),"
     " and whether the replica is bad or gone ('nsync diff')"
 )
 
@@ -105,8 +106,8 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did, root: Did) -> str:
             if replica.rse.instance in absent:
                 why = "has left" if absent[replica.rse.instance] == LEFT else "has been silent for too long"
                 fix = (
-                    f"{replica.rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add'."
-                    f" If nobody has the file, {how_to_close(tx, root)}"
+                    f"{replica.rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add"
+                    f" {quote(str(root))} --rse RSE'. If nobody has the file, {how_to_close(tx, root)}"
                 )
             elif DOWN not in rse.attributes:
                 return FIX_UNREADABLE_HERE

@@ -17,7 +17,7 @@ from rucio.core.account import del_account
 from rucio.core.rse import del_rse, rse_is_empty
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import AccountStatus, DIDType
-from sqlalchemy import select
+from sqlalchemy import Connection, select, text
 
 from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace.keys import Attachment, Constituent, Did
@@ -37,6 +37,14 @@ COLLECTIONS_MAX, DIDS_MAX, LINKS_MAX = 100, 5000, 10_000
 
 _RULES, _LOCKS = models.ReplicationRule.__table__, models.DatasetLock.__table__
 _PLACE = ("c.scope", "c.name")
+_STILL_PUBLIC = text(
+    """
+    SELECT count(*) OVER (), o.scope, o.name FROM dids_opendata o
+    WHERE o.state = 'P'
+    AND (SELECT d.account FROM dids d WHERE d.scope = o.scope AND d.name = o.name) LIKE :accounts
+    ORDER BY o.scope, o.name LIMIT 1
+    """
+)
 
 
 Step = Callable[[RucioTransaction, Removal, set[Did]], bool]
@@ -50,6 +58,13 @@ class Removed(NamedTuple):
     """How many DIDs, attachments, replicas, RSEs and accounts were removed."""
     left: Counter[str]
     """How many DIDs stay, by what holds them here."""
+
+
+def still_public(connection: Connection) -> tuple[int, Optional[Did]]:
+    """Counts the DIDs that nsync brought and that are PUBLIC here, and names one. It needs no table
+    of nsync."""
+    row = connection.execute(_STILL_PUBLIC, {"accounts": account_of("%")}).first()
+    return (0, None) if row is None else (row[0], Did(external(row[1]), row[2]))
 
 
 class BroughtData:

@@ -10,6 +10,7 @@ say so here. But its record gets old, and anybody can read that.
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 from typing import NamedTuple, Optional
@@ -17,6 +18,7 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, Engine, delete, insert, select, text
 
 from nsync.store import schema
+from nsync.store.sql import named_values
 from nsync.store.sql.transactions import IDLE_TRANSACTION_S_MAX, writing
 
 SILENT_MS_MAX = 60_000
@@ -30,6 +32,8 @@ STALLED_MS = 30_000
 delays the record."""
 
 _NODE = schema.node.c
+_REFUSED = "refused settings"
+"""Names the value that says, for each process, why it has not taken its new settings."""
 _READ_ONLY = text(
     "SELECT current_setting('transaction_read_only') = 'on' AND has_table_privilege('nsync_node', 'INSERT'),"
     " pg_is_in_recovery()"
@@ -105,10 +109,47 @@ def write(engine: Engine, record: NodeRecord) -> None:
         connection.execute(insert(schema.node).values(record._asdict()))
 
 
+def note_end(engine: Engine, now_ms: int) -> None:
+    """Records that the node of this process has stopped in order, if it has a record."""
+    with engine.connect() as connection:
+        has_record = any(node.process == this_process() for node in load(connection))
+    if has_record:
+        write(engine, NodeRecord(this_process(), now_ms, ended=True))
+
+
 def load(connection: Connection) -> list[NodeRecord]:
     """Returns the nodes of this database, the one that wrote last first."""
     query = select(*(_NODE[field] for field in NodeRecord._fields)).order_by(_NODE.seen_ms.desc())
     return [NodeRecord(*row) for row in connection.execute(query)]
+
+
+# ---- settings that a node has refused
+
+
+def note_refusal(engine: Engine, reason: Optional[str]) -> None:
+    """Stores why this process has not taken its new settings; None if it has."""
+    with engine.connect() as connection:
+        if _refusals(connection).get(this_process()) == reason:
+            return
+    with writing(engine) as connection:
+        others = {node.process for node in load(connection)} - {this_process()}
+        refusals = {process: text for process, text in _refusals(connection).items() if process in others}
+        if reason is not None:
+            refusals[this_process()] = reason
+        named_values.write(connection, _REFUSED, json.dumps(refusals).encode())
+
+
+def refused_settings(connection: Connection, now_ms: int) -> list[str]:
+    """Returns why running nodes have not taken their new settings."""
+    refusals = _refusals(connection)
+    if not refusals:
+        return []
+    running = {node.process for node in load(connection) if node.runs(now_ms)}
+    return sorted({reason for process, reason in refusals.items() if process in running})
+
+
+def _refusals(connection: Connection) -> dict[str, str]:
+    return dict(json.loads(named_values.read(connection, _REFUSED) or b"{}"))
 
 
 # ---- processes
