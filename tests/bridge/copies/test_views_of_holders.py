@@ -165,6 +165,13 @@ def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leav
     assert re.findall(rf"  {SCOPE}:(\w+)", "".join(said)) == expected
     assert said[-1].startswith("cannot tell") and "the node is not running" in said[-1]
 
+    dialogue.reset_mock()
+    with atlas.bridge.database.reading() as tx:
+        counts = CopyList(tx, settings_of(atlas), CopyFilter(), wall_ms())
+        stranded.warn_of(counts, tx.charter.organisation(leaving), [leaving], dialogue, storage_gone=True)
+    said = str(dialogue.method_calls)
+    assert "still answers" not in said and ("tombstone" in said) == ("NO OTHER COPY" in said)
+
 
 def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, monkeypatch):
     atlas, cms, _ = three

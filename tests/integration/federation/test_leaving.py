@@ -44,10 +44,9 @@ def test_two_of_three_leave_and_switch_off_before_the_third_approves(member):  #
     serve(ska)
     admit(dune, ska)
     admit(cta, ska, dune)
+    wait_until(lambda: all(len(present(at)) == 3 for at in everybody), ska.said)
     dune.add_scope("dune.open")
     dune.publish_dataset("dune.open", "d1")
-    wait_until(lambda: all(len(present(at)) == 3 and at.shows("dune.open") for at in everybody), ska.said)
-    wait_until(lambda: any(dataset["counted"] for dataset in answer(dune, "copies")["datasets"]), dune.said)
 
     said = dune.says("leave", "--yes")
     assert said.index("nsync charter roots dune") < said.index("NO OTHER COPY") < said.index("dune.open:d1")

@@ -8,6 +8,7 @@ differs.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 from nsync.core.catalogue.entries import Conflict, stamps_of
@@ -21,12 +22,13 @@ RULE = "the type, size and checksums of a DID never change"  # R3.6
 
 def advice(did: Did, first: Identity) -> str:
     """Says what the instance with the other content can do. Rucio cannot rename a DID."""
+    erase = f"'rucio did remove {shlex.quote(str(did))}'"
     if first.type != FILE:
-        return f"who has the other {did} makes it again under a new name, and erases this one ('rucio did remove')"
+        return f"who has the other {did} makes it again under a new name, and erases this one: {erase}"
     return (
         f"if the first content is right, who has the other {did} sets size and checksums back. Otherwise it registers"
         " the file under a new name, puts that one in its place (reopen the dataset, attach, detach, close), and"
-        " erases this one ('rucio did remove')"
+        f" erases this one: {erase}"
     )
 
 

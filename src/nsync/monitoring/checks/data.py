@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from sqlalchemy.orm import Session
 
+from nsync.core.charter.charter import AuthorId
 from nsync.core.namespace.keys import Did
 from nsync.curation import exposed_data
 from nsync.curation.exposed_data import ExposedData
@@ -24,6 +25,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
 from nsync.store import documents
 from nsync.store.logs import retries
+from nsync.store.logs.branches import Branches
 from nsync.store.logs.damage import list_damage
 from nsync.transport.clone_check import CloneCheck
 
@@ -70,12 +72,26 @@ def clone(subject: Subject) -> Iterator[Fault]:
 
 
 def refused_logs(subject: Subject) -> Iterator[Fault]:
-    """Finds the logs of which nothing more is applied."""
+    """Finds the logs of which nothing more is applied, unless they are revoked before that."""
+    charter, me = subject.settings.charter, subject.settings.me
     for name, log in subject.report.logs.items():
-        if log.refused:
-            author = subject.settings.charter.by_author(log.author)
-            who = "" if author is None or author.name == subject.settings.me.name else author.name
-            yield Fault(f"nothing more of {name} is applied: {log.refused}", who=who)
+        if not log.refused or _is_applied_to_its_end(subject, log.author):
+            continue
+        text, author = f"nothing more of {name} is applied: {log.refused}", charter.by_author(log.author)
+        cure = "'nsync key rotate', with --stolen unless one of its own programs has signed that"
+        if author is None:
+            yield Fault(text)
+        elif author.name == me.name:
+            yield Fault(f"{text}. This instance begins a new log with {cure}", "nsync key rotate")
+        else:
+            yield Fault(f"{text}. {author.name} begins a new log with {cure}", who=author.name)
+
+
+def _is_applied_to_its_end(subject: Subject, author: AuthorId) -> bool:
+    key = subject.settings.charter.key_of(author)
+    if key is None or key.ends is None:
+        return False
+    return not Branches(subject.connection, subject.settings.charter).missing(author, key.ends)
 
 
 def retried_changesets(subject: Subject) -> Iterator[Fault]:

@@ -75,6 +75,8 @@ def _failing(subject: Subject, what: str, answers: bool) -> Iterator[Fault]:
     for peer in _peers(subject):
         if peer.failing_s is not None and peer.answers is answers:
             text = f"the exchange with {peer.name} {what} for {age(peer.failing_s)}: {peer.reason}"
+            if answers:  # then a ping works too, and shows nothing
+                text += f". If the cause is at {peer.name}, 'nsync status' there says what to do"
             yield Fault(text, f"nsync peer ping {peer.name}", who="" if answers or is_isolated else peer.name)
 
 
@@ -123,8 +125,15 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
 def old_keys(subject: Subject) -> Iterator[Fault]:
     """Finds that a rotation of the key has not ended."""
     me = subject.settings.me
-    if old := [key.key.hex()[:12] for key in me.keys if key.ends is None and key.key != me.key]:
-        yield Fault(f"the old key {', '.join(old)} of {me.name} is not revoked yet")
+    *old, newest = [key.key for key in me.keys if key.ends is None] or [me.key]
+    if not old:
+        return
+    text = f"the old key {', '.join(key.hex()[:12] for key in old)} of {me.name} is not revoked yet"
+    if newest == me.key:
+        yield Fault(text)
+    else:  # here a plain rotation would revoke the new key
+        text += f", and this host does not have the new one, {newest.hex()}. Give its file to the node; that is FILE"
+        yield Fault(text, "nsync key rotate --to FILE")
 
 
 def old_roots(subject: Subject) -> Iterator[Fault]:

@@ -204,7 +204,8 @@ _ROWS = (
     HealthCheck("refused-log", QUICK, data.refused_logs,
                 "1 log is refused", "{} logs are refused",
                 fix="nsync charter show", doctor="logs",
-                advice="The node has stopped applying one log. The message gives the reason."),
+                advice="A log has a changeset that no nsync would sign, so the node has stopped applying it. Its"
+                       " instance runs `nsync key rotate`, with `--stolen` if the key may be stolen."),
     HealthCheck("corrected-log", SLOW, data.corrected_logs,
                 "the record of a log was wrong, and is corrected",
                 needs=Needs.TABLES, doctor="segments",

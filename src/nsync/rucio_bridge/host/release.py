@@ -270,10 +270,11 @@ def worded(text: str) -> str:
     if _line(installed()) >= 41:
         return text
     if _line(installed()) < 40:
-        text = text.replace("'rucio scope update'", "in the table scopes, as this Rucio has no command for it")
+        text = _UPDATES_SCOPE.sub("in the table scopes, as this Rucio has no command for it", text)
     return _SETS.sub(lambda found: f"{found[1]} {'remove' if found[2] else 'add'}", text)
 
 
+_UPDATES_SCOPE = re.compile(r"'rucio scope update [^']*'")
 _SETS = re.compile(r"\b(rucio (?:rse|account|did) (?:attribute|limit|distance|metadata)) (un)?set\b")
 
 

@@ -8,6 +8,7 @@ reason decides whether peers may read its text (store.parked_codes).
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, lru_cache
 from typing import Any, Optional
@@ -117,10 +118,14 @@ class EntryChecks:
             self.seen_scopes.add(scope)
         if owner is None or owner.external == account_of(home.name) or scope in self._shared_scopes:
             return None
+        account = account_of(home.name)
+        hand_over = f"'rucio scope update --account {account} {shlex.quote(local)}'"
+        if accounts.read_account(self.session, home.name) is None:
+            hand_over = f"first 'rucio account add {account} SERVICE', then {hand_over}"
         return release.worded(
             f"scope {local!r} of {home.name} exists here too, and belongs to account {owner.external!r}: a private"
-            f" scope of the same name; if it is meant to be {home.name}'s, give it to account {account_of(home.name)!r}"
-            f" ('rucio scope update'), else show that of {home.name} under another name: '[nsync] scope_map ="
+            f" scope of the same name; if it is meant to be {home.name}'s, give it to account {account!r}"
+            f" ({hand_over}), else show that of {home.name} under another name: '[nsync] scope_map ="
             f" {scope}:OTHER' in rucio.cfg"
         )
 
