@@ -95,13 +95,22 @@ REGISTRY.register(FOUND)
 _SERVED: set[tuple[str, int]] = set()
 
 
+_WILDCARDS = ("::", "0.0.0.0")  # noqa: S104 - if the operator asks for one
+
+
 def serve(host: str, port: int) -> None:
     """Serves GET /metrics in a thread of its own, until the process ends. Raises ConfigError if the
     address is taken."""
     if (host, port) in _SERVED:
         return
-    try:
-        start_http_server(port, addr=host)
-        _SERVED.add((host, port))
-    except OSError as error:
-        raise ConfigError(f"[nsync] metrics = {host}:{port}: {error.strerror}; choose another address") from error
+    # Where IPv6 exists, its wildcard usually takes IPv4 too. So one of the two may fail.
+    addresses = _WILDCARDS if host in _WILDCARDS else (host,)
+    errors = []
+    for address in addresses:
+        try:
+            start_http_server(port, addr=address)
+        except OSError as error:
+            errors.append(error)
+    if len(errors) == len(addresses):
+        raise ConfigError(f"[nsync] metrics = {host}:{port}: {errors[-1].strerror}; choose another address")
+    _SERVED.add((host, port))

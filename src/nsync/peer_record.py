@@ -43,3 +43,5 @@ class PeerRecord(NamedTuple):
     compared: Optional[PeerWord] = None
     """What the peer reported of its comparisons in its last answer; None if it reported
     nothing."""
+    called_ms: Optional[int] = None
+    """When the peer last sent a signed request; None if it has not, or if it answers itself."""

@@ -314,6 +314,7 @@ def ask(path: Path, sql: str, *values: Any) -> list[tuple[Any, ...]]:
 
 _NODE_VALUES = (
     "basis of the counts",
+    "calls of peers",
     "token key",
     "storage settings",
     "connected RSEs",

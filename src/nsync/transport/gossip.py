@@ -198,6 +198,7 @@ class Gossip:
         now."""
         link = self._links.get(name)
         if link is not None:
+            link.meter.called_ms = monotonic_ms()
             before, link.state = link.state, link.state.called(monotonic_ms())
             if link.state is not before:
                 self.reset(name)

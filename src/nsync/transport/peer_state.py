@@ -133,6 +133,8 @@ class Meter:
         (PeerRecord.version)."""
         self.compared: Optional[PeerWord] = None
         """What the peer reported of its comparisons in that answer."""
+        self.called_ms: Optional[int] = None
+        """When the peer last sent a signed request."""
         self._heads_ms = 0
         self._clock_ms = 0
         self._ahead_ms: deque[int] = deque(maxlen=SAMPLES)
@@ -186,6 +188,7 @@ class Meter:
             unreached=self.unreached,
             version=self.version,
             compared=self.compared,
+            called_ms=wall(self.called_ms) if state.failures else None,
         )
 
     def restore(self, record: PeerRecord, now_ms: int, wall_ms: int) -> PeerState:
@@ -198,7 +201,7 @@ class Meter:
         self.bytes_in, self.bytes_out = record.bytes_in, record.bytes_out
         self.round_trip_ms, self.heads, self.unreached = record.round_trip_ms, record.heads, record.unreached
         self.version, self.compared = record.version, record.compared
-        self._heads_ms = steady(record.heads_ms) or 0
+        self._heads_ms, self.called_ms = steady(record.heads_ms) or 0, steady(record.called_ms)
         pause_ms = max(0, min((record.next_try_ms or 0) - wall_ms, BACKOFF_MS_MAX))
         return PeerState(
             record.name,

@@ -143,6 +143,16 @@ def test_a_silent_member_has_no_copy_and_makes_nothing_complete(federation):
         assert offered(cms) == {"atlas": "" if copies else "silent"}
 
 
+def test_a_member_that_only_dials_out_is_not_silent(federation):
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d")
+    assert causes([atlas, cms], D) == ["", ""]
+    failing = PeerRecord("atlas", atlas.now_ms + 30 * 86_400_000, failures=1, since_ms=atlas.now_ms)
+    for days, copies, cause in ((8, 0, "unreadable"), (6, 1, "")):
+        PeerTable(cms.engine).save([failing._replace(called_ms=failing.written_ms - days * 86_400_000)])
+        assert (causes([cms], D), counted(cms)["d"].copies) == ([cause], copies)
+
+
 def test_a_holder_watches_the_data_of_a_home_that_is_gone(federation):
     atlas, cms, belle2 = federation
     mirrored(federation, cms)

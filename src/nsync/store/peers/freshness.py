@@ -27,14 +27,17 @@ def silent(connection: Connection, branches: Branches, limit_ms: int) -> set[str
     limit when the node last wrote their records."""
     found = set()
     times = select(_PEER.name, _PEER.written_ms, _PEER.contact_ms, _PEER.heads_ms, _PEER.since_ms)
-    for peer in connection.execute(times.where(_PEER.since_ms.is_not(None))):
+    failing = connection.execute(times.where(_PEER.since_ms.is_not(None))).all()
+    calls = peer_table.last_calls(connection) if failing else {}
+    for peer in failing:
         if (instance := branches.charter.by_name(peer.name)) is not None:
             signed_ms = [
                 branch.applied_stamp_ms
                 for branch in branches.all_of(instance)
                 if branches.counts(LogPosition(branch.id, branch.applied))  # a void stamp may be far ahead
             ]
-            heard_ms = max(filter(None, [peer.contact_ms, peer.heads_ms, *signed_ms]), default=peer.since_ms)
+            signs_of_life = [peer.contact_ms, peer.heads_ms, calls.get(peer.name), *signed_ms]
+            heard_ms = max(filter(None, signs_of_life), default=peer.since_ms)
             if peer.written_ms - heard_ms > limit_ms:
                 found.add(peer.name)
     return found

@@ -7,6 +7,7 @@ to the peer, or to a line for an operator.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterable
 from typing import Optional
 
@@ -16,10 +17,14 @@ from nsync.core.log.heads import Head, PeerWord, WithdrawnHoldings
 from nsync.core.namespace import codec
 from nsync.peer_record import PeerRecord
 from nsync.store import schema
-from nsync.store.sql import single_statements
+from nsync.store.sql import named_values, single_statements
 from nsync.store.sql.transactions import writing
 
 _PEER = schema.peer.c
+_COLUMNS = [field for field in PeerRecord._fields if field != "called_ms"]
+_CALLS = "calls of peers"
+"""The name of the stored value with `called_ms` by peer, in JSON. Only a peer that calls and does
+not answer has one, so it is seldom written."""
 
 
 class PeerTable:
@@ -52,25 +57,40 @@ class PeerTable:
 
 def load(connection: Connection) -> list[PeerRecord]:
     """Returns the stored records, ordered by name."""
-    query = select(*(_PEER[field] for field in PeerRecord._fields)).order_by(_PEER.name)
-    rows = connection.execute(query)
-    return [PeerRecord(*row)._replace(heads=_heads(row.heads), compared=_word(row.compared)) for row in rows]
+    rows = connection.execute(select(*(_PEER[column] for column in _COLUMNS)).order_by(_PEER.name)).all()
+    calls = last_calls(connection) if any(row.failures for row in rows) else {}
+    return [
+        PeerRecord(*row)._replace(heads=_heads(row.heads), compared=_word(row.compared), called_ms=calls.get(row.name))
+        for row in rows
+    ]
+
+
+def last_calls(connection: Connection) -> dict[str, int]:
+    """Returns when the peers that do not answer have last sent a request, by name."""
+    calls: dict[str, int] = json.loads(named_values.read(connection, _CALLS) or b"{}")
+    return calls
 
 
 def save(connection: Connection, records: Iterable[PeerRecord]) -> None:
     """Replaces all stored records by these. What an operator asked for is kept."""
     asked = {row.name: row.reset_ms for row in connection.execute(select(_PEER.name, _PEER.reset_ms))}
     connection.execute(delete(schema.peer))
-    rows = [{**_row(record), "reset_ms": asked.get(record.name)} for record in records]
+    rows, calls = [], {}
+    for record in records:
+        rows.append({**_row(record), "reset_ms": asked.get(record.name)})
+        if record.called_ms is not None:
+            calls[record.name] = record.called_ms
     if rows:
         connection.execute(insert(schema.peer), rows)
+    if calls != last_calls(connection):
+        named_values.write(connection, _CALLS, json.dumps(calls).encode())
 
 
 def ask_reset(connection: Connection, name: str, now_ms: int) -> None:
     """Asks the node to try the peer `name` now, although it has failed before."""
     known = connection.execute(update(schema.peer).where(_PEER.name == name).values(reset_ms=now_ms)).rowcount
     if not known:
-        empty = {**PeerRecord(name)._asdict(), "reset_ms": now_ms}
+        empty = {**_row(PeerRecord(name)), "reset_ms": now_ms}
         connection.execute(insert(schema.peer).values(empty))
 
 
@@ -87,7 +107,8 @@ def done(connection: Connection, names: Collection[str]) -> None:
 
 
 def _row(record: PeerRecord) -> dict[str, object]:
-    return {**record._asdict(), "heads": _packed(record.heads), "compared": _packed(record.compared)}
+    row = {column: getattr(record, column) for column in _COLUMNS}
+    return {**row, "heads": _packed(record.heads), "compared": _packed(record.compared)}
 
 
 def _packed(value: Optional[tuple[object, ...]]) -> Optional[bytes]:

@@ -30,6 +30,7 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, Receipt
 from nsync.errors import ConfigError, NotAuthorised, NsyncError, ProtocolError, TransportError
 from nsync.net import DIRECT, EgressProxy
+from nsync.transport.http import proxy_refusals
 from nsync.transport.http.answers import IDLE_S_MAX, FrameBatch, read_body, read_frames
 from nsync.transport.http.tls import client_context, why_not_called
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
@@ -68,7 +69,8 @@ def open_session(source_address: Optional[str] = None) -> aiohttp.ClientSession:
             keepalive_timeout=KEEPALIVE_S,
             local_addr=None if source_address is None else (source_address, 0),
         ),
-        headers={headers.VERSION_HEADER: __version__},
+        # Without this, aiohttp offers codings that nobody here reads, and a proxy may use them.
+        headers={headers.VERSION_HEADER: __version__, "Accept-Encoding": "identity"},
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,
         trust_env=False,
@@ -86,7 +88,8 @@ def connection_problem(error: Exception) -> str:
         return str(error) or type(error).__name__
     if error.errno and type(error) is aiohttp.ClientConnectorError:  # the others have no number of the system
         return os.strerror(error.errno)
-    return error.strerror or str(error.os_error)
+    # asyncio has no words for a connection that ends within the handshake.
+    return error.strerror or str(error.os_error) or "the connection was closed during the TLS handshake"
 
 
 async def fetch_documents(url: str, pins: tuple[bytes, ...] = (), proxy: EgressProxy = DIRECT) -> Sequence[str]:
@@ -114,6 +117,8 @@ async def ask_unauthenticated(
                 proxy=proxy.for_url(url),
             )
             async with answer as response:
+                if (refusal := proxy_refusals.explain(response)) is not None:
+                    raise TransportError(f"{url} does not answer as a node: {response.status}, {refusal}")
                 if response.status in (400, 401):
                     text = (await read_body(response, messages.TEXT_BYTES_MAX)).decode("utf-8", "replace")
                     raise ConfigError(f"{url} refuses it: {messages.printable(text) or 'it does not know the secret'}")
@@ -275,14 +280,15 @@ class PeerClient:
 
     async def _check(self, response: aiohttp.ClientResponse) -> None:
         """Raises the error that the status means, unless it is 200."""
-        if response.status == 200 and "Content-Encoding" not in response.headers:
+        if response.status == 200 and not proxy_refusals.is_encoded(response):
             return
+        refusal = proxy_refusals.explain(response)
         if response.status == 401:
-            raise NotAuthorised(
-                f"{self.name} ({response.url}) does not accept our requests; compare 'nsync charter show', our key and"
-                " the clocks (its log says why)"
-            )
-        text = messages.printable((await read_body(response, messages.HEADS_BYTES_MAX)).decode("ascii", "replace"))
+            advice = refusal or "compare 'nsync charter show', our key and the clocks (its log says why)"
+            raise NotAuthorised(f"{self.name} ({response.url}) does not accept our requests; {advice}")
+        text = refusal or messages.printable(
+            (await read_body(response, messages.HEADS_BYTES_MAX)).decode("ascii", "replace")
+        )
         if response.status in (408, 429) or response.status >= 500:
             raise TransportError(f"{self.name} ({response.url}) is not able to answer now: {response.status} {text}")
         raise ProtocolError(f"unexpected answer {response.status}: {text}")

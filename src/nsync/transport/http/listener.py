@@ -104,6 +104,8 @@ _LOGGER.addFilter(_is_worth_logging)
 
 _NO_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
+_WILDCARDS = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}  # noqa: S104 - if the operator asks for one
+
 
 class _Connection(asyncio.Protocol):
     """Watches one connection, and passes all its events on to aiohttp."""
@@ -216,8 +218,8 @@ class Listener:
         )
 
     async def start(self, host: str, port: int, tls: Optional[ssl.SSLContext] = None) -> int:
-        """Begins to listen, and returns the port; for `port` 0, a free one. Raises OSError if the
-        address is taken."""
+        """Begins to listen, and returns the port; for `port` 0, a free one. A wildcard stands for
+        both IPv4 and IPv6. Raises OSError if the address is taken."""
         await self._runner.setup()
         assert self._runner.server is not None
         if not hasattr(self._runner.server(), _WAITING_REQUESTS):
@@ -228,13 +230,27 @@ class Listener:
             )
         self._tls = tls
         loop = asyncio.get_running_loop()
-        for family, _, _, _, address in await loop.getaddrinfo(
-            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        ):
-            self._sockets.append(_listening(family, address))
-        self._accepting = [loop.create_task(self._accept(listening)) for listening in self._sockets]
+        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        if found[0][4][0] in _WILDCARDS.values():
+            self._listen_on_wildcards(port)
+        else:
+            for family, _, _, _, address in found:
+                self._sockets.append(_listening(family, address))
         bound: int = self._sockets[0].getsockname()[1]
+        self._accepting = [loop.create_task(self._accept(listening)) for listening in self._sockets]
         return bound
+
+    def _listen_on_wildcards(self, port: int) -> None:
+        """Listens at one port in each address family that this host has. Raises OSError."""
+        for family, wildcard in _WILDCARDS.items():
+            try:
+                self._sockets.append(_listening(family, (wildcard, port)))
+                port = self._sockets[0].getsockname()[1]
+            except OSError as error:
+                if not self._sockets:
+                    raise
+                if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
+                    _LOGGER.warning("port %d is open for IPv4, but not for IPv6: %s", port, error.strerror)
 
     async def stop(self) -> None:
         """Closes the socket, lets requests end for STOP_S_MAX, and closes the connections."""
