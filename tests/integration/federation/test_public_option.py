@@ -86,6 +86,25 @@ class Answers(BaseHTTPRequestHandler):
         pass
 
 
+def test_doctor_asks_the_server_whether_guests_can_work_there(ska: NewMember) -> None:
+    """The rucio.cfg here has no [api], as that of a node's pod."""
+
+    def problem() -> str:
+        findings = json.loads(nodes.run(["nsync", "doctor", "--json"], ska.environment()).stdout)
+        return next(one["problem"] or "" for one in findings if one["check"] == "users of other instances")
+
+    with HTTPServer((LOOPBACK, 0), Answers) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            ska.says("init", *ska.described, "--rucio", f"http://{LOOPBACK}:{server.server_port}")
+            server.me = "ska"
+            assert problem() == ""
+            server.me = None
+            assert "endpoints_add = nsync" in problem()
+        finally:
+            server.shutdown()
+
+
 def test_doctor_compares_the_option_with_the_running_server(ska: NewMember) -> None:
     def found(me: Optional[str]) -> tuple[str, str]:
         server.me = me

@@ -141,14 +141,14 @@ def no_guests(subject: Subject) -> Iterator[Fault]:
     instance would."""
     from nsync.web.query import other_instances  # it loads Rucio's web modules, which a node does not need
 
-    if "nsync" not in (*_api("endpoints_add"), *_api("endpoints")):
-        yield Fault("cannot work here; '[api] endpoints_add = nsync' lets them in (docs/operator/guests.md)")
-    elif (url := subject.settings.me.rucio) is None:
-        yield Fault("cannot find this Rucio server; 'nsync init --rucio URL' publishes its address")
+    # Only the server can tell whether it loads nsync, since it may read another rucio.cfg.
+    needs = "needs '[api] endpoints_add = nsync' (docs/operator/guests.md)"
+    if (url := subject.settings.me.rucio) is None:
+        yield Fault(f"cannot find this Rucio server; 'nsync init --rucio URL' publishes its address. It also {needs}")
     elif (problem := other_instances.ask_instances(url).problem) is not None:
         yield Fault(
-            f"cannot work at {url}, when tested from this host: {problem}. Start or restart the server. If it has"
-            " another address: 'nsync init --rucio URL'"
+            f"cannot work at {url}, when tested from this host: {problem}. The server {needs}; then start or restart"
+            " it. If it has another address: 'nsync init --rucio URL'"
         )
 
 
