@@ -88,7 +88,11 @@ def settings(**given: Any) -> Settings:
     name. Raises ConfigError."""
     from nsync.instance import config
 
-    return replace(config.read(), **{name: value for name, value in given.items() if value is not None})
+    return _with_given(config.read(), given)
+
+
+def _with_given(read: Settings, given: dict[str, Any]) -> Settings:
+    return replace(read, **{name: value for name, value in given.items() if value is not None})
 
 
 if not TYPE_CHECKING:  # a type checker would take any name for valid
@@ -212,8 +216,10 @@ class _Daemon:
         self.settings = await asyncio.get_running_loop().run_in_executor(None, self._read)
 
     def _read(self) -> Settings:
+        from nsync.instance import config
+
         with _READING:
-            return settings(**self.given)
+            return _with_given(config.read_for_new_charter(self.settings), self.given)
 
     # ---- new settings
 

@@ -1,8 +1,8 @@
 """Signs and verifies with Ed25519 keys. No other module uses PyNaCl.
 
 A key signs bytes for a *purpose* ("segment", "charter", "request"), so that a signature for one
-purpose is never valid for another. A key file holds 64 hexadecimal digits, and only its owner can
-read it.
+purpose is never valid for another. A key file holds 64 hexadecimal digits, and is private
+(`is_private`).
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ class SigningKey:
         malformed, or if other users can read it."""
         path = Path(path)
         try:
-            mode = path.stat().st_mode
+            status = path.stat()
             seed = bytes.fromhex(decoded(path.read_bytes()).strip())
         except FileNotFoundError as error:
             raise ConfigError(
-                f"key file {path} does not exist; 'nsync init' makes it, and 'nsync charter keygen' a root key"
+                f"key file {path} does not exist; 'nsync init' makes it, or 'nsync charter keygen FILE'"
             ) from error
         except OSError as error:
             raise ConfigError(f"key file {path} cannot be read: {error.strerror}") from error
@@ -54,10 +54,8 @@ class SigningKey:
             raise ConfigError(f"key file {path} does not hold 64 hexadecimal digits") from error
         if len(seed) != PUBLIC_BYTES:
             raise ConfigError(f"key file {path} holds {len(seed)} bytes instead of {PUBLIC_BYTES}")
-        if mode & 0o077:
-            raise ConfigError(
-                f"key file {path} can be read by other users (mode {mode & 0o777:o}); run 'chmod 600 {path}'"
-            )
+        if not is_private(status):
+            raise ConfigError(f"key file {path} {why_not_private(path, status)}")
         return cls(seed)
 
     def save(self, path: Union[str, Path]) -> None:
@@ -75,6 +73,32 @@ class SigningKey:
     def sign(self, purpose: str, message: bytes) -> bytes:
         """Returns the 64-byte signature of `message` for `purpose`."""
         return bytes(self._key.sign(_tagged(purpose, message)).signature)
+
+
+class AbsentKey(SigningKey):
+    """Stands for a key of which this host has only the public part."""
+
+    def __init__(self, public: bytes) -> None:
+        self.public = public
+
+    def sign(self, purpose: str, message: bytes) -> bytes:
+        """Raises ConfigError."""
+        raise ConfigError(f"this needs the private key of {self.public.hex()}; name its file as [nsync] key")
+
+
+def is_private(status: os.stat_result) -> bool:
+    """Tells whether a file is fit to hold a private key: only its owner has access. One of root may
+    also have mode 440, since Kubernetes gives a Secret to another user in no other way."""
+    mode = status.st_mode & 0o777
+    return not mode & 0o077 or (mode == 0o440 and status.st_uid == 0)
+
+
+def why_not_private(path: Path, status: os.stat_result) -> str:
+    """Returns the end of a sentence about a file that is not private."""
+    return (
+        f"can be read by other users (mode {status.st_mode & 0o777:o}); run 'chmod 600 {path}', or mount its Secret"
+        " with defaultMode 0400"
+    )
 
 
 def verify(public: bytes, purpose: str, message: bytes, signature: bytes) -> bool:

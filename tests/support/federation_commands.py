@@ -16,10 +16,11 @@ from tests.support.nodes import Site
 
 @pytest.fixture
 def member(template_database: Path, tmp_path: Path) -> Iterator[Callable[[str], NewMember]]:
+    """Yields a function that makes a member. Its node shares no file with its operator."""
     made: list[NewMember] = []
 
     def make(name: str) -> NewMember:
-        made.append(NewMember(tmp_path, name, template_database))
+        made.append(NewMember(tmp_path, name, template_database, in_pod=True))
         return made[-1]
 
     yield make

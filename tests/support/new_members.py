@@ -17,6 +17,7 @@ from tests.support import nodes
 from tests.support.databases.instances import OWN_DISK, Instance, engine_of
 from tests.support.databases.rucio_postgres import engine_of as postgres_engine_of
 from tests.support.nodes import LOOPBACK, Process
+from tests.support.pods import Pod
 from tests.support.programs.postgres import SCHEMA
 
 BASE = {
@@ -28,8 +29,12 @@ BASE = {
 class NewMember(Instance):
     """Holds a Rucio, and runs the commands of its operator."""
 
-    def __init__(self, directory: Path, name: str, template: Path | None = None, url: str = "") -> None:
-        """Uses the PostgreSQL database at `url`, or a copy of the SQLite database `template`."""
+    def __init__(
+        self, directory: Path, name: str, template: Path | None = None, url: str = "", in_pod: bool = False
+    ) -> None:
+        """Uses the PostgreSQL database at `url`, or a copy of the SQLite database `template`. A
+        node `in_pod` gets only copies of rucio.cfg and of its own keys, when it starts."""
+        self.in_pod = in_pod
         self.name = name
         self.home = directory / name
         self.home.mkdir()
@@ -67,6 +72,11 @@ class NewMember(Instance):
         """Returns the public key of its node."""
         return SigningKey.load(self.home / "nsync" / "nsync.key").public.hex()
 
+    @property
+    def pod(self) -> Pod:
+        """Returns where its node runs, if that is `in_pod`."""
+        return Pod(self.home / "pod", self.environment())
+
     def invitation(self) -> str:
         """Returns an invitation of this member."""
         return str(json.loads(self.says("invite", "--json"))["invitation"])
@@ -92,7 +102,8 @@ class NewMember(Instance):
         """Starts an nsync command that goes on, usually the node."""
         log = self.home / f"{len(self.processes)}.log"
         command = ["nsync", *(arguments or ("serve",))]
-        self.processes.append(Process(command, log, self.environment(), self.url))
+        environment = self.pod.configure().environment if self.in_pod and not arguments else self.environment()
+        self.processes.append(Process(command, log, environment, self.url))
         return self.processes[-1]
 
     def stop(self) -> None:

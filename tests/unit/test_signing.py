@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from nsync.errors import ConfigError
-from nsync.signing import SigningKey, verify
+from nsync.signing import SigningKey, is_private, verify
 
 SEED = bytes(range(32))
 
@@ -52,6 +52,13 @@ def test_a_key_that_others_can_reach_is_refused(tmp_path: Path, mode: int) -> No
     path.chmod(mode)
     with pytest.raises(ConfigError, match=f"mode {mode:o}.; run 'chmod 600 "):
         SigningKey.load(path)
+
+
+@pytest.mark.parametrize(
+    ("mode", "owner", "is_fit"), [(0o440, 0, True), (0o440, 1000, False), (0o444, 0, False), (0o400, 1000, True)]
+)
+def test_a_group_may_read_a_key_only_as_kubernetes_mounts_it(mode: int, owner: int, is_fit: bool) -> None:
+    assert is_private(os.stat_result((0o100000 | mode, 0, 0, 1, owner, 1000, 65, 0, 0, 0))) is is_fit
 
 
 @pytest.mark.parametrize(

@@ -34,15 +34,18 @@ def charter() -> None:
     """
 
 
-@charter.command(epilog=examples("nsync charter keygen root.key"))
+@charter.command(epilog=examples("nsync charter keygen root.key", "nsync charter keygen nsync.key"))
 @click.argument("path", type=FILE)
 def keygen(path: Path) -> None:
-    """Create a root key in the file PATH (mode 600), and print its public key.
+    """Create a key in the file PATH (mode 600), and print its public key.
 
-    Do this on a machine without a network. Then give the public key as --root to other commands.
+    It can serve as a root key, or as the key of a node. This needs no Rucio and no network, so run
+    it where you keep your keys. If a root key stays offline, give its public key as --root to other
+    commands.
     """
     key = SigningKey.generate()
     key.save(path)
+    Terminal().note(f"{path} is a new private key. Keep it secret, and keep a copy: it cannot be made again.")
     click.echo(key.public.hex())
 
 
@@ -185,6 +188,8 @@ def _print_member(member: Organisation, heir: Optional[str]) -> None:
         click.echo(f"  {instance.name} at {quoted(instance.url)}{rucio}")
         for key in instance.keys:
             click.echo(f"    {key.key.hex()} {key.state_text()}")
+        for pin in instance.tls:
+            click.echo(f"    TLS pin {pin.hex()}")
 
 
 def _content(current: Charter, known: KnownDocuments) -> dict[str, Any]:

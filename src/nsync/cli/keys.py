@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+from typing import Optional
+
 import click
 
 from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples
-from nsync.cli.output import Terminal
+from nsync.cli.output import FILE, Terminal
 from nsync.cli.signing import print_states, signs
 from nsync.core.charter.charter import Place
 from nsync.federation.signing import Signing, is_public_key
@@ -18,7 +21,13 @@ def key() -> None:
     """Give this instance a new key, and revoke the old one."""
 
 
-@key.command(epilog=examples("nsync key rotate", "nsync key rotate --stolen"))
+@key.command(epilog=examples("nsync key rotate", "nsync key rotate --to new.key", "nsync key rotate --stolen"))
+@click.option(
+    "--to",
+    type=FILE,
+    help="Make FILE, from 'nsync charter keygen', the only valid key. No key file is written, so give FILE to the node"
+    " yourself. It is safe to repeat.",
+)
 @click.option(
     "--stolen", is_flag=True, help="The key was stolen: revoke it now, and invalidate what others signed with it."
 )
@@ -36,13 +45,19 @@ def key() -> None:
 )
 @signs
 def rotate(
-    stolen: bool, keep: tuple[Place, ...], drop: tuple[Place, ...], signing: Signing, terminal: Terminal, json_: bool
+    to: Optional[Path],
+    stolen: bool,
+    keep: tuple[Place, ...],
+    drop: tuple[Place, ...],
+    signing: Signing,
+    terminal: Terminal,
+    json_: bool,
 ) -> None:
     """Create a new key for this instance, and revoke the old one.
 
-    The running node uses the new key within seconds. The old one is revoked when every peer has
-    received all that it signed. If a peer does not answer, the old key stays valid, and the same
-    command revokes it later.
+    A node uses the new key within seconds after its key file is replaced. The old one is revoked
+    when the node signs with the new one, and every peer has received all that the old one signed.
+    Until then the old key stays valid, and the same command revokes it later.
 
     If a wrong clock has stamped a change far ahead ('stamp-ahead' in 'nsync status'), the old key
     is revoked at once from before that change. The new key states it and all later ones again.
@@ -53,7 +68,7 @@ def rotate(
 
     Exit codes: 0 done, 1 failed, 3 the old key is not revoked yet.
     """
-    rotation = library.key_rotation.rotate(signing, terminal, stolen, keep, drop)
+    rotation = library.key_rotation.rotate(signing, terminal, stolen, keep, drop, to)
     print_states(rotation.signed, json_)
     if rotation.unfinished is not None:
         terminal.note(rotation.unfinished)

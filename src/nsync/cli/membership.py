@@ -93,9 +93,17 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             help="The address of your Rucio server, for readers and users of other instances.",
         ),
         click.option(
-            "--certificate", type=FILE, help="With --proxy: its certificate in PEM, if no trusted CA has signed it."
+            "--certificate",
+            type=FILE,
+            help="A certificate in PEM to pin: that of the proxy, if no trusted CA has signed it, or the next one of"
+            " the node.",
         ),
-        click.option("--proxy", "by_proxy", is_flag=True, help="A reverse proxy answers at --url and terminates TLS."),
+        click.option(
+            "--proxy",
+            "by_proxy",
+            is_flag=True,
+            help="A reverse proxy answers at --url and terminates TLS. Without --certificate, all pins are removed.",
+        ),
         click.option(
             "--listen",
             type=param_types.ADDRESS,
@@ -152,6 +160,14 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
     multiple=True,
     help="A prefix of DOIs to give up; may be repeated.",
 )
+@click.option(
+    "--remove-pin",
+    "removed_pins",
+    type=param_types.NAME,
+    metavar="PIN",
+    multiple=True,
+    help="A TLS pin that peers shall no longer accept, as 'nsync charter show' lists it; may be repeated.",
+)
 @signs_charter
 def init(
     federation: str,
@@ -165,13 +181,13 @@ def init(
 ) -> None:
     """Create a federation, with this Rucio as its first instance.
 
-    The command creates the keys and the TLS certificate, the section [nsync] of rucio.cfg, and the
-    nsync tables and triggers. It first shows what other members will see, and asks for
-    confirmation. To join an existing federation, use 'nsync join'. Where nsync cannot run beside
-    your Rucio, add --sidecar.
+    The command creates the keys and the TLS certificate unless they exist, the section [nsync] of
+    rucio.cfg, and the nsync tables and triggers. It first shows what other members will see, and
+    asks for confirmation. To join an existing federation, use 'nsync join'. Where nsync cannot run
+    beside your Rucio, add --sidecar.
 
-    Run it again to change the address, or to add prefixes with --scope and --doi. More than half of
-    the members must approve a change of prefixes.
+    Run it again to change the address, to pin a renewed certificate, or to add prefixes with
+    --scope and --doi. More than half of the members must approve a change of prefixes.
 
     Exit codes: 0 done or proposed, 1 failed.
     """
@@ -244,6 +260,10 @@ def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json
             terminal.note("when the node runs, retire each old instance with 'nsync charter retire INSTANCE'")
         elif is_sidecar():
             terminal.note("fill this sidecar with 'nsync import rucio URL' or 'nsync import records'")
+    if member.new_keys:
+        terminal.note(
+            f"keep a copy of the new keys, off this machine or container: {' '.join(map(str, member.new_keys))}"
+        )
     if serve:
         sys.stdout.flush()
         os.execv(sys.executable, [sys.executable, "-m", "nsync", "serve"])  # noqa: S606 - this program

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 from urllib.parse import urlsplit
@@ -51,6 +52,16 @@ MIRRORS_QUESTION = (
 PUBLISH_MAX = 1_000_000
 """`[nsync] publish_max` of a new instance. The largest record of CERN's portal has 70 611 files."""
 
+_ANSWERS = ("public", "mirrors", *readers_setup.OPTIONS)
+"""The options that are written only if the operator has given them, and then replace a value."""
+
+_ROOT_KEY = (
+    "the root key of your organisation. Keep a copy off this machine: without it you cannot vote, or replace a key."
+    " The node does not need it."
+)
+_NODE_KEY = "the key of the node. Keep a copy; a node on another machine needs it."
+_TLS_KEY = "the key of the node's certificate tls.pem. Keep a copy of both; a node on another machine needs them."
+
 
 class SiteOptions(NamedTuple):
     """Holds what the operator says about this instance. The fields are the options of `nsync
@@ -71,6 +82,8 @@ class SiteOptions(NamedTuple):
     """The value for `[nsync] mirrors`. None leaves it as it is."""
     readers: ReadersWish = ReadersWish()
     """Where a sidecar answers readers."""
+    removed_pins: tuple[str, ...] = ()
+    """The TLS pins to take out of the manifest, in hex."""
 
 
 class Wishes(NamedTuple):
@@ -90,6 +103,9 @@ class Wishes(NamedTuple):
     """The options for the port of a sidecar's readers, if they change."""
     publish_max: Optional[int] = None
     """The limit for a new instance. None leaves the option as it is."""
+    is_proxy_named: bool = False
+    """Tells whether the operator has said --proxy. `by_proxy` may only follow from rucio.cfg."""
+    removed_pins: tuple[str, ...] = ()
 
     @property
     def organisation(self) -> str:
@@ -100,7 +116,7 @@ class Wishes(NamedTuple):
 def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     """Completes the options of a command, with what `known` says about this instance. Raises
     ConfigError."""
-    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public, mirrors, readers = given
+    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public, mirrors, readers, removed_pins = given
     readers_setup.check(readers, rucio, public)
     configured_name = _configured("instance")
     name = name or configured_name
@@ -127,12 +143,9 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
             " one with --name ORGANISATION-SUFFIX"
         )
     configured = _configured("listen")
-    address = configured if listen is None else "{}:{}".format(*listen)
-    if configured is not None and _configured("tls_cert") is None:
+    if configured is not None and not _configured("tls_cert"):
         by_proxy = True
-    if address is None:
-        host = "127.0.0.1" if url.startswith("http:") else "0.0.0.0"  # noqa: S104 - peers call it
-        address = "127.0.0.1:8440" if by_proxy else f"{host}:{_port_of(url)}"
+    address = options.address_text(*listen) if listen else configured or _default_address(url, by_proxy)
     if mirrors is not None:
         mirrors = (
             ", ".join(mirrors_option.checked(f"--mirrors {mirrors}", mirrors, charter, organisation_of(name))) or NONE
@@ -142,7 +155,17 @@ def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
     port = readers_setup.options_of(readers, address)
     has_limit = _configured("publish_max") is not None
     publish_max = PUBLISH_MAX if configured is None and not has_limit else None
-    return Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors, port, publish_max)
+    wanted = Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors, port, publish_max)
+    return wanted._replace(is_proxy_named=given.by_proxy, removed_pins=removed_pins)
+
+
+def _default_address(url: str, by_proxy: bool) -> str:
+    if by_proxy:
+        return "127.0.0.1:8440"
+    port = _port_of(url)
+    if url.startswith("https:"):
+        return f"0.0.0.0:{port}"  # both IPv4 and IPv6
+    return options.address_text("::1" if urlsplit(url).hostname == "::1" else "127.0.0.1", port)
 
 
 def _port_of(url: str) -> int:
@@ -178,6 +201,12 @@ class InstanceSetup:
         if directory is not None:
             key = directory.absolute() / "nsync.key"
         self.files: InstanceFiles = files_of(Path(Config().configfile), Path(key) if key else None)
+        self.new_keys: list[Path] = []
+        """The private keys that this setup has made."""
+        self._certificate, self._tls_key = self.files.directory / "tls.pem", self.files.directory / "tls.key"
+        if directory is None:
+            self._certificate = options.path("tls_cert") or self._certificate
+            self._tls_key = options.path("tls_key") or self._tls_key
 
     def known(self) -> KnownDocuments:
         """Returns the documents in the database; none before there are nsync tables. A restored
@@ -233,7 +262,7 @@ class InstanceSetup:
         url, listen = self.wanted.url, self.wanted.listen
         if (reason := tls.why_not_called(Instance(self.wanted.name, url, ()))) is not None:
             yield f"no peer will call this node: {reason}"
-        if self.does_tls and self.wanted.certificate and not (self.files.directory / "tls.pem").exists():
+        if self.does_tls and self.wanted.certificate and not self._certificate.exists():
             yield "--certificate is that of a proxy, and the node has none of its own; add --proxy, or leave it out"
         if self.does_tls and listen.rpartition(":")[2] != str(_port_of(url)):
             yield f"peers call port {_port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
@@ -288,11 +317,45 @@ class InstanceSetup:
                 " reloaded. Restart it, and check with 'nsync grant list'."
             )
 
+    def advise_limit(self, known: KnownDocuments) -> None:
+        """Tells the operator of a new instance if the [nsync] that he has written lacks a limit."""
+        is_new = not len(known) or known.charter().by_name(self.wanted.name) is None
+        if is_new and self.wanted.publish_max is None and _configured("publish_max") is None:
+            self.dialogue.note(
+                f"Nothing holds back a publication that is too large; to guard against one, set [nsync] publish_max ="
+                f" {PUBLISH_MAX} for the node."
+            )
+
     def root_keys(self, signing: Signing) -> list[str]:
         """Returns the organisation's public root keys. Makes one if none is given."""
         if not signing.roots:
-            return [self.files.make_root().public.hex()]
+            with self._making(self.files.root, _ROOT_KEY, "give it as --root FILE"):
+                return [self.files.make_root().public.hex()]
         return [root.hex() for root in signing.public_keys()]
+
+    def node_key(self) -> SigningKey:
+        """Returns the key of the node. Makes it if there is none."""
+        with self._making(self.files.key, _NODE_KEY, "name it as [nsync] key"):
+            return self.files.make_key()
+
+    @contextmanager
+    def _making(self, path: Path, purpose: str, how_to_give: str) -> Iterator[None]:
+        """Tells the operator at once if the block makes the key `path`, since the command may never
+        end. If it cannot be made, says how to bring one."""
+        if path.exists():
+            yield
+            return
+        try:
+            yield
+        except ConfigError as error:
+            raise ConfigError(
+                f"{error}. Make it where you keep your keys, with 'nsync charter keygen FILE', and {how_to_give}"
+            ) from error
+        self._note_new_key(path, purpose)
+
+    def _note_new_key(self, path: Path, purpose: str) -> None:
+        self.new_keys.append(path)
+        self.dialogue.note(f"Created {path}, {purpose}")
 
     def organisation(self, signing: Signing) -> dict[str, Any]:
         """Returns the entry of the organisation for the charter."""
@@ -309,21 +372,59 @@ class InstanceSetup:
         key = documents.key_entry(federation, self.wanted.name, self._valid_key(before["keys"] if before else ()))
         old = [listed for listed in (before["keys"] if before else ()) if listed["key"] != key["key"]]
         entry: dict[str, Any] = {"name": self.wanted.name, "url": self.wanted.url, "keys": [*old, key]}
-        pins = [*(before or {}).get("tls", ())]
-        if self.does_tls or self.wanted.certificate:
-            pin = tls.pin(self.wanted.certificate) if self.wanted.certificate else self.files.make_certificate()
-            others = [listed for listed in pins if listed != pin.hex()]
-            pins = [*others[-1:], pin.hex()]  # peers may still meet the certificate before
-        if pins:
+        if pins := self._pins((before or {}).get("tls", ())):
             entry["tls"] = pins
         if self.wanted.rucio or (before and "rucio" in before):
             entry["rucio"] = (self.wanted.rucio or before["rucio"]).rstrip("/")  # type: ignore[index]
         return entry
 
+    def _pins(self, before: Sequence[str]) -> list[str]:
+        """Returns the TLS pins for a manifest that has had those `before`. Raises ConfigError."""
+        wanted, needed = self.wanted, list[str]()
+        if self.does_tls and (self._certificate.exists() or wanted.certificate is None):
+            needed.append(self._own_pin().hex())
+        if wanted.certificate is not None and (given := tls.pin(wanted.certificate).hex()) not in needed:
+            needed.append(given)
+        for pin in wanted.removed_pins:
+            if pin in needed:
+                raise ConfigError(f"--remove-pin {pin}: this certificate is in use; replace it first")
+            if pin not in before:
+                raise ConfigError(f"--remove-pin {pin}: there is no such pin, but {', '.join(before) or 'none'}")
+        pins = [pin for pin in before if pin not in wanted.removed_pins]
+        if wanted.is_proxy_named and not needed:
+            pins = []
+        if before and not pins and not needed:
+            self.dialogue.note(
+                f"Without pins, peers accept any certificate for {wanted.url} that a trusted CA has signed."
+            )
+        if set(needed) <= set(pins):
+            return pins
+        # Peers may still meet the certificate before.
+        return [*(pin for pin in pins if pin not in needed), *needed][-2:]
+
+    def _own_pin(self) -> bytes:
+        """Returns the pin of the node's certificate. Makes one if it is missing beside the key."""
+        if not self._certificate.exists() and self._certificate == self.files.directory / "tls.pem":
+            self.files.make_certificate()
+            self._note_new_key(self.files.directory / "tls.key", _TLS_KEY)
+        if self._tls_key.exists():  # only the node needs it
+            tls.server_context(self._certificate, self._tls_key)
+        return tls.pin(self._certificate)
+
+    def report_new_pin(self, before: KnownDocuments, after: KnownDocuments) -> None:
+        """Says what is left to do if a member has got the pin of another certificate."""
+        old = before.charter().by_name(self.wanted.name) if len(before) else None
+        new = after.charter().by_name(self.wanted.name)
+        if self.does_tls and old is not None and new is not None and set(new.tls) - set(old.tls):
+            self.dialogue.note(
+                "The node keeps its certificate until it has the new one as [nsync] tls_cert and tls_key, and is"
+                " reloaded. Peers learn the new pin within seconds."
+            )
+
     def _valid_key(self, listed: Sequence[Mapping[str, Any]]) -> SigningKey:
         """Returns the key of the node, and never a revoked one: listing it would undo that. An
         instance that has left gets a new key. Raises ConfigError if this host has an old one."""
-        key = self.files.make_key()
+        key = self.node_key()
         revoked = [bytes.fromhex(listed_key["key"]) for listed_key in listed if "ends" in listed_key]
         if key.public not in revoked:
             return key
@@ -337,6 +438,7 @@ class InstanceSetup:
         fresh = InstanceFiles(self.files.config, target.with_name(f"{target.name}.new"))
         key = fresh.make_key()
         take_place(fresh.key, target)
+        self._note_new_key(self.files.key, _NODE_KEY)
         return key
 
     @property
@@ -347,7 +449,6 @@ class InstanceSetup:
     @property
     def options(self) -> Mapping[str, Mapping[str, str]]:
         """Returns the options of rucio.cfg."""
-        files = {"tls_cert": str(self.files.directory / "tls.pem"), "tls_key": str(self.files.directory / "tls.key")}
         section = {"instance": self.wanted.name, "key": str(self.files.key), "listen": self.wanted.listen}
         if self.wanted.publish_max is not None:
             section["publish_max"] = str(self.wanted.publish_max)
@@ -355,7 +456,11 @@ class InstanceSetup:
             section["public"] = str(self.wanted.public).lower()
         if self.wanted.mirrors is not None:
             section["mirrors"] = self.wanted.mirrors
-        return {"nsync": {**section, **self.wanted.readers, **(files if self.does_tls else {})}}
+        if self.does_tls:
+            section.update(tls_cert=str(self._certificate), tls_key=str(self._tls_key))
+        elif self.wanted.is_proxy_named and _configured("tls_cert"):
+            section.update(tls_cert="", tls_key="")
+        return {"nsync": {**section, **self.wanted.readers}}
 
     def install(self) -> None:
         """Makes the tables and triggers, and writes the configuration. Where it cannot be written,
@@ -363,30 +468,47 @@ class InstanceSetup:
         with self.engine.connect() as connection:
             if (reason := unknown_schema(connection)) is not None:
                 raise ConfigError(reason)
-        self.files.make_key()
+        self.node_key()
         failpoint("setup-keys")
         migrations.upgrade(self.engine)
         triggers.install_live(self.engine, not config.is_polled())
         failpoint("setup-tables")
+        self._write_options()
+        with suppress(OSError):  # a read-only directory, such as a Secret, is not that of a service
+            self.files.write_unit()
+        failpoint("setup-files")
+
+    def _write_options(self) -> None:
+        """Writes the options to rucio.cfg, and prints those that matter. This command cannot know
+        whether the node reads the same file."""
         before = self.files.config.read_bytes()
-        replaced = ["public", "mirrors", *readers_setup.OPTIONS]
+        section = self.options["nsync"]
+        changed = {name: value for name, value in section.items() if value != (_configured(name) or "")}
+        answers = {name: value for name, value in section.items() if name in changed or name in _ANSWERS}
+        replaced = [*_ANSWERS, "listen", *(() if self.does_tls else ("tls_cert", "tls_key"))]
         try:
             for option in instance_files.add_options(self.files.config, self.options, replaced):
                 self.dialogue.note(f"{self.files.config} has another value; if it is old, write {option}")
         except ConfigError as error:
             self.dialogue.note(f"{error}. Add this section to it, or set these variables in its container:")
-            self.dialogue.hand_over(instance_files.as_text(self.options))
+            self.dialogue.hand_over(instance_files.as_text({"nsync": answers}))
+            return
+        if answers:
+            self.dialogue.note(
+                f"If the node reads another file than {self.files.config}, give it these options, or set these"
+                f" variables in its container:\n{instance_files.as_text({'nsync': answers})}"
+            )
         if self.files.config.is_symlink() and self.files.config.read_bytes() != before:
             self.dialogue.warn(
                 f"{self.files.config} is a link, so [nsync] was written to {self.files.config.resolve()}. If a tool"
                 " manages that file, give it this section too"
             )
-        self.files.write_unit()
-        failpoint("setup-files")
 
 
 def how_to_start(files: InstanceFiles) -> str:
     """Returns the end of a sentence that says how to start the node by hand."""
+    if not files.unit.exists():
+        return "'nsync serve'"
     return f"'nsync serve', or as a service, with this line as root:\n  {services.commands(files.unit)}"
 
 

@@ -3,12 +3,16 @@
 A manifest revokes a key by naming the last valid positions of its log. A rotation has two steps,
 and goes on where it was interrupted:
 
-    what is found                               replace the key   revoke the old one
-    only the key in use is valid                yes               when the peers have its whole log
-    a file KEY.new is left from an earlier run  yes, by that one  when the peers have its whole log
-    another key is valid beside the one in use  no                when the peers have its whole log
+    what is found                               list a new key    revoke the old one
+    only the key in use is valid                yes               when nobody needs it
+    a file KEY.new is left from an earlier run  yes, that one     when nobody needs it
+    another key is valid beside the one in use  no                when nobody needs it
+    the operator names the new key              unless it is      when nobody needs it
     anything, and the key was stolen            yes               at once, by the same manifest
     anything, and an own stamp is far ahead     yes               at once, from before that stamp
+
+Nobody needs the old key when the node signs with the new one, and the peers have the whole log of
+the old one. The node may be on another host, so only its record in the database tells (ADR 55).
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
 from nsync import files
@@ -37,14 +42,20 @@ from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import KEY_CHECK_S, SigningKey
-from nsync.store.peers import peer_table
+from nsync.store.logs.branches import Branches
+from nsync.store.peers import peer_table, running_nodes
 from nsync.store.peers.peer_progress import peer_progress
+from nsync.store.peers.running_nodes import NodeRecord, file_id, key_id
 from nsync.store.restating import WayBack
 from nsync.store.transaction import Transaction
 from nsync.wording import counted
 
 ANSWER_S_MAX = 60.0
-"""Limits the wait for the peers before an old key is revoked."""
+"""Limits the wait for the peers, and for a node that reads the key file of this host."""
+COPY_S_MAX = 10.0
+"""Limits the wait for a node with a key file of its own, which somebody must first replace."""
+RESTART_MS = 5000
+"""For how long a node that has ended may only be restarting, as it does for each new manifest."""
 POLL_S = 0.5
 
 
@@ -57,41 +68,110 @@ class Rotation(NamedTuple):
 
 
 def rotate(
-    signing: Signing, dialogue: Dialogue, stolen: bool = False, keep: Sequence[Place] = (), drop: Sequence[Place] = ()
+    signing: Signing,
+    dialogue: Dialogue,
+    stolen: bool = False,
+    keep: Sequence[Place] = (),
+    drop: Sequence[Place] = (),
+    to: Optional[Path] = None,
 ) -> Rotation:
     """Does the steps of the table above that remain. Raises ConfigError.
+
+    `to` is the file of the new key. With it no key file is made or replaced, and the old private
+    key is not needed.
 
     Of a `stolen` key, only what this database has signed stays valid, and what leads to the
     positions in `keep`. Without `stolen`, `keep` and `drop` only correct earlier revocations.
     """
     if stolen and drop:
         raise ConfigError("--drop corrects an earlier revocation; run it by itself, after --stolen")
-    keys = _Keys(config.read(), signing, dialogue)
+    is_correction = bool(keep or drop) and not stolen
+    if is_correction and to is not None:
+        raise ConfigError("without --stolen, --keep and --drop correct an earlier revocation; leave out --to")
+    keys = _Keys(_settings(needs_key=to is None), signing, dialogue, to)
     stored.require_present(stored.known(get_engine()), keys.settings.me.organisation)
     stored.require_original(get_engine(), keys.settings.key_file)  # before a new key is made
-    if (keep or drop) and not stolen:
+    if is_correction:
         return Rotation(revocations.correct(keys.settings, keep, drop, signing, dialogue))
     kept = revocations.by_author(keys.settings.charter, keys.settings.me.keys, keep)
     # A lapsed revocation is repeated first, or what it had voided would be stated again.
     if not keys.lapsed and (way := wrong_stamp.find(keys.settings, stolen, dialogue)) is not None:
         keys.go_back(way, kept)
         return Rotation(keys.signed)
-    old = keys.valid_beside(keys.settings.key)
-    if stolen or keys.fresh_file.exists() or not old:
-        old = keys.replace(stolen, kept)
-        if stolen:
-            dialogue.note(
-                "Branches that this database has not signed are void, unless you named them with --keep. If one is"
-                " yours, as after a restore, 'nsync key rotate --keep SEQ:HASH' brings it back"
-            )
-            return Rotation(keys.signed)
+    if stolen:
+        keys.revoke_stolen(kept)
+        return Rotation(keys.signed)
+    if keys.needs_listing():
+        keys.list_new()
         if signing.imported is not None:
             return Rotation(keys.signed, "the old key is not revoked yet; run this command again, with --export")
+    return _revoke_when_unused(keys, dialogue)
+
+
+def _settings(needs_key: bool) -> Settings:
+    try:
+        return config.read()
+    except ConfigError:
+        if needs_key:
+            raise
+        return config.read_without_key()  # it raises again if the key was not the reason
+
+
+def _revoke_when_unused(keys: _Keys, dialogue: Dialogue) -> Rotation:
+    new = SigningKey.load(keys.new_file)
+    if not (old := keys.valid_beside(new)):
+        dialogue.note(f"{keys.new_file} is the only valid key of {keys.settings.me.name}")
+        return Rotation(keys.signed)
+    dialogue.note("waiting until the node signs with the new key")
+    if (lacking := await_node(keys.settings.key_file, new.public)) is not None:
+        advice = f"Give {keys.new_file} to each node as its [nsync] key, let it run, and run this again"
+        return Rotation(keys.signed, f"the old key is not revoked yet: {lacking}. {advice}")
     dialogue.note("waiting until every peer has all that the old key signed")
     if (lacking := await_peers(keys.settings, {author_id(old_key) for old_key in old})) is not None:
         return Rotation(keys.signed, f"the old key is not revoked yet: {lacking}. Run this again later")
     keys.revoke(old)
     return Rotation(keys.signed)
+
+
+def await_node(key_file: Path, new: bytes) -> Optional[str]:
+    """Waits until the nodes of this instance sign with the key `new`. Says why that is not certain;
+    None if it is. `key_file` is the `[nsync] key` of this host."""
+    file_with_new = file_id(key_file) if _holds(key_file, new) else None
+    began_s = time.monotonic()
+    while True:
+        with get_engine().connect() as connection:
+            nodes = running_nodes.load(connection)
+        if (lacking := why_old_key_is_needed(nodes, key_id(new), file_with_new, wall_ms())) is None:
+            return None
+        is_shared = any(node.key_file == file_with_new for node in nodes)
+        if time.monotonic() - began_s > (ANSWER_S_MAX if is_shared else COPY_S_MAX):
+            return lacking
+        time.sleep(POLL_S)
+
+
+def why_old_key_is_needed(
+    nodes: Sequence[NodeRecord], new: str, file_with_new: Optional[str], now_ms: int
+) -> Optional[str]:
+    """Says why a node may need another key than `new`; None if none does. `nodes` has the last one
+    first. `file_with_new` is the `[nsync] key` of this host, if that holds the new key."""
+    running = [node for node in nodes if node.runs(now_ms) or abs(now_ms - node.seen_ms) < RESTART_MS]
+    for node in running:
+        if node.key != new:
+            return f"a node of this instance still signs with the key {node.key or 'that it had before'}"
+    if running:
+        return None
+    if not nodes:
+        return None if file_with_new else "no node has run with the new key yet"
+    if nodes[0].key == new or nodes[0].key_file == file_with_new:
+        return None
+    return "no node runs, and the last one is not known to have the new key"
+
+
+def _holds(key_file: Path, public: bytes) -> bool:
+    try:
+        return SigningKey.load(key_file).public == public
+    except ConfigError:
+        return False
 
 
 def await_peers(settings: Settings, authors: Collection[bytes]) -> Optional[str]:
@@ -121,39 +201,70 @@ def await_peers(settings: Settings, authors: Collection[bytes]) -> Optional[str]
 class _Keys:
     """Changes the keys of this instance in the manifest, and remembers what it has signed."""
 
-    def __init__(self, settings: Settings, signing: Signing, dialogue: Dialogue) -> None:
+    def __init__(self, settings: Settings, signing: Signing, dialogue: Dialogue, to: Optional[Path]) -> None:
         self.settings, self._signing, self._dialogue, self._engine = settings, signing, dialogue, get_engine()
+        self._given = None if to is None else SigningKey.load(to)
+        self.new_file = to or settings.key_file
+        """The file that holds the new key once it is listed."""
         self._key_file = files.behind_links(settings.key_file)
-        self.fresh_file = self._key_file.with_name(f"{self._key_file.name}.new")
+        self._fresh_file = self._key_file.with_name(f"{self._key_file.name}.new")
         self.signed: list[DocumentState] = []
         self.lapsed = lapsed_revocations(stored.known(self._engine), settings.me.organisation)
 
     def valid_beside(self, key: SigningKey) -> list[bytes]:
         """Returns the other public keys of this instance that are not revoked."""
-        me = stored.known(self._engine).charter().by_name(self.settings.me.name)  # the node may be behind
-        return [
-            instance_key.key
-            for instance_key in (me or self.settings.me).keys
-            if instance_key.ends is None and instance_key.key != key.public
-        ]
+        return [public for public in self._valid() if public != key.public]
 
-    def replace(self, stolen: bool, kept: Ends) -> list[bytes]:
-        """Lists a new key in the manifest, and then puts it in the place of the key file. Returns
-        the old public keys."""
+    def _valid(self) -> list[bytes]:
+        me = stored.known(self._engine).charter().by_name(self.settings.me.name)  # the node may be behind
+        return [instance_key.key for instance_key in (me or self.settings.me).keys if instance_key.ends is None]
+
+    def needs_listing(self) -> bool:
+        """Tells whether the first step is still to do."""
+        if self._given is not None:
+            return self._given.public not in self._valid()
+        has_begun = self.settings.key.public in self._valid() and bool(self.valid_beside(self.settings.key))
+        return self._fresh_file.exists() or not has_begun
+
+    def list_new(self) -> None:
+        """Lists the new key in the manifest, beside the old ones."""
         fresh = self._fresh_key()
+        with self._changing() as (known, entry):
+            self._list(fresh, known, entry)
+        self._use_fresh_key()
+
+    def revoke_stolen(self, kept: Ends) -> None:
+        """Lists the new key, and revokes the old ones after what this database has signed."""
+        fresh = self._fresh_key()
+        if self._given is not None and self._valid() == [fresh.public] and not kept:
+            self._dialogue.warn(
+                f"nothing is revoked, since {self.new_file} is the only valid key. If this one was stolen, make another"
+                " with 'nsync charter keygen FILE', and give that as --to"
+            )
+            return
         old = self.valid_beside(fresh)
         with self._changing() as (known, entry):
             self._list(fresh, known, entry)
-            if stolen:
-                self._show_branches(old)
-                amendments.close_keys(entry, self._last_positions(old, signed_here=True))
-                amendments.close_keys(entry, kept)
+            self._show_branches(old)
+            amendments.close_keys(entry, self._last_positions(old, signed_here=True))
+            amendments.close_keys(entry, kept)
         self._use_fresh_key()
-        return old
+        self._dialogue.note(
+            "Branches that this database has not signed are void, unless you named them with --keep. If one is"
+            " yours, as after a restore, 'nsync key rotate --keep SEQ:HASH' brings it back"
+        )
+        self._warn_of_other_copies(fresh)
 
     def go_back(self, way: WayBack, kept: Ends) -> None:
-        """Replaces the key, and revokes the old ones from before a wrong stamp."""
+        """Lists the new key, and revokes the old ones from before a wrong stamp. This cannot wait
+        for the node, which would give the new key that stamp too."""
         fresh, me, known = self._fresh_key(), self.settings.me, stored.known(self._engine)
+        with self._engine.connect() as connection:
+            if Branches(connection, known.charter()).of(author_id(fresh.public)):
+                raise ConfigError(
+                    "the way back needs a key that has signed nothing yet; make one with 'nsync charter keygen FILE',"
+                    " and give that as --to"
+                )
         entry = amendments.instance_entry(known, me.name, me.organisation)
         self._list(fresh, known, entry)
         way = way._replace(ends={old: ends for old, ends in way.ends.items() if old != author_id(fresh.public)})
@@ -165,22 +276,63 @@ class _Keys:
         self._use_fresh_key()
         self._dialogue.note(f"the new key has stated {counted(count, 'changeset')} again")
         self.signed += stored.states(stored.save(self._engine, signed, self.settings.key_file), made)
+        self._warn_of_other_copies(fresh)
 
     def _fresh_key(self) -> SigningKey:
-        if not self.fresh_file.exists():
-            SigningKey.generate().save(self.fresh_file)
-        return SigningKey.load(self.fresh_file)
+        if self._given is not None:
+            return self._given
+        if not self._fresh_file.exists():
+            try:
+                SigningKey.generate().save(self._fresh_file)
+            except ConfigError as error:
+                raise ConfigError(
+                    f"{error}. Make the key where you keep your keys, with 'nsync charter keygen FILE', and give it to"
+                    " this command as --to FILE"
+                ) from error
+            if self._signing.export is not None:
+                self._dialogue.note(f"{self._fresh_file} is made, and will be the new key; keep it for --import")
+        return SigningKey.load(self._fresh_file)
 
     def _list(self, fresh: SigningKey, known: KnownDocuments, entry: dict[str, Any]) -> None:
         new = documents.key_entry(known.federation, self.settings.me.name, fresh)
         if any(listed_key["key"] == new["key"] and "ends" in listed_key for listed_key in entry["keys"]):
-            raise ConfigError(f"{self.fresh_file} is left from an earlier run, and is revoked; remove it")
+            if self._given is not None:
+                raise ConfigError(
+                    f"--to {self.new_file}: this key is revoked; make one with 'nsync charter keygen FILE'"
+                )
+            raise ConfigError(f"{self._fresh_file} is left from an earlier run, and is revoked; remove it")
+        charter = known.charter()
+        owner = charter.by_author(author_id(fresh.public))
+        if owner is not None and owner.name != self.settings.me.name:
+            raise ConfigError(f"--to {self.new_file}: this is a key of {owner.name}; each instance needs its own")
+        if any(fresh.public in organisation.roots for organisation in charter.organisations):
+            raise ConfigError(f"--to {self.new_file}: this is a root key, which a node must never have")
         entry["keys"] = [*(listed_key for listed_key in entry["keys"] if listed_key["key"] != new["key"]), new]
 
     def _use_fresh_key(self) -> None:
-        files.take_place(self.fresh_file, self._key_file)
+        """Puts a key that this command has made in the place of the old one."""
+        if self._given is not None:
+            return
+        try:
+            files.take_place(self._fresh_file, self._key_file)
+        except OSError as error:  # such as a file that is mounted by itself
+            raise ConfigError(
+                f"{self._key_file} cannot be replaced: {error.strerror}. The new key {self._fresh_file} is listed; keep"
+                f" it, give it to the node, and run 'nsync key rotate --to {self._fresh_file}'"
+            ) from error
         failpoint("key-replaced")
-        self._dialogue.note(f"{self.settings.key_file} is the new key; nodes on other machines need this file too")
+        self._dialogue.note(
+            f"{self.settings.key_file} is the new key. Keep a copy of it; nodes on other machines need this file too"
+        )
+
+    def _warn_of_other_copies(self, fresh: SigningKey) -> None:
+        """Warns if a key was revoked at once, and a node will not find the new one by itself."""
+        key_file = self.settings.key_file
+        file_with_new = file_id(key_file) if _holds(key_file, fresh.public) else None
+        with self._engine.connect() as connection:
+            nodes = running_nodes.load(connection)
+        if any(node.key != key_id(fresh.public) and node.key_file != file_with_new for node in nodes):
+            self._dialogue.warn(f"the node publishes nothing until it has {self.new_file} as its [nsync] key")
 
     def revoke(self, old: Sequence[bytes]) -> None:
         """Revokes keys at the ends of their logs. Repeats that if a node has signed more with one

@@ -8,6 +8,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
 from nsync.clocks import wall_ms
@@ -44,6 +45,8 @@ class Joined(NamedTuple):
     signed: Sequence[DocumentState]
     files: InstanceFiles
     is_heir: bool = False
+    new_keys: Sequence[Path] = ()
+    """The private keys that were made on this host."""
 
 
 def found(
@@ -75,8 +78,11 @@ def found(
     signed = sign(known, made, signing, site.files.root, dialogue)
     site.decide_public(known)
     site.decide_mirrors(known)
+    site.advise_limit(known)
     site.install()
-    return _outcome(site, stored.save(site.engine, signed, site.files.key, checked=known), made)
+    saved = stored.save(site.engine, signed, site.files.key, checked=known)
+    site.report_new_pin(known, saved)
+    return _outcome(site, saved, made)
 
 
 def invite() -> Invitation:
@@ -107,7 +113,7 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     elif site.wanted.name == site.wanted.organisation and roots.heir_of(theirs, site.wanted.name):
         # Under the old name, the replicas at the old storage would be taken for this Rucio's own.
         raise ConfigError(f"the instance of an heir needs a name of its own; add --name {site.wanted.name}-heir")
-    entry = _entry(own, site, signing) if is_again else site.organisation(signing)
+    entry = _entry(own, site, signing)
     amended = _other_prefixes(theirs, site.wanted) if member_of(theirs, entry) else []
     made = [*amended, *_manifest(own, site, [])]
     check_competing(theirs, amended, site.wanted.organisation, signing, dialogue)
@@ -115,6 +121,7 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     signed = sign(theirs, made, signing, site.files.root, dialogue)
     site.decide_public(theirs)
     site.decide_mirrors(theirs)
+    site.advise_limit(theirs)
     admission.request(theirs, entry, site.wanted.url)  # nothing has changed here if this is refused
     _leave_own_federation(site, theirs)
     site.install()
@@ -155,10 +162,10 @@ def _confirm_line(mine: KnownDocuments, theirs: KnownDocuments, dialogue: Dialog
 
 
 def _entry(known: KnownDocuments, site: InstanceSetup, signing: Signing) -> dict[str, Any]:
-    """Returns the charter's entry for an organisation that joins its federation again. It need not
-    name root keys that are offline, if they have listed the key of this instance."""
+    """Returns the charter's entry for the organisation. One that joins again, as after a restore,
+    needs no root key here if its root keys have listed the key of this instance."""
     member, listed = known.member(site.wanted.organisation), known.charter().by_name(site.wanted.name)
-    me = None if listed is None else listed.with_key(site.files.make_key().public)
+    me = None if listed is None else listed.with_key(site.node_key().public)
     if member is None or me is None or me.is_closed or signing.roots or site.files.root.exists():
         entry = site.organisation(signing)
     else:
@@ -216,7 +223,9 @@ def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document
         if organisation.name != mine and not organisation.has_left
     ]
     is_heir = roots.heir_of(known, mine) is not None
-    return Joined(site.wanted.name, charter.name, others, stored.states(known, made), site.files, is_heir)
+    return Joined(
+        site.wanted.name, charter.name, others, stored.states(known, made), site.files, is_heir, site.new_keys
+    )
 
 
 def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:

@@ -68,6 +68,6 @@ def options_of(wish: ReadersWish, node_listen: str) -> dict[str, str]:
     if str(port) == node_listen.rpartition(":")[2]:
         raise ConfigError(f"the node answers its peers at port {port}; give --readers or --readers-listen another one")
     return {
-        READERS_LISTEN: f"{host}:{port}",
+        READERS_LISTEN: options.address_text(host or "", port),
         **{name: path for name, path in files.items() if path or options.text(name, "")},
     }

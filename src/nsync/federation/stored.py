@@ -16,7 +16,7 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.lines import Anchor
 from nsync.errors import ConfigError, NsyncError, TransportError
 from nsync.failpoints import failpoint
-from nsync.instance import saved_charter
+from nsync.instance import options, saved_charter
 from nsync.instance.config import egress_proxy
 from nsync.rucio_bridge.host.engine import get_engine
 from nsync.signing import SigningKey
@@ -75,9 +75,9 @@ def save(
 
 def require_original(engine: Engine, key_file: Path) -> None:
     """Raises ConfigError if this database is a clone of the instance with this key (R4.5). A clone
-    may have the root key too."""
-    if key_file.exists():
-        clone_check.require_original(engine, SigningKey.load(key_file).public, egress_proxy())
+    may have the root key too. With a missing or new key, `[nsync] instance` counts."""
+    public = SigningKey.load(key_file).public if key_file.exists() else None
+    clone_check.require_original(engine, public, egress_proxy(), options.text("instance", ""))
 
 
 def _require_same_competitors(checked: KnownDocuments, current: KnownDocuments, new: Iterable[Document]) -> None:

@@ -26,7 +26,7 @@ from nsync.instance.options import PORT_MAX, SECTION
 from nsync.net import DIRECT, EgressProxy, read_proxy
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.signing import SigningKey
+from nsync.signing import AbsentKey, SigningKey
 from nsync.store import documents, migrations
 from nsync.transport.http import tls
 
@@ -100,6 +100,8 @@ class Settings:
     """How many files one change may newly share; 0 for any number."""
     replica_interval_s: float = REPLICA_INTERVAL_S
     """The shortest time between two changesets that hold nothing but replicas, in seconds."""
+    tls_pin: Optional[bytes] = None
+    """The pin of the certificate in `tls`."""
 
     @property
     def documents_copy(self) -> Path:
@@ -143,8 +145,38 @@ def read(charter: Optional[Charter] = None) -> Settings:
     key = SigningKey.load(key_path)
     charter, newest = (charter, charter) if charter is not None else _charters(key_path)
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
-    found = {**_options(charter, me), "tls": tls_context(me), "readers": read_readers_port()}
+    found = {**_options(charter, me), **_certificate(me), "readers": read_readers_port()}
     return Settings(me=me, charter=charter, key=key, key_file=key_path, **found)
+
+
+def read_for_new_charter(running: Settings) -> Settings:
+    """Reads the settings of a `running` node after the documents have changed. Raises ConfigError.
+
+    Its files may have been replaced before a manifest lists them, and that must not stop the node.
+    So it keeps its key until the new one is listed. It keeps its certificate until it is reloaded,
+    so that peers get the new pin before they need it.
+    """
+    name, key = options.text("instance"), running.key
+    charter, newest = _charters(running.key_file)
+    with suppress(ConfigError):  # the reload that a new file causes has logged why
+        in_file = SigningKey.load(running.key_file)
+        if _myself(newest, name, in_file.public) is not None:
+            key = in_file
+    me = _myself(charter, name, key.public) or _signer(newest, name, key)
+    certificate: dict[str, Any] = {"tls": running.tls, "tls_pin": running.tls_pin}
+    if running.tls_pin is None or not tls.is_accepted(me, running.tls_pin):
+        certificate = _certificate(me)
+    found = {**_options(charter, me), **certificate, "readers": read_readers_port()}
+    return Settings(me=me, charter=charter, key=key, key_file=running.key_file, **found)
+
+
+def read_without_key() -> Settings:
+    """Reads the settings on a host that has no listed key of the instance, for a command that signs
+    only with other keys. Raises ConfigError."""
+    key_path = Path(options.text("key"))
+    charter, newest = _charters(key_path)
+    me = _listed(newest, options.text("instance"))
+    return Settings(me=me, charter=charter, key=AbsentKey(me.key), key_file=key_path, tls=None, **_options(charter, me))
 
 
 def read_public() -> PublicSettings:
@@ -175,6 +207,12 @@ def tls_context(me: Instance) -> Optional[ssl.SSLContext]:
     """Loads the TLS certificate of the node with its key; None if it has none. Raises
     ConfigError."""
     return tls.listener_context(me, options.path("tls_cert"), options.path("tls_key"))
+
+
+def _certificate(me: Instance) -> dict[str, Any]:
+    """Returns the fields of `Settings` for the node's certificate."""
+    context, path = tls_context(me), options.path("tls_cert")
+    return {"tls": context, "tls_pin": None if path is None else tls.pin(path)}
 
 
 def _options(charter: Charter, me: Instance) -> dict[str, Any]:
@@ -343,7 +381,8 @@ def _signer(charter: Charter, name: str, key: SigningKey) -> Instance:
     if me is None:
         raise ConfigError(
             f"[nsync] key: the key in {options.text('key')} is {key.public.hex()[:12]}…, which no manifest names for"
-            f" {name}; they name {', '.join(f'{key.key.hex()[:12]}…' for key in listed.keys)}"
+            f" {name}; they name {', '.join(f'{key.key.hex()[:12]}…' for key in listed.keys)}. If it is meant to"
+            f" replace them, run 'nsync key rotate --to {options.text('key')}'"
         )
     return me
 

@@ -31,8 +31,14 @@ class ConfigOption(NamedTuple):
 
 OPTIONS = {
     "instance": ConfigOption("The name of this instance in its [manifest](members.md).", default=None),
-    "key": ConfigOption("The file with the private key of this instance. It must have mode 600.", default=None),
-    "listen": ConfigOption("The `ADDRESS:PORT` at which the node answers peers.", default=None),
+    "key": ConfigOption(
+        "The file with the private key of this instance. It must be [private](installing.md#a-node-on-another-host).",
+        default=None,
+    ),
+    "listen": ConfigOption(
+        "The `ADDRESS:PORT` at which the node answers peers. A wildcard stands for [IPv4 and IPv6](#networks).",
+        default=None,
+    ),
     "tls_cert": ConfigOption("The PEM file with the node's certificate for [TLS](#tls)."),
     "tls_key": ConfigOption("The PEM file with the key of `tls_cert`. It must have mode 600 and no passphrase."),
     "source_address": ConfigOption("The IP address from which the node connects to peers.", default_text="any"),

@@ -35,6 +35,11 @@ def address(name: str, value: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
+def address_text(host: str, port: int) -> str:
+    """Returns what `address` reads."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 def seconds(name: str, default: Optional[str] = None, zero: bool = False) -> float:
     """Reads an interval. With `zero` it may be 0."""
     value = text(name, default)

@@ -152,9 +152,9 @@ class Observing:
 
     async def write_record(self, ended: bool = False) -> None:
         """Writes the record in the nsync tables."""
-        record = NodeRecord(
-            this_process(), wall_ms(), ended, self._attempts.failure(Activity.WORKING, Activity.STORING)
-        )
+        problem = self._attempts.failure(Activity.WORKING, Activity.STORING)
+        key, key_file = running_nodes.key_id(self._settings.key.public), running_nodes.file_id(self._settings.key_file)
+        record = NodeRecord(this_process(), wall_ms(), ended, problem, key, key_file)
         await asyncio.get_running_loop().run_in_executor(self.recorder, running_nodes.write, self._engine, record)
 
     async def _waiting_aloud(self, writing: Awaitable[None]) -> None:

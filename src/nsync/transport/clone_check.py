@@ -250,12 +250,16 @@ class CloneCheck:
         return {"sees": sees, "key": key.public.hex(), "signature": signature.hex()}
 
 
-def require_original(engine: Engine, public_key: bytes, proxy: EgressProxy) -> None:
+def require_original(engine: Engine, public_key: Optional[bytes], proxy: EgressProxy, name: str = "") -> None:
     """Raises ConfigError if the database is a clone of the instance that its documents list with
-    this key. Call it before a new charter or manifest is stored, since that may change the URL."""
+    this key, or else with this name. Call it before a new charter or manifest is stored, since that
+    may change the URL."""
     with engine.connect() as connection:
         known = documents.known(connection)
-        me = known.charter().by_author(author_id(public_key)) if len(known) else None
+        if not len(known):
+            return
+        with_key = None if public_key is None else known.charter().by_author(author_id(public_key))
+        me = with_key or known.charter().by_name(name)
         if me is None:
             return
         check = CloneCheck(engine, known.charter(), me, proxy).recall(connection)

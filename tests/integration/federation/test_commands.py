@@ -58,7 +58,7 @@ def test_each_command_can_be_killed_at_each_step_and_run_again(member: Callable[
 
 def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_path: Path) -> None:
     ska, root, file = member("ska"), tmp_path / "root.key", str(tmp_path / "to-sign.json")
-    public = ska.says("charter", "keygen", str(root)).strip()
+    public = ska.says("charter", "keygen", str(root)).split()[0]
     command = ["init", *ska.described, "--root", public]
     assert "there is no root key" in ska.says(*command, code=1)
     ska.says(*command, "--export", file)

@@ -2,7 +2,8 @@
 others join, a key is changed, a backup is restored, a machine is copied, a key is stolen, and
 members leave.
 
-Nobody edits or sends a file. Real nodes run on SQLite and PostgreSQL, and call each other over TLS.
+Nobody edits a file, or sends one to another member. Real nodes run on SQLite and PostgreSQL, and
+call each other over TLS. Each has only copies of its operator's rucio.cfg and of its own keys.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ def members(
 ) -> Iterator[dict[str, NewMember]]:
     with postgres_server.database(template=rucio_on_postgres) as url:
         made = {
-            "ska": NewMember(tmp_path, "ska", template_database),
-            "dune": NewMember(tmp_path, "dune", url=url),
-            "cta": NewMember(tmp_path, "cta", template_database),
-            "ska-two": NewMember(tmp_path, "two", template_database),
+            "ska": NewMember(tmp_path, "ska", template_database, in_pod=True),
+            "dune": NewMember(tmp_path, "dune", url=url, in_pod=True),
+            "cta": NewMember(tmp_path, "cta", template_database, in_pod=True),
+            "ska-two": NewMember(tmp_path, "two", template_database, in_pod=True),
         }
         yield made
         for member in made.values():
@@ -94,6 +95,7 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     while rotating.running():
         published += 1
         publishes(ska, f"r{published}")
+        ska.pod.mount(ska.home / "nsync" / "nsync.key", "nsync.key")
         time.sleep(0.5)  # one after the other, as users do
     assert rotating.ended() == 0 and before != (ska.home / "nsync" / "nsync.key").read_text()
     publishes(ska, "last")
@@ -146,6 +148,8 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     # the copy was a thief
     said = cta.says("key", "rotate", "--stolen", "--yes")
     assert "signed elsewhere" in said and "junk" in said, said
+    assert "the node publishes nothing until it has" in said
+    cta.pod.configure()
     lost = re.search(r"up to (\d+:[0-9a-f]{32}), .*signed elsewhere.*c2", said)
     assert lost is not None, said
     wait_until(lambda: "junk" not in ska.shows("cta.open") | dune.shows("cta.open"), ska.said)

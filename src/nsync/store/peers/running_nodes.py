@@ -6,11 +6,15 @@ node counts as running until it was silent for SILENT_MS_MAX.
 
 The record is also the evidence that a node can work. One whose database takes no writes cannot
 say so here. But its record gets old, and anybody can read that.
+
+It also says with which key the node signs, so that a rotation never revokes a key that is in use.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
+import socket
 from pathlib import Path
 from typing import NamedTuple, Optional
 
@@ -30,6 +34,8 @@ STALLED_MS = 30_000
 delays the record."""
 
 _NODE = schema.node.c
+_SEPARATOR = "|"
+"""The column `process` holds the process, the key and the key file, with this between them."""
 _READ_ONLY = text(
     "SELECT current_setting('transaction_read_only') = 'on' AND has_table_privilege('nsync_node', 'INSERT'),"
     " pg_is_in_recovery()"
@@ -47,6 +53,10 @@ class NodeRecord(NamedTuple):
     """Tells whether it has stopped in order."""
     problem: str = ""
     """Why its last transaction was rolled back; empty in the normal case."""
+    key: str = ""
+    """The `key_id` of the key that it signs with; empty if an earlier release wrote the record."""
+    key_file: str = ""
+    """The `file_id` of the file from which it reads its key."""
 
     def runs(self, now_ms: int) -> bool:
         """Tells whether this node runs."""
@@ -97,18 +107,39 @@ def write(engine: Engine, record: NodeRecord) -> None:
     On PostgreSQL this does not wait for the write lock, so a node that works for minutes is still
     known to run.
     """
-    is_old = _NODE.seen_ms < record.seen_ms - SILENT_MS_MAX
+    # A record that a wrong clock has dated ahead would otherwise count as running until then.
+    is_old = ~_NODE.seen_ms.between(record.seen_ms - SILENT_MS_MAX, record.seen_ms + BUSY_MS_MAX)
+    is_own = _NODE.process.startswith(record.process + _SEPARATOR, autoescape=True)
+    process = _SEPARATOR.join((record.process, record.key, record.key_file))
+    row = {"process": process, "seen_ms": record.seen_ms, "ended": record.ended, "problem": record.problem}
     with writing(engine) if engine.dialect.name == "sqlite" else engine.begin() as connection:
         if engine.dialect.name == "postgresql":  # else a session that is cut off here would keep the row locked
             connection.exec_driver_sql(f"SET LOCAL idle_in_transaction_session_timeout = '{IDLE_TRANSACTION_S_MAX}s'")
-        connection.execute(delete(schema.node).where((_NODE.process == record.process) | is_old))
-        connection.execute(insert(schema.node).values(record._asdict()))
+        connection.execute(delete(schema.node).where(is_own | is_old))
+        connection.execute(insert(schema.node).values(row))
 
 
 def load(connection: Connection) -> list[NodeRecord]:
     """Returns the nodes of this database, the one that wrote last first."""
-    query = select(*(_NODE[field] for field in NodeRecord._fields)).order_by(_NODE.seen_ms.desc())
-    return [NodeRecord(*row) for row in connection.execute(query)]
+    records = []
+    for row in connection.execute(select(schema.node).order_by(_NODE.seen_ms.desc())):
+        process, *key_and_file = row.process.split(_SEPARATOR)
+        records.append(NodeRecord(process, row.seen_ms, row.ended, row.problem, *key_and_file))
+    return records
+
+
+# ---- keys
+
+
+def key_id(public: bytes) -> str:
+    """Returns the beginning of a public key, as messages show it."""
+    return public.hex()[:12]
+
+
+def file_id(path: Path) -> str:
+    """Returns a short name that differs for a copy of the file in another place or on another
+    host."""
+    return hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{os.path.realpath(path)}")).hexdigest()[:16]
 
 
 # ---- processes

@@ -35,6 +35,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
+from nsync.signing import is_private, why_not_private
 
 CERTIFICATE_DAYS = 36_500
 """How long a new certificate is valid. Peers compare its pin and ignore its dates. A new
@@ -60,7 +61,7 @@ def server_context(certificate: Path, key: Path, prefix: str = "") -> ssl.SSLCon
     both = f"[nsync] {prefix}tls_cert = {certificate}, {prefix}tls_key = {key}"
     context = _modern(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
     try:
-        mode = key.stat().st_mode
+        status = key.stat()
         context.load_cert_chain(certificate, key, password=lambda: b"")  # prevents a prompt for a passphrase
     except ssl.SSLError as error:
         fix = "give the files that your CA has signed" if prefix else "if you remove both, 'nsync init' makes new ones"
@@ -69,10 +70,8 @@ def server_context(certificate: Path, key: Path, prefix: str = "") -> ssl.SSLCon
         ) from error
     except OSError as error:
         raise ConfigError(f"{both}: {error.strerror}: {error.filename}") from error
-    if mode & 0o077:
-        raise ConfigError(
-            f"[nsync] {prefix}tls_key = {key} can be read by other users (mode {mode & 0o777:o}); run 'chmod 600 {key}'"
-        )
+    if not is_private(status):
+        raise ConfigError(f"[nsync] {prefix}tls_key = {key} {why_not_private(key, status)}")
     return context
 
 
@@ -148,12 +147,18 @@ def listener_context(me: Instance, certificate: Optional[Path], key: Optional[Pa
         raise ConfigError(
             f"[nsync] tls_cert is set, but its manifest has {me.url} for {me.name}: peers would call without TLS"
         )
-    if me.tls and pin(certificate) not in me.tls:
+    if not is_accepted(me, pin(certificate)):
         raise ConfigError(
             f"[nsync] tls_cert = {certificate} has the pin {pin(certificate).hex()}, which its manifest does not have"
-            f" for {me.name}: no peer would trust it; it has {', '.join(known.hex() for known in me.tls)}"
+            f" for {me.name}: no peer would trust it; it has {', '.join(known.hex() for known in me.tls)}. If"
+            " the certificate is new, run 'nsync init' to add its pin, and then reload the node"
         )
     return server_context(certificate, key)
+
+
+def is_accepted(me: Instance, certificate_pin: bytes) -> bool:
+    """Tells whether the manifest lets this instance listen with a certificate of this pin."""
+    return me.url.startswith("https://") and (not me.tls or certificate_pin in me.tls)
 
 
 def _modern(context: ssl.SSLContext) -> ssl.SSLContext:
