@@ -54,8 +54,6 @@ ANSWER_S_MAX = 60.0
 """Limits the wait for the peers, and for a node that reads the key file of this host."""
 COPY_S_MAX = 10.0
 """Limits the wait for a node with a key file of its own, which somebody must first replace."""
-RESTART_MS = 5000
-"""For how long a node that has ended may only be restarting, as it does for each new manifest."""
 POLL_S = 0.5
 
 
@@ -154,7 +152,7 @@ def why_old_key_is_needed(
 ) -> Optional[str]:
     """Says why a node may need another key than `new`; None if none does. `nodes` has the last one
     first. `file_with_new` is the `[nsync] key` of this host, if that holds the new key."""
-    running = [node for node in nodes if node.runs(now_ms) or abs(now_ms - node.seen_ms) < RESTART_MS]
+    running = [node for node in nodes if node.runs(now_ms)]
     for node in running:
         if node.key != new:
             return f"a node of this instance still signs with the key {node.key or 'that it had before'}"

@@ -155,6 +155,7 @@ def test_a_stopped_node_keeps_its_key_valid_and_a_running_one_waits_for_the_mani
     wait_until(lambda: node.said().count("listens on") == 2, node.said)
     ska.says("key", "rotate", "--to", str(file), "--yes")
     assert valid_keys(ska) == [newest] and node.running()
+    wait_until(lambda: "the node restarts with new settings" in node.said(), node.said)
 
 
 @pytest.mark.long

@@ -22,7 +22,6 @@ def node(key: str, file: str, ended_ms_ago: int | None = None) -> NodeRecord:
         ([node("old", "here")], "here", True),
         ([node("new", "pod"), node("old", "second pod")], "here", True),
         ([node("new", "pod"), node("old", "replaced pod", 30_000)], None, False),
-        ([node("new", "pod"), node("old", "restarting pod", 1000)], None, True),
         ([node("old", "pod", HOUR_MS)], "here", True),
         ([node("old", "here", HOUR_MS)], "here", False),
         ([node("old", "here", HOUR_MS)], None, True),

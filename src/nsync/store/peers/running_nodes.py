@@ -13,6 +13,7 @@ It also says with which key the node signs, so that a rotation never revokes a k
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import socket
 from pathlib import Path
@@ -21,6 +22,7 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, Engine, delete, insert, select, text
 
 from nsync.store import schema
+from nsync.store.sql import named_values
 from nsync.store.sql.transactions import IDLE_TRANSACTION_S_MAX, writing
 
 SILENT_MS_MAX = 60_000
@@ -36,6 +38,8 @@ delays the record."""
 _NODE = schema.node.c
 _SEPARATOR = "|"
 """The column `process` holds the process, the key and the key file, with this between them."""
+_REFUSED = "refused settings"
+"""Names the value that says, for each process, why it has not taken its new settings."""
 _READ_ONLY = text(
     "SELECT current_setting('transaction_read_only') = 'on' AND has_table_privilege('nsync_node', 'INSERT'),"
     " pg_is_in_recovery()"
@@ -119,6 +123,14 @@ def write(engine: Engine, record: NodeRecord) -> None:
         connection.execute(insert(schema.node).values(row))
 
 
+def note_end(engine: Engine, now_ms: int) -> None:
+    """Records that the node of this process has stopped in order, if it has a record."""
+    with engine.connect() as connection:
+        own = next((node for node in load(connection) if node.process == this_process()), None)
+    if own is not None:
+        write(engine, own._replace(seen_ms=now_ms, ended=True, problem=""))
+
+
 def load(connection: Connection) -> list[NodeRecord]:
     """Returns the nodes of this database, the one that wrote last first."""
     records = []
@@ -140,6 +152,35 @@ def file_id(path: Path) -> str:
     """Returns a short name that differs for a copy of the file in another place or on another
     host."""
     return hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{os.path.realpath(path)}")).hexdigest()[:16]
+
+
+# ---- settings that a node has refused
+
+
+def note_refusal(engine: Engine, reason: Optional[str]) -> None:
+    """Stores why this process has not taken its new settings; None if it has."""
+    with engine.connect() as connection:
+        if _refusals(connection).get(this_process()) == reason:
+            return
+    with writing(engine) as connection:
+        others = {node.process for node in load(connection)} - {this_process()}
+        refusals = {process: text for process, text in _refusals(connection).items() if process in others}
+        if reason is not None:
+            refusals[this_process()] = reason
+        named_values.write(connection, _REFUSED, json.dumps(refusals).encode())
+
+
+def refused_settings(connection: Connection, now_ms: int) -> list[str]:
+    """Returns why running nodes have not taken their new settings."""
+    refusals = _refusals(connection)
+    if not refusals:
+        return []
+    running = {node.process for node in load(connection) if node.runs(now_ms)}
+    return sorted({reason for process, reason in refusals.items() if process in running})
+
+
+def _refusals(connection: Connection) -> dict[str, str]:
+    return dict(json.loads(named_values.read(connection, _REFUSED) or b"{}"))
 
 
 # ---- processes
