@@ -493,6 +493,8 @@ class InstanceSetup:
             self.dialogue.note(f"{error}. Add this section to it, or set these variables in its container:")
             self.dialogue.hand_over(instance_files.as_text({"nsync": answers}))
             return
+        if is_sidecar() and "instance" in changed:
+            self.dialogue.note(f"A node on another machine needs all of {self.files.config}, not only these options.")
         if answers:
             self.dialogue.note(
                 f"If the node reads another file than {self.files.config}, give it these options, or set these"

@@ -73,7 +73,7 @@ class Two:
         self.ska.edit("DELETE FROM nsync_kept WHERE name LIKE 'charter%' OR name LIKE 'documents%'")
         for name, value in self._backup:
             self.ska.edit("INSERT INTO nsync_kept VALUES (:name, :value)", name=name, value=value)
-        for path in () if with_files else self.ska.home.glob("nsync/nsync.key.*"):
+        for path in () if with_files else self.ska.home.rglob("nsync.key.*"):
             path.unlink()
 
 

@@ -147,7 +147,7 @@ def listener_context(me: Instance, certificate: Optional[Path], key: Optional[Pa
         raise ConfigError(
             f"[nsync] tls_cert is set, but its manifest has {me.url} for {me.name}: peers would call without TLS"
         )
-    if not is_accepted(me, pin(certificate)):
+    if me.tls and pin(certificate) not in me.tls:
         raise ConfigError(
             f"[nsync] tls_cert = {certificate} has the pin {pin(certificate).hex()}, which its manifest does not have"
             f" for {me.name}: no peer would trust it; it has {', '.join(known.hex() for known in me.tls)}. If"
