@@ -91,7 +91,11 @@ def settings(**given: Any) -> Settings:
     name. Raises ConfigError."""
     from nsync.instance import config
 
-    return replace(config.read(), **{name: value for name, value in given.items() if value is not None})
+    return _with_given(config.read(), given)
+
+
+def _with_given(read: Settings, given: dict[str, Any]) -> Settings:
+    return replace(read, **{name: value for name, value in given.items() if value is not None})
 
 
 if not TYPE_CHECKING:  # a type checker would take any name for valid
@@ -218,11 +222,16 @@ class _Daemon:
     async def _use_new_charter(self, error: CharterChanged) -> None:
         """Reads the settings again, now with the charter that is in effect."""
         LOG.info("%s", error)
+        key_before = self.settings.key.public
         self.settings = await asyncio.get_running_loop().run_in_executor(None, self._read)
+        if self.settings.key.public != key_before and self._engine is not None:
+            self._begin_reload()  # it was refused if the file came before the manifest
 
     def _read(self) -> Settings:
+        from nsync.instance import config
+
         with _READING:
-            return settings(**self.given)
+            return _with_given(config.read_for_new_charter(self.settings), self.given)
 
     # ---- new settings
 
