@@ -133,9 +133,8 @@ def file_of_a_grantee_with_the_same_name(bed):
     atlas.serve()
     listed = bed.advice(cms, "conflict").paste("nsync conflict list", codes=(0, 4))
     listed.paste("rucio did remove")
-    cms.edit(
-        "UPDATE dids SET expired_at = expired_at - interval '2 days' WHERE expired_at IS NOT NULL"
-    )  # it takes a day
+    # Rucio erases a DID only after a day.
+    cms.edit("UPDATE dids SET expired_at = expired_at - interval '2 days' WHERE expired_at IS NOT NULL")
     daemons.undertaker(cms)
     bed.wait(lambda: cms.query("SELECT 1 FROM dids WHERE name = 'clash' AND did_type = 'D'"), bed.said)
 
@@ -145,7 +144,6 @@ def file_of_a_grantee_with_the_same_name(bed):
 
 @cures("unconfirmed", "unprotected", is_slow=True)
 def restored_database(bed):
-    bed.wait_until_idle()  # else the restored node would sign what waits, and begin a branch
     backup = bed.copy_database(bed.atlas)
     bed.atlas.serve()
     data = bed.published()
@@ -155,6 +153,8 @@ def restored_database(bed):
     bed.advice(bed.atlas, "unconfirmed").paste("nsync did confirm")
     bed.advice(bed.atlas, "unprotected").paste("rucio rule add")
     assert all(is_locked(bed.atlas, file) for file in data.files)
+    if bed.atlas.status()["branched"]:  # it has signed something before its own log was back
+        bed.advice(bed.atlas, "branched-log").paste("nsync key rotate")
 
 
 # ---- copies
@@ -302,18 +302,8 @@ def imported_rucio(bed):
     source.serve_rucio()
     (password := bed.directory / "password").write_text(PASSWORD)
     login = ["--user", "ddmlab", "--account", "root", "--password-file", str(password)]
-    command = [
-        "import",
-        "rucio",
-        source.rucio_url,
-        *login,
-        "--name",
-        "far",
-        "--scope",
-        "atlas.remote",
-        "--rse",
-        "SE",
-    ]
+    chosen = ["--name", "far", "--scope", "atlas.remote", "--rse", "SE", "--rename", "SE=FAR"]
+    command = ["import", "rucio", source.rucio_url, *login, *chosen]
     atlas.says(*command)
     bed.wait_for_data()
 

@@ -125,7 +125,8 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
 def old_keys(subject: Subject) -> Iterator[Fault]:
     """Finds that a rotation of the key has not ended."""
     me = subject.settings.me
-    *old, newest = [key.key for key in me.keys if key.ends is None] or [me.key]
+    listed = subject.settings.charter.by_name(me.name) or me  # it has the keys in the order of their age
+    *old, newest = [key.key for key in listed.keys if key.ends is None] or [me.key]
     if not old:
         return
     text = f"the old key {', '.join(key.hex()[:12] for key in old)} of {me.name} is not revoked yet"
