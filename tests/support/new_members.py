@@ -29,6 +29,8 @@ BASE = {
 class NewMember(Instance):
     """Holds a Rucio, and runs the commands of its operator."""
 
+    in_pod = False
+
     def __init__(
         self, directory: Path, name: str, template: Path | None = None, url: str = "", in_pod: bool = False
     ) -> None:
