@@ -62,4 +62,4 @@ def test_two_of_three_leave_and_switch_off_before_the_third_approves(member):  #
     assert "is in effect" in ska.says("approve", "dune", "cta", "--yes")
     assert present(ska) == {"ska"}
     wait_until(lambda: "You may switch off" in nodes.run(["nsync", "leave"], cta.environment()).stderr, ska.said)
-    wait_until(lambda: "dune.open:d1 (unreadable)" in str(answer(ska, "status")["problems"]), ska.said)
+    wait_until(lambda: "dune.open:d1 (unreadable)" in str(answer(ska, "status")["notes"]), ska.said)
