@@ -142,7 +142,7 @@ def file_of_a_grantee_with_the_same_name(bed):
 # ---- restores
 
 
-@cures("unconfirmed", "unprotected", is_slow=True)
+@cures("unconfirmed", "unprotected", "branched-log", is_slow=True)
 def restored_database(bed):
     backup = bed.copy_database(bed.atlas)
     bed.atlas.serve()
@@ -153,8 +153,7 @@ def restored_database(bed):
     bed.advice(bed.atlas, "unconfirmed").paste("nsync did confirm")
     bed.advice(bed.atlas, "unprotected").paste("rucio rule add")
     assert all(is_locked(bed.atlas, file) for file in data.files)
-    if bed.atlas.status()["branched"]:  # it has signed something before its own log was back
-        bed.advice(bed.atlas, "branched-log").paste("nsync key rotate")
+    bed.advice(bed.atlas, "branched-log").paste("nsync key rotate")
 
 
 # ---- copies
@@ -171,7 +170,7 @@ def single_copy(bed):
 
 
 @cures("mirror-stuck", "mirror-partial", is_slow=True)
-def mirror_without_quota_or_rule(bed):
+def mirror_without_its_rule_or_room(bed):
     data = bed.mirrored()
     (rule,) = (
         str(rule).replace("-", "")
@@ -185,7 +184,7 @@ def mirror_without_quota_or_rule(bed):
     advice.paste("nsync mirror add")
     bed.wait_for_end(bed.cms, "mirror-partial")
 
-    bed.cms.says("mirror", "add", "--name", data.name, "--budget", "30B", "--yes")
+    bed.cms.says("mirror", "add", "--name", data.name, "--budget", "30B", "--yes", code=4)
     bed.advice(bed.cms, "mirror-stuck").paste("nsync mirror add", SIZE="1GB")
     assert all(is_locked(bed.cms, file) for file in data.files)
 

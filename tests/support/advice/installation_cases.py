@@ -174,6 +174,7 @@ def renewed_certificate_with_a_new_key(bed):
     assert bed.advice(bed.atlas, "key-file").commands == advice.commands
     bed.published()  # the old certificate still serves
     advice.paste("nsync init")
+    bed.wait(lambda: not bed.atlas.status()["documents_wait"], bed.said)
     bed.atlas.node.send(signal.SIGHUP)
     bed.publish()
 

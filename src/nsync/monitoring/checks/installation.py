@@ -87,8 +87,8 @@ def wrong_options(subject: Subject) -> Iterator[Fault]:
     options that nothing reads."""
     for reason in running_nodes.refused_settings(subject.connection, subject.now_ms):
         yield Fault(
-            f"the node has refused its new settings, and runs with ALL the old ones: {reason}. Afterwards send it"
-            " SIGHUP again, or restart it"
+            f"the node has refused its new settings, and runs with ALL the old ones: {reason}. SIGHUP makes it"
+            " try again"
         )
     if not subject.reads_config:
         return
