@@ -8,7 +8,6 @@ from contextlib import suppress
 
 from sqlalchemy.orm import Session
 
-from nsync.core.charter.charter import AuthorId
 from nsync.core.namespace.keys import Did
 from nsync.curation import exposed_data
 from nsync.curation.exposed_data import ExposedData
@@ -87,11 +86,11 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
             yield Fault(f"{text}. {author.name} begins a new log with {cure}", who=author.name)
 
 
-def _is_applied_to_its_end(subject: Subject, author: AuthorId) -> bool:
+def _is_applied_to_its_end(subject: Subject, author: bytes) -> bool:
     key = subject.settings.charter.key_of(author)
     if key is None or key.ends is None:
         return False
-    return not Branches(subject.connection, subject.settings.charter).missing(author, key.ends)
+    return not Branches(subject.connection, subject.settings.charter).missing(key.author, key.ends)
 
 
 def retried_changesets(subject: Subject) -> Iterator[Fault]:
