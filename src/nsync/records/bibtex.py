@@ -22,9 +22,20 @@ _ESCAPES = {
     **{"~": r"{\textasciitilde}", "^": r"{\textasciicircum}", "`": r"{\textasciigrave}"},
     **{"<": r"{\textless}", ">": r"{\textgreater}", "|": r"{\textbar}"},
     **{"ß": r"{\ss}", "ø": r"{\o}", "Ø": r"{\O}", "ł": r"{\l}", "Ł": r"{\L}", "æ": r"{\ae}", "Æ": r"{\AE}"},
+    **{"đ": r"{\dj}", "Đ": r"{\DJ}", "ð": r"{\dh}", "Ð": r"{\DH}", "þ": r"{\th}", "Þ": r"{\TH}"},
+    **{"œ": r"{\oe}", "Œ": r"{\OE}", "ı": r"{\i}"},
 }
-_ACCENTS = dict(zip("\u0300\u0301\u0302\u0303\u0304\u0306\u0307\u0308\u030a\u030b\u030c\u0327", "`'^~=u.\"rHvc"))
+_ACCENTS = {
+    **dict(zip("\u0300\u0301\u0302\u0303\u0304\u0305\u0306\u0307\u0308\u030a\u030b\u030c", "`'^~==u.\"rHv")),
+    **dict(zip("\u0323\u0327\u0328\u0331", "dckb")),
+}
 """Maps accents to their commands. BibTeX cuts a first name after its first byte."""
+_SYMBOL_NAMES = {char: name for name, char in formulas.SYMBOLS.items()}
+_SYMBOL_ACCENTS = {"\u0303": "tilde", "\u0304": "bar", "\u0305": "bar"}
+"""The accents of superpartners and antiparticles, for letters that LaTeX has only in formulas."""
+_SCRIPTS = {"^": "⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻", "_": "₀₁₂₃₄₅₆₇₈₉₊₋"}
+_PIECE = re.compile("".join(f"[{chars}]+|" for chars in _SCRIPTS.values()) + ".[\u0300-\u036f]*", re.DOTALL)
+"""Matches a superscript, a subscript, or a character with its accents."""
 _LIGATURE = re.compile(r"([-',])(?=\1)")
 """Matches the first of two signs that TeX would join to another one."""
 _PLAIN = re.compile(r"[A-Za-z0-9._:/-]+")
@@ -73,11 +84,20 @@ def _with_formulas(text: str) -> str:
 
 
 def _escaped(text: str) -> str:
-    return _LIGATURE.sub(r"\1{}", "".join(map(_character, unicodedata.normalize("NFC", text))))
+    return _LIGATURE.sub(r"\1{}", "".join(map(_piece, _PIECE.findall(unicodedata.normalize("NFC", text)))))
 
 
-def _character(char: str) -> str:
-    letter, *accents = list(unicodedata.normalize("NFD", char))
-    if len(accents) == 1 and accents[0] in _ACCENTS and letter.isascii() and letter.isalpha():
-        return f"{{\\{_ACCENTS[accents[0]]}{{{letter}}}}}"
-    return _ESCAPES.get(char, char)
+def _piece(piece: str) -> str:
+    """Returns a match of _PIECE in LaTeX. What LaTeX has no command for stays in UTF-8."""
+    for sign, chars in _SCRIPTS.items():
+        if piece[0] in chars:
+            plain = piece.translate(str.maketrans(chars, "0123456789+-"))
+            return rf"{{\ensuremath{{{sign}{{{plain}}}}}}}"
+    letter, *accents = list(unicodedata.normalize("NFD", piece))
+    if accents and letter.isascii() and letter.isalpha() and _ACCENTS.keys() >= set(accents):
+        for accent in accents:
+            letter = rf"\{_ACCENTS[accent]}{{{letter}}}"
+        return f"{{{letter}}}"
+    if letter in _SYMBOL_NAMES and len(accents) == 1 and accents[0] in _SYMBOL_ACCENTS:
+        return rf"{{\ensuremath{{\{_SYMBOL_ACCENTS[accents[0]]}{{\{_SYMBOL_NAMES[letter]}}}}}}}"
+    return "".join(_ESCAPES.get(char, char) for char in piece)

@@ -13,7 +13,8 @@ from typing import Any, Optional
 from nsync.records import doi, forms, markup
 from nsync.records.authors import Creator, creators_of
 from nsync.records.description import RecordKeys, describe, tombstone_reason
-from nsync.records.relations import related_of
+from nsync.records.funding import Funder, funders_of
+from nsync.records.related_identifiers import related_identifiers
 
 TEXT_AUTHORS_MAX = 10
 """Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
@@ -71,9 +72,15 @@ class Citation:
     size: Optional[int]
     """Counts the bytes of its files; None if they are not all known."""
     related: tuple[tuple[str, str, str], ...] = ()
-    """For each related record DataCite's name of the relation, DOI or URL, and that identifier."""
+    """For each related work the relation, the type of its identifier, and that identifier. Both
+    types are DataCite's words, or the document's where DataCite has none."""
     tombstone: str = ""
     """Why a SUSPENDED record was retracted."""
+    funders: tuple[Funder, ...] = ()
+    """The funders, once for each award."""
+    related_details: tuple[tuple[tuple[str, str], ...], ...] = ()
+    """For each of `related` the further keys of DataCite that the document has, with their
+    values."""
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Citation:
@@ -87,6 +94,7 @@ class Citation:
         bare, (licence, licence_url) = markup.line(record.get("doi")), _licence(keys)
         years = (re.search(r"(?<![0-9])[12][0-9]{3}(?![0-9])", keys.line(key)) for key in ("date_published", "year"))
         is_suspended = record.get("state") == "SUSPENDED"
+        related = related_identifiers(record)
         return cls(
             did=markup.line(f"{record['scope']}:{record['name']}"),
             doi=doi.parse(bare) or "",
@@ -104,8 +112,10 @@ class Citation:
             keywords=keys.lines("keywords"),
             abstract=said.abstract,
             size=None if record.get("incomplete") or not record.get("length") else record.get("bytes"),
-            related=_related(record),
+            related=tuple(related),
             tombstone=tombstone_reason(record.get("document")) if is_suspended else "",
+            funders=funders_of(keys),
+            related_details=tuple(related.values()),
         )
 
     @property
@@ -128,16 +138,6 @@ def as_text(citation: Citation) -> str:
     if citation.is_suspended:
         words.append(f"[{SUSPENDED}]")
     return " ".join(words)
-
-
-def _related(record: Mapping[str, Any]) -> tuple[tuple[str, str, str], ...]:
-    found = []
-    for related in related_of(record):
-        if its_doi := doi.parse(markup.line(related.get("doi"))):
-            found.append((related["relation"], "DOI", its_doi))
-        elif url := markup.link(str(related.get("url"))):
-            found.append((related["relation"], "URL", url))
-    return tuple(dict.fromkeys(found))
 
 
 def _licence(keys: RecordKeys) -> tuple[str, str]:

@@ -78,7 +78,7 @@ def _datacite_kind(types: Any) -> Any:
 
 def _invenio_kind(resource_type: Any) -> Any:
     said = as_object(resource_type)
-    return _in_english(said.get("title")) or said.get("id") or said.get("type")
+    return in_english(said.get("title")) or said.get("id") or said.get("type")
 
 
 def _datacite_licences(rights: Any) -> list[dict[str, Any]]:
@@ -94,14 +94,14 @@ def _invenio_licences(rights: Any) -> list[dict[str, Any]]:
     return [
         {
             "id": entry.get("id"),
-            "name": _in_english(entry.get("title")),
+            "name": in_english(entry.get("title")),
             "url": entry.get("link") or as_object(entry.get("props")).get("url"),
         }
         for entry in entries(rights)
     ]
 
 
-def _in_english(text: Any) -> Any:
+def in_english(text: Any) -> Any:
     """Chooses among InvenioRDM's translations of a text: the English one, or else the first."""
     if isinstance(text, dict):
         return text.get("en") or next(iter(text.values()), None)
@@ -124,5 +124,6 @@ _TRANSLATIONS: tuple[tuple[str, str, Callable[[Any], Any]], ...] = (
     ("rights", "licence", _invenio_licences),
     ("resource_type", "type", _invenio_kind),
     ("upload_type", "type", lambda kind: kind),
+    ("links", "url", lambda links: as_object(links).get("self_html") or as_object(links).get("html")),
 )
 """Lists each key of another form, the plain key that it gives, and how its value is translated."""

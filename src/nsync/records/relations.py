@@ -6,7 +6,7 @@ It knows the portal's `relations`, and the related identifiers of DataCite, Inve
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from nsync.records import doi
@@ -22,7 +22,8 @@ HEADINGS = {
     SOURCE: "Derived from",
     OTHER: "Related records",
 }
-"""The kinds of relations by DataCite's names, each with what a page calls it."""
+"""The groups of relations, each with what a page calls it. They have DataCite's names, but a group
+holds several types, so a citation takes its types from `related_identifiers`."""
 
 IMPORTED = "record-"
 """Stands before the recid in the name of an imported dataset."""
@@ -56,12 +57,22 @@ class Relation(NamedTuple):
 
 def relations_in(document: Any) -> list[Relation]:
     """Returns the relations that name a record, each once."""
+    found = dict.fromkeys(relation for relation, _ in with_entries(document))
+    return [relation for relation in found if relation.recid or relation.doi or relation.title]
+
+
+def with_entries(document: Any) -> Iterator[tuple[Relation, Mapping[str, Any]]]:
+    """Yields each relation with the entry of the document from which it was read."""
     keys = RecordKeys(document, None)
-    found = []
     for listed in keys.values("relations", "relatedIdentifiers", "related_identifiers"):
         if isinstance(listed, list):
-            found += [_relation(entry, keys) for entry in listed if isinstance(entry, Mapping)]
-    return [relation for relation in dict.fromkeys(found) if relation.recid or relation.doi or relation.title]
+            yield from ((_relation(entry, keys), entry) for entry in listed if isinstance(entry, Mapping))
+
+
+def written_type(entry: Mapping[str, Any]) -> str:
+    """Returns the type of a relation as its entry has it."""
+    said = RecordKeys(entry, None).line("relationType", "relation", "type")
+    return said or RecordKeys(entry.get("relation_type"), None).line("id")
 
 
 def related_of(record: Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -78,10 +89,9 @@ def related_of(record: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 def _relation(entry: Mapping[str, Any], record: RecordKeys) -> Relation:
     said = RecordKeys(entry, None)
-    written = said.line("type", "relationType", "relation") or RecordKeys(entry.get("relation_type"), None).line("id")
     description = said.line("description")
     its_doi = doi.parse(said.line("doi", "relatedIdentifier", "identifier")) or ""
-    kind = _kind(written.lower(), description.lower(), record)
+    kind = _kind(written_type(entry).lower(), description.lower(), record)
     return Relation(kind, said.line("title"), description, said.line("recid"), its_doi)
 
 

@@ -15,6 +15,7 @@ DESCRIPTION_CHARS_MAX = 5000
 def as_schema_org(citation: Citation, url: str, downloads: list[dict[str, Any]]) -> dict[str, Any]:
     """Returns the JSON-LD of the record whose page is `url`. `downloads` are its files that HTTP
     serves, each with `name`, `bytes` and `url`."""
+    funders = dict.fromkeys(funder.name for funder in citation.funders)
     said = {
         "@context": "https://schema.org",
         "@type": "Dataset",
@@ -29,6 +30,7 @@ def as_schema_org(citation: Citation, url: str, downloads: list[dict[str, Any]])
         "version": citation.version,
         "license": citation.licence_url or (citation.licence and {"@type": "CreativeWork", "name": citation.licence}),
         "keywords": list(citation.keywords),
+        "funder": [{"@type": "Organization", "name": name} for name in funders if name],
         "isAccessibleForFree": True,
         "distribution": [
             {

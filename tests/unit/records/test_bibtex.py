@@ -5,6 +5,7 @@ from __future__ import annotations
 import unicodedata
 from typing import Any
 
+import pytest
 from hypothesis import assume, example, given, settings
 from pybtex.database import Entry, parse_string
 from pylatexenc.latex2text import LatexNodes2Text, MacroTextSpec, get_default_latex_context_db
@@ -36,12 +37,13 @@ def decoded(latex: str) -> str:
 @settings(max_examples=times(60, 1000))
 @given(TEXTS)
 @example(r"} 100% \input{/etc/hostname} {{ #1 & a_b ~ ^^5c @misc{x, --- '' `` ?` <|>")
-@example("Émile Çağrı Ångström Łódź ß π → μ± 東京")
+@example("Émile Çağrı Ångström Łódź Đặng Nguyễn t̄ ą ß π → μ± 東京")
 @example("Research and Development, Sun AND Moon")
 @example("others")
 def test_any_text_comes_back(text: str) -> None:
     citation = Citation.of(record({"title": text}))
     assume(citation.title and not any(term for _, term in formulas.split(citation.title)))
+    assume(not set(text) & set("⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻₀₁₂₃₄₅₆₇₈₉₊₋\u0305"))  # these come back as formulas, or as a macron
     said = unicodedata.normalize("NFC", citation.title)
     found = entry({"title": text, "publisher": text, "collaboration": "G", "authors": [text, "Z, Y"]})
     assert (decoded(found.fields["title"]), decoded(found.fields["howpublished"])) == (said, said)
@@ -53,6 +55,19 @@ def test_a_person_has_parts_and_a_collaboration_has_none() -> None:
     group, person = entry({"collaboration": "A, B and C", "authors": [{"name": "van Ex, Émi"}]}).persons["author"]
     assert (group.last_names, group.first_names) == (["{A, B and C}"], [])
     assert (person.prelast_names, person.last_names, person.first_names) == (["van"], ["Ex"], [r"{\'{E}}mi"])
+
+
+@pytest.mark.parametrize(
+    ("text", "latex"),
+    [
+        ("fb⁻¹", r"fb{\ensuremath{^{-1}}}"),
+        ("H₂O", r"H{\ensuremath{_{2}}}O"),
+        ("tt̄ ν̄", r"t{\={t}} {\ensuremath{\bar{\nu}}}"),
+        ("Đễ", r"{\DJ}{\~{\^{e}}}"),
+    ],
+)
+def test_exponents_and_all_accents_of_a_letter_become_commands(text: str, latex: str) -> None:
+    assert entry({"publisher": text}).fields["howpublished"] == latex
 
 
 def test_a_formula_stays_one() -> None:
