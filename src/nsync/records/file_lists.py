@@ -40,7 +40,12 @@ def whole_number(value: Any) -> Optional[int]:
 
 def index_files(document: Any) -> list[Mapping[str, Any]]:
     """Returns those of a record's `files` that are lists of files."""
-    return [entry for entry in objects_in(document, "files") if str(entry.get("type")).startswith("index.")]
+    return [entry for entry in objects_in(document, "files") if is_index(entry)]
+
+
+def is_index(entry: Mapping[str, Any]) -> bool:
+    """Tells whether one of a record's `files` is a list of files."""
+    return str(entry.get("type")).startswith("index.")
 
 
 def has_indexes(document: Any) -> bool:
@@ -51,6 +56,12 @@ def has_indexes(document: Any) -> bool:
 def is_expanded(document: Any) -> bool:
     """Tells whether an import has taken the files that the indexes list."""
     return object_in(document, ADDED).get("expanded") is True
+
+
+def stated_name(entry: Mapping[str, Any]) -> Optional[str]:
+    """Returns the name that the entry of a file states beside its address. The portal's API has
+    both keys in its indexes, and there `key` is only a number after the name of the index."""
+    return next((name for name in (entry.get("filename"), entry.get("key")) if isinstance(name, str) and name), None)
 
 
 def is_on_demand(entry: Mapping[str, Any]) -> bool:

@@ -43,6 +43,10 @@ def test_each_item_that_does_not_fit_is_refused_and_the_others_are_written(site:
         ("refused child", site.container("c4", "nul\0")),
         ("refused child", site.container("inner", "outer")),
         ("refused content", site.container("base")),
+        *(
+            ("refused document", site.dataset(f"e{n}", opendata=OpenDataValues(fields.PUBLIC, {"x": value})))
+            for n, value in enumerate(("\ud800", 10**4000, "x" * (4 << 20)))
+        ),
     ]
     outcomes = site.importer().write([item for _, item in cases])
     assert brief(outcomes) == [expected for expected, _ in cases]
@@ -53,9 +57,9 @@ def test_each_item_that_does_not_fit_is_refused_and_the_others_are_written(site:
 
 def test_values_that_do_not_fit_are_left_out_with_a_note(site: ImportSite) -> None:
     bad = {"project": "p" * 51, "run_number": 1 << 40, "guid": "no", "account": "x", "nul": "\0", "nan": float("nan")}
-    values = OpenDataValues(fields.PUBLIC, {"title": "\ud800"}, "no DOI", 1 << 31)
+    values = OpenDataValues(fields.PUBLIC, {"title": "Good"}, "no DOI", 1 << 31)
     (outcome,) = site.importer().write([site.dataset("d", metadata={**bad, "good": "\\u0000"}, opendata=values)])
-    assert brief([outcome]) == ["created metadata document doi record-id"]
+    assert brief([outcome]) == ["created metadata doi record-id"]
     assert "5 more" in outcome.notes[0][1]
     assert site.column(site.home, "did_meta", "meta") == {"d": {"good": "\\u0000"}}
 

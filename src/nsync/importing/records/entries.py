@@ -10,7 +10,7 @@ from nsync.core.namespace import fields
 from nsync.importing.records.places import Places
 from nsync.importing.writer.items import ImportedReplica
 from nsync.records import addresses
-from nsync.records.file_lists import is_on_demand, whole_number
+from nsync.records.file_lists import is_index, is_on_demand, stated_name, whole_number
 from nsync.wording import meant
 
 _DIGITS = {"adler32": 8, "md5": 32}
@@ -37,6 +37,8 @@ class FileEntry(NamedTuple):
     replica: ImportedReplica
     rules: list[str]
     """The rules that were applied (`mapping.RULES`)."""
+    name: Optional[str] = None
+    """The name that its entry states."""
 
 
 def read_entry(listed: Any, where: Places) -> FileEntry:
@@ -58,7 +60,9 @@ def read_entry(listed: Any, where: Places) -> FileEntry:
     if is_on_demand(listed):
         replica = where.on_tape(replica)
         rules.append("on-demand")
-    return FileEntry(address.path, size, checksums.get("adler32"), checksums.get("md5"), replica, rules)
+    # An index is recognised by its address (`TrueNames.is_index`), so it keeps that name.
+    name = None if is_index(listed) else stated_name(listed)
+    return FileEntry(address.path, size, checksums.get("adler32"), checksums.get("md5"), replica, rules, name)
 
 
 def check_keys(who: str, values: Mapping[str, Any], *wanted: str) -> None:

@@ -6,23 +6,24 @@ record, since a dataset must have all its files.
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping
-from itertools import chain
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields
+from nsync.core.namespace.canonical_json import normal_json, written
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.large_values import DOCUMENT_BYTES_MAX
-from nsync.importing.records.entries import BadRecord, check_keys, read_entry
+from nsync.importing.records.entries import BadRecord, FileEntry, check_keys, read_entry
 from nsync.importing.records.naming import corrected_name, file_name
 from nsync.importing.records.places import Places
+from nsync.importing.writer.desired_state import shared_document
 from nsync.importing.writer.items import ImportedDid, ImportedFile, OpenDataValues
 from nsync.records import doi
 from nsync.records.file_lists import ADDED, INDICES, has_indexes, index_files, objects_in, whole_number
 from nsync.records.relations import IMPORTED
-from nsync.records.true_names import SLASH, TrueNames, common_folder
+from nsync.records.true_names import MARK_CHARS, SLASH, TrueNames, common_folder, mark_of, may_have_true_name
 
 RULES = {
     "renamed": "have a name that Rucio refuses, and were renamed",
@@ -30,6 +31,7 @@ RULES = {
     "no-checksum": "have neither adler32 nor md5, so only their size can be verified",
     "on-demand": "are on demand, so their replicas are on tape, and readers cannot fetch them",
     "corrected": "were shared with another size or checksum, and have a new name at the same address",
+    "unusable-name": "state a name that is no path, or is that of another file, so their URL names them",
     "no-files": "have no files, and are empty datasets",
     "index-files": "have index files, and the files that these list are not imported",
     "no-record-id": "have a recid that is not a number, so they got no record id",
@@ -40,13 +42,16 @@ RULES = {
     "suspended": "stay SUSPENDED; --republish makes them PUBLIC again",
 }
 """What each rule does."""
-OF_FILES = ("renamed", "short-checksum", "no-checksum", "on-demand", "corrected")
+OF_FILES = ("renamed", "short-checksum", "no-checksum", "on-demand", "corrected", "unusable-name")
 """The rules that are about files. The others are about records."""
 
 RECORD_ID_MAX = (1 << 31) - 1
 """The greatest number that Rucio's column for record ids holds."""
 
+_UNSTORABLE = "it has a value which a document cannot store"
 _RECID = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
+_CORRECTED = re.compile(r"[0-9]+-[0-9a-f]*\.")
+"""Matches the size and the checksum with which `corrected_name` begins."""
 _DOI = re.compile(r"10\.\d{4,9}/[-._;()/:A-Za-z0-9]+", re.ASCII)
 """The form that Rucio accepts."""
 
@@ -94,7 +99,9 @@ def mapped(
     if objects_in(record, INDICES) and not index_files(record) and index_files(earlier):
         # The API leaves the index files out, and readers must not lose them.
         record = {**record, "files": [*(record.get("files") or ()), *index_files(earlier)]}
-    files = _files(chain(record.get("files") or (), indexed or ()), scope, where, applied)
+    entries = [read_entry(listed, where) for listed in record.get("files") or ()]
+    entries += [_in_index(read_entry(listed, where)) for listed in indexed or ()]
+    files = _files(entries, scope, applied)
     if not files:
         applied["no-files"] = []
     if indexed is None and has_indexes(record):
@@ -107,7 +114,13 @@ def mapped(
         folder = before.folder  # the true names stay when files go
     elif before.folder is not None:
         applied["new-folder"] = [f"/{before.folder} as /{folder}"]
-    document = _document(record, files, folder, indexed is not None, applied)
+    paths = _true_names(entries, folder, applied)
+    names = {file.name: paths[path] for path, file in files.items()}
+    document = _document(record, names, folder, indexed is not None, applied)
+    try:
+        shared_document(document)
+    except ValueError as error:
+        raise BadRecord(f"{_UNSTORABLE}: {error}") from error
     values = OpenDataValues(state, document, _doi(record, applied), _record_id(recid, applied))
     item = ImportedDid(did_of(scope, recid), fields.DATASET, tuple(files.values()), opendata=values, replaced=replaced)
     return MappedRecord(item, applied)
@@ -118,13 +131,20 @@ def did_of(scope: str, recid: str) -> Did:
     return Did(scope, IMPORTED + recid)
 
 
-def _files(listed: Iterable[Any], scope: str, where: Places, applied: dict[str, list[str]]) -> dict[str, ImportedFile]:
+def _in_index(entry: FileEntry) -> FileEntry:
+    """The portal's indexes repeat the end of each address as a name. Its folders still count."""
+    return entry._replace(name=None) if entry.path.rpartition("/")[2] == entry.name else entry
+
+
+def _files(entries: Iterable[FileEntry], scope: str, applied: dict[str, list[str]]) -> dict[str, ImportedFile]:
     """Returns the files by their paths. One that lies at several servers has several replicas."""
     files: dict[str, ImportedFile] = {}
-    for entry in (read_entry(listed_file, where) for listed_file in listed):
+    for entry in entries:
         content = (entry.bytes, entry.adler32, entry.md5)
         if (same := files.get(entry.path)) is None:
             name = file_name(entry.path)
+            if entry.name not in (None, entry.path) and not may_have_true_name(name):
+                name = file_name(entry.path, f"{mark_of(entry.path)}.")  # else no reader looks for its true name
             files[entry.path] = ImportedFile(scope, name, *content, (entry.replica,))
             if name != entry.path.replace("/", SLASH):
                 applied.setdefault("renamed", []).append(f"{entry.path} as {name}")
@@ -137,12 +157,34 @@ def _files(listed: Iterable[Any], scope: str, where: Places, applied: dict[str, 
     return files
 
 
+def _true_names(entries: Sequence[FileEntry], folder: str, applied: dict[str, list[str]]) -> dict[str, str]:
+    """Returns the true name of the file at each path: the one that it states, or else its path
+    below the base folder."""
+    by_address = {entry.path: entry.path.removeprefix(folder) for entry in entries}
+    stated: dict[str, str] = {}
+    for entry in entries:
+        if entry.name is not None and _is_path(entry.name):
+            stated.setdefault(entry.path, entry.name)
+    names = {**by_address, **stated}
+    uses = Counter(names.values())
+    names.update((path, by_address[path]) for path, name in stated.items() if uses[name] > 1)
+    for entry in entries:
+        if entry.name not in (None, names[entry.path]):
+            applied.setdefault("unusable-name", []).append(f"{fields.show(entry.name)} as {names[entry.path]}")
+    return names
+
+
+def _is_path(name: str) -> bool:
+    """Tells whether a name stays in the folder into which a reader saves it."""
+    return fields.is_text(name, fields.PATH_CHARS_MAX) and {"", ".", ".."}.isdisjoint(name.split("/"))
+
+
 def _rename_corrected(
     files: dict[str, ImportedFile], before: TrueNames, corrected: Collection[str], applied: dict[str, list[str]]
 ) -> frozenset[Did]:
     """Renames the files that are corrected now, or were before. Returns the DIDs that the last
     import had at these paths, if they are others."""
-    old_names = {f"{before.folder}{path}": name for name, path in before.stored.items()}
+    old_names = _corrected_before(files, before.stored.keys() - {file.name for file in files.values()})
     replaced = set()
     for path in sorted(files.keys() & {*corrected, *old_names}):
         file = files[path]
@@ -155,26 +197,42 @@ def _rename_corrected(
     return frozenset(replaced)
 
 
+def _corrected_before(paths: Iterable[str], names: Iterable[str]) -> dict[str, str]:
+    """Returns for the paths of corrected files which of these names they had. It goes by the names
+    alone, since a true name need not be a path at the server."""
+    by_rest, by_mark = {}, {}
+    for found in filter(None, map(_CORRECTED.match, names)):
+        rest = found.string[found.end() :]
+        by_rest[rest] = found
+        by_mark[rest[:MARK_CHARS]] = found
+    old_names = {}
+    for path in paths if by_rest else ():
+        for found in filter(None, (by_rest.get(path.replace("/", SLASH)), by_mark.get(mark_of(path)))):
+            if file_name(path, found[0]) == found.string:
+                old_names[path] = found.string
+    return old_names
+
+
 def _document(
     record: Mapping[str, Any],
-    files: Mapping[str, ImportedFile],
+    names: Mapping[str, str],
     folder: str,
     is_expanded: bool,
     applied: dict[str, list[str]],
 ) -> Mapping[str, Any]:
-    """Returns the record, with what else it takes to know the true names of its files."""
+    """Returns the record, with what else it takes to know the true `names` of its files."""
     document = _without(record, ADDED)
     if indices := objects_in(record, INDICES):
         document[INDICES] = [_without(index, "files") for index in indices]
     if is_expanded:
         document[ADDED] = {"expanded": True}
-    if _json_bytes(named := _with_true_names(document, files, folder)) <= DOCUMENT_BYTES_MAX:
+    if _json_bytes(named := _with_true_names(document, names, folder)) <= DOCUMENT_BYTES_MAX:
         return named
     applied["large-document"] = []
     document = _without(document, "files", "_files")
     if indexes := index_files(record):
         document["files"] = indexes
-    if _json_bytes(named := _with_true_names(document, files, folder)) <= DOCUMENT_BYTES_MAX:
+    if _json_bytes(named := _with_true_names(document, names, folder)) <= DOCUMENT_BYTES_MAX:
         return named
     applied["no-true-names"] = []
     if _json_bytes(named := {**named, ADDED: _without(named.get(ADDED, {}), "paths")}) > DOCUMENT_BYTES_MAX:
@@ -184,14 +242,13 @@ def _document(
     return named
 
 
-def _with_true_names(document: dict[str, Any], files: Mapping[str, ImportedFile], folder: str) -> dict[str, Any]:
+def _with_true_names(document: dict[str, Any], names: Mapping[str, str], folder: str) -> dict[str, Any]:
     """Adds what a reader could not derive. So most documents are just their records."""
     added = {**document.get(ADDED, {}), "folder": folder}
     derived = TrueNames({**document, ADDED: added})
-    below = ((file.name, path.removeprefix(folder)) for path, file in files.items())
-    if stored := {name: path for name, path in below if derived.of(name) != path}:
+    if stored := {name: path for name, path in names.items() if derived.of(name) != path}:
         added["paths"] = stored
-    is_needed = len(added) > 1 or (files and TrueNames(document).folder != folder)
+    is_needed = len(added) > 1 or (names and TrueNames(document).folder != folder)
     return {**document, ADDED: added} if is_needed else document
 
 
@@ -200,22 +257,18 @@ def _without(values: Mapping[str, Any], *keys: str) -> dict[str, Any]:
 
 
 def _json_bytes(value: Any) -> int:
+    """Returns the size that the node measures."""
     try:
-        text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
-        if re.search(r"(?<!\\)(?:\\\\)*\\u0000", text):
-            raise ValueError(r"\u0000")
-        return len(text.encode())
-    except ValueError as error:
-        raise BadRecord(
-            "it has \\u0000, half a surrogate pair or an infinite number, which a document cannot store"
-        ) from error
+        return len(normal_json(written(value)).encode(errors="surrogatepass"))
+    except (ValueError, RecursionError) as error:
+        raise BadRecord(f"{_UNSTORABLE}: {error}") from error
 
 
 def _doi(record: Mapping[str, Any], applied: dict[str, list[str]]) -> Optional[str]:
-    if not (written := str(record.get("doi") or "").strip()):
+    if not (stated := str(record.get("doi") or "").strip()):
         return None
-    if (found := doi.parse(written)) is None or not _DOI.fullmatch(found):
-        applied["no-doi"] = [written]
+    if (found := doi.parse(stated)) is None or not _DOI.fullmatch(found):
+        applied["no-doi"] = [stated]
         return None
     return found
 

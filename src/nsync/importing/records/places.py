@@ -61,7 +61,11 @@ class Places:
 
     def pfns(self, replica: ImportedReplica) -> list[str]:
         """Returns the addresses of a replica."""
-        return [pfn_of(protocol, replica.path) for protocol in self._protocols[replica.rse.removesuffix(ON_DEMAND)]]
+        return [pfn_of(protocol, replica.path) for protocol in self.protocols(replica.rse)]
+
+    def protocols(self, rse: str) -> Sequence[StorageProtocol]:
+        """Returns the protocols of an RSE that has a replica."""
+        return self._protocols[rse.removesuffix(ON_DEMAND)]
 
     def _learn(self, name: str, protocols: Sequence[StorageProtocol]) -> None:
         self._protocols[name] = protocols

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
@@ -15,9 +16,11 @@ from nsync.importing.records import places
 from nsync.importing.records.places import Places
 from nsync.importing.writer.importer import used_by
 from nsync.importing.writer.items import ImportedDid, ImportedRse
+from nsync.importing.writer.rses import SOURCE
 from nsync.instance import names
 from nsync.instance.dialogue import Dialogue
 from nsync.records import addresses
+from nsync.records.pfn import WEB_SCHEMES
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
 from nsync.rucio_bridge.tables.rse_rows import LocalRse, protocol_of, protocol_rows
@@ -47,6 +50,8 @@ class ImportTarget:
 
     def __init__(self, database: RucioDatabase, options: RecordOptions, dialogue: Dialogue) -> None:
         self._database, self._options, self._dialogue = database, options, dialogue
+        self._told: set[str] = set()
+        """The RSEs whose protocols have been looked at."""
         self._check_scope()
         self._known, self._unshared = self._local_rses()
         self.places = self._chosen_places()
@@ -75,6 +80,26 @@ class ImportTarget:
         for name in sorted(used & self._unshared):
             self._unshared.remove(name)
             self._dialogue.warn(f"the RSE {name} is not shared, so others cannot read its files; see rse_expression")
+        for name in sorted(used - self._told):
+            self._told.add(name)
+            self._note_missing_door(name)
+
+    def _note_missing_door(self, name: str) -> None:
+        """Says how to give browsers the files of an RSE on disk, if they cannot get them."""
+        protocols = self.places.protocols(name)
+        if name.endswith(places.ON_DEMAND) or any(protocol.scheme in WEB_SCHEMES for protocol in protocols):
+            return
+        if name in self._known and name not in self._imported:
+            how = f"add it with 'rucio rse protocol add {name}'"
+        else:
+            options = ["--rse", name]
+            for address in (*map(_address, protocols), "https://SERVER/FOLDER/"):
+                options += ["--storage", address]
+            how = f"import its records again with that address as the last of these options: {shlex.join(options)}"
+        self._dialogue.note(
+            f"The RSE {name} has no HTTPS address, so a browser cannot download its files, and their pages have no"
+            f" links. If a web server has the folder {_addresses(protocols)} too, {how}"
+        )
 
     def _check_scope(self) -> None:
         scope, charter, me = self._options.scope, self._database.charter, self._database.me
@@ -106,6 +131,7 @@ class ImportTarget:
             rses = [rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted]
             self._computing = [rse.name for rse in rses if rse.deterministic]
             rses = [rse for rse in rses if not rse.deterministic]
+            self._imported = {rse.name for rse in rses if rse.attributes.get(SOURCE) == "import records"}
             rows = protocol_rows(tx.session, [rse.id for rse in rses])
             unshared = {rse.name for rse in rses if rse.id not in tx.rows.shared_rse_ids() and _is_private(rse)}
         return {rse.name: list(map(protocol_of, rows[rse.id])) for rse in rses}, unshared

@@ -1,8 +1,8 @@
 """Turns an item into the values that each of its parts is to have, and checks their forms.
 
 The values are named like the fields of the catalogue. A replica is the value of `at:<id of its
-RSE>`. A name, size, checksum or replica that does not fit refuses the item. Other values are left
-out with a note.
+RSE>`. A name, size, checksum, replica or open-data document that does not fit refuses the item.
+Other values are left out with a note.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Optional
 from uuid import UUID
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace import fields
+from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.canonical_json import normal_json, written
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did, Rse
@@ -182,15 +182,26 @@ def _json(value: Any) -> str:
     return normal_json(text)
 
 
+def shared_document(document: Mapping[str, Any]) -> str:
+    """Returns the text of an open-data document as the node will read it from Rucio. Raises
+    ValueError if the node would withhold it, and so publish its record without it."""
+    text = _json(dict(document))
+    if (problem := large_values.value_problem(fields.OPENDATA_META, text)) is not None:
+        raise ValueError(problem)
+    return text
+
+
 def _open_data(given: OpenDataValues, report: ItemReport) -> Values:
     """Returns the open data. The state is empty if the source leaves it as it is."""
     assert given.state in (None, DRAFT, fields.PUBLIC, fields.SUSPENDED)
     found: Values = {fields.OPENDATA: given.state or ""}
     if given.document is not None:
         try:
-            found[fields.OPENDATA_META] = _json(dict(given.document))
+            found[fields.OPENDATA_META] = shared_document(given.document)
         except ValueError as error:
-            report.note("document", f"its document was left out: {error}")
+            raise ItemRefused(
+                "document", f"its document cannot be shared: {error}; correct it at the source"
+            ) from error
     if given.doi is not None:
         try:
             fields.check_value((fields.ATTRIBUTE, fields.DOI, fields.DID), given.doi)

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import json
+from contextlib import nullcontext
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from rucio.common.schema import validate_schema
 
+from nsync.core.namespace import fields
+from nsync.core.namespace.canonical_json import normal_json, written
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert
 from nsync.importing.records import mapping, naming, places
 from nsync.importing.records.entries import BadRecord
 from nsync.importing.records.places import Places
 from nsync.records import addresses
-from nsync.records.true_names import TrueNames
+from nsync.records.true_names import TrueNames, may_have_true_name
+from nsync.rucio_bridge.drain import withholding
 from tests.support.documentation import ROOT
 
 FILE = {"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "adler32:0a1b2c3d"}
@@ -159,3 +167,60 @@ def test_true_names_stay_when_files_go_and_a_higher_folder_is_told():
     assert mapping.mapped(both, "ska", Places({}, True), None, earlier=alone).applied == {
         "new-folder": ["/open/1/ as /open/"]
     }
+
+
+def at_web(path, **stated):
+    return {**FILE, "uri": f"https://repository.example.org/{path}", **stated}
+
+
+def true_names(item):
+    return [TrueNames(item.opendata.document).of(file.name) for file in item.files]
+
+
+@pytest.mark.parametrize(
+    ("files", "names", "rules"),
+    [
+        ([at_web("api/a.csv/content", key="a.csv"), at_web("api/4711", filename="b é.csv")], ["a.csv", "b é.csv"], []),
+        ([at_web("api/1/a.csv", key="a.csv"), at_web("api/2", key="7", filename="x/b")], ["a.csv", "x/b"], []),
+        ([at_web("4711", key="a.csv")], ["a.csv"], ["renamed"]),
+        ([at_web("api/1/a", key="a"), at_web("api/2/a", key="a")], ["1/a", "2/a"], ["unusable-name"]),
+        ([at_web("api/a"), at_web("api/b", key="a")], ["a", "b"], ["unusable-name"]),
+        *(([at_web("api/a", key=name)], ["a"], ["unusable-name"]) for name in ("../a", "/etc/a", "a\nb", "a/")),
+    ],
+)
+def test_a_file_has_the_name_that_its_entry_states(files, names, rules):
+    item, applied = mapped(files=files)
+    assert (true_names(item), list(applied)) == (names, rules)
+    assert all(may_have_true_name(file.name) for file in item.files), "else readers do not ask for it"
+
+
+def test_the_names_in_an_index_of_the_portal_keep_their_folders():
+    indexed = [at_web(f"run/{n}/a{n}.root", filename=f"a{n}.root", key=f"index.json_{n}") for n in (1, 2)]
+    item = mapping.mapped({"recid": 1}, "ska", Places({}, may_add=True), None, indexed).item
+    assert true_names(item) == ["1/a1.root", "2/a2.root"] and "paths" not in item.opendata.document["_nsync"]
+
+
+def test_a_corrected_file_with_a_stated_name_keeps_both_names_in_later_imports():
+    files = [at_web("api/1", key="2"), at_web("api/2", key="b.csv"), at_web("api/~", key="c.csv")]
+    what = ({"recid": 1, "files": files}, "ska", Places({}, may_add=True), None)
+    item = mapping.mapped(*what, find_corrected=lambda _: ["api/1", "api/~"]).item
+    assert true_names(item) == ["2", "b.csv", "c.csv"]
+    assert mapping.mapped(*what, earlier=item.opendata.document).item == item._replace(replaced=frozenset())
+
+
+@pytest.mark.parametrize(
+    ("value", "said"),
+    [
+        (json.loads("[" * 200 + "]" * 200), "more than 200 levels"),
+        (10**4000, "more than 4000 digits"),
+        ([1e300] * 10, None),
+        (json.loads("[" * 199 + "]" * 199), None),
+    ],
+    ids=range(4),
+)
+def test_a_record_is_refused_exactly_if_the_node_would_withhold_its_document(value, said):
+    text = normal_json(written({"recid": "1", "files": [FILE], "x": value}))
+    withheld = withholding.refusal(Assert(Attribute(Did("ska", "record-1"), fields.OPENDATA_META), text))
+    assert (withheld is None) == (said is None)
+    with pytest.raises(BadRecord, match=said) if said else nullcontext():
+        mapped(x=value)
