@@ -125,8 +125,8 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
 
 
 def _facet_values(line: _Line) -> str:
-    with suppress(LookupError, TypeError):
-        return ", ".join(value for facet in FACETS for value in line["facets"][facet])
+    with suppress(LookupError, TypeError, AttributeError):  # an older server has fewer facets, or none
+        return ", ".join(value for facet in FACETS for value in line["facets"].get(facet, ()))
     return ""
 
 

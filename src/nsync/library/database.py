@@ -211,7 +211,7 @@ class LibraryDatabase:
     def upgrade(self) -> None:
         """Shows what an earlier nsync could not read, or what another charter judges otherwise."""
         with self.reading() as tx:
-            is_outdated = rules_version.is_outdated(tx.connection) or record_index.is_behind(tx.connection)
+            is_outdated = rules_version.is_outdated(tx.connection) or record_index.must_be_filled(tx.connection)
             is_outdated = is_outdated or _was_given_another_version(tx)
         if is_outdated:
             with self.writing() as tx:

@@ -4,25 +4,32 @@ from __future__ import annotations
 
 import re
 
+from nsync.records.authors import creators_of
 from nsync.records.description import RecordKeys
 
-FACETS = ("experiment", "type", "year", "energy", "format")
+FACETS = ("experiment", "type", "year", "energy", "format", "collision", "category")
 VALUES_MAX, VALUE_CHARS_MAX = 20, 100
 """How many values a record has in one facet, and after how many characters each is cut."""
 
 _YEAR = re.compile(r"(?<![0-9])[12][0-9]{3}(?![0-9])")
 _UNIT = re.compile(r"(?<=[0-9]) ?(?=[kMGTP]eV)")
+_COLLABORATION = re.compile(r"(?:the )?(.+) collaboration", re.IGNORECASE)
+_INSIGNIFICANT = re.compile(r"(?<=\S)\s+physics\s*$|(?<=[a-z])-(?=[a-z]{2})|\s")
+"""Matches what curators write or leave out as they like. The hyphen in `e-p` is a charge."""
 
 
 def facets_of(keys: RecordKeys) -> dict[str, list[str]]:
-    """Returns the values of each facet. The year is that in which the data were taken or made."""
+    """Returns the values of each facet. The year is that in which the data were taken or made, if
+    the record says it, and else that of its publication."""
     energies = _inner(keys, "collision_information", "energy") or keys.lines("energy")
     found = {
-        "experiment": keys.lines("experiment"),
+        "experiment": experiments_of(keys),
         "type": keys.lines("type", "datatype"),
         "year": _YEAR.findall(" ".join(keys.lines("date_created", "year"))),
         "energy": [_UNIT.sub(" ", energy) for energy in energies],
         "format": [name.lower() for name in formats_of(keys)],
+        "collision": _inner(keys, "collision_information", "type") or keys.lines("collision"),
+        "category": keys.lines("categories", "category"),
     }
     facets = {}
     for facet, values in found.items():
@@ -32,8 +39,19 @@ def facets_of(keys: RecordKeys) -> dict[str, list[str]]:
 
 
 def compared(value: str) -> str:
-    """Returns a value as it is compared: `13 TeV` is `13tev`."""
-    return "".join(value.casefold().split())
+    """Returns a value as it is compared: `13 TeV` is `13tev`, `Pb-Pb` is `PbPb`, and
+    `Higgs Physics` is `Higgs`."""
+    return _INSIGNIFICANT.sub("", value.casefold())
+
+
+def experiments_of(keys: RecordKeys) -> tuple[str, ...]:
+    """Returns the experiments. A record that names none has those of its collaborations."""
+    if stated := keys.lines("experiment"):
+        return stated
+    groups = keys.lines("collaboration")
+    if not groups:
+        groups = tuple(creator.name for creator in creators_of(keys) if _COLLABORATION.fullmatch(creator.name))
+    return tuple(found[1] if (found := _COLLABORATION.fullmatch(group)) else group for group in groups)
 
 
 def formats_of(keys: RecordKeys) -> tuple[str, ...]:

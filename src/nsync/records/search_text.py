@@ -14,29 +14,25 @@ import re
 from decimal import Decimal
 from typing import NamedTuple
 
-from nsync.records import words
+from nsync.records import synonyms, words
+from nsync.records.facets import FACETS
 
 PREFIX_CHARS_MIN = 4
 """From which length the second try takes a word for the beginning of one."""
 
-STOP_WORDS = frozenset(("a", "an", "and", "at", "by", "for", "from", "in", "of", "on", "the", "to", "with"))
-"""The words that a record need not have. The lists of databases have `t`, `up` and `down` too."""
-SYNONYMS = {
-    "ttbar": ("ttjets", "ttto"),
-    **dict.fromkeys(("muon", "muons"), ("mu",)),
-    **dict.fromkeys(("electron", "electrons"), ("ele",)),
-    "jpsi": ("j psi",),
-    "mc": ("simulated",),
-}
-"""Gives how names and documents spell what people type."""
+STOP_WORDS = frozenset(
+    {"a", "an", "and", "at", "by", "for", "from", "in", "of", "on", "the", "to", "with"}
+    | {"about", "as", "between", "into", "that", "any", "some", "is", "are", "was", "were", "there", "can", "do"}
+    | {"how", "what", "where", "which", "i", "me", "my", "want", "need", "find", "get", "show", "use", "using"}
+)
+"""The words that a record need not have: those that join others, and those of a question. The lists
+of databases have `t`, `up` and `down` too."""
 
 _TERM = re.compile(r'(?P<minus>(?<!\S)(?:-|NOT\s+))?(?P<body>"[^"]*"?|[^\s"*]+|\*)(?P<star>\**)')
 _TYPOGRAPHY = str.maketrans(dict.fromkeys("\u201c\u201d\u201e", '"') | dict.fromkeys("\u2013\u2212", "-"))
 _SIGN = re.compile(r"""[^\w\s"'/.,-]""")
 """Matches what may be meant as an operator, and only separates words."""
-_LABEL = re.compile(
-    r"(?:(?:√|\\?sqrt)[({ ]?s(?:_?NN)?[)}]? ?=|\b(?:experiment|type|year|energy|format)[:=])(?= ?\w)", re.I
-)
+_LABEL = re.compile(r"(?:(?:√|\\?sqrt)[({ ]?s(?:_?NN)?[)}]? ?=|\b(?:" + "|".join(FACETS) + r")[:=])(?= ?\w)", re.I)
 """Matches what only says of which kind the next word is."""
 _ENERGY = re.compile(r"([0-9]{1,6}(?:p[0-9]{1,3})?)([gt]ev)")
 _OTHER_UNIT = {"gev": ("tev", -3), "tev": ("gev", 3)}
@@ -65,6 +61,8 @@ class _Term(NamedTuple):
     is_quoted: bool
     is_prefix: bool
     is_excluded: bool
+    synonyms: tuple[str, ...] = ()
+    """The phrases that a record may have in its place."""
 
     @property
     def plain(self) -> str:
@@ -81,10 +79,11 @@ def parse(text: str, is_loose: bool = False) -> SearchText:
     groups = _grouped(terms)
     meant = [group for group in groups if not _is_filler(group)] or groups
     ignored += [group[0].words[0] for group in groups if group not in meant]
+    meant = _with_synonyms(meant)
     if is_loose:
         meant = [loose for group in meant for loose in _loosened(group)]
     choices = [tuple(spelling for term in group for spelling in _spellings(term, is_loose)) for group in meant]
-    excluded = [spelling for term in terms if term.is_excluded for spelling in _spellings(term)]
+    excluded = [spelling for term in terms if term.is_excluded for spelling in _spellings(_alone(term))]
     notes = [f"not searched for: {' '.join(dict.fromkeys(ignored))}"] if ignored else []
     if any(len(word) > words.WORD_CHARS_MAX for term in terms for word in term.words):
         notes.append(f"only the first {words.WORD_CHARS_MAX} characters of a word are compared")
@@ -130,6 +129,41 @@ def _is_filler(group: list[_Term]) -> bool:
     return len(group) == 1 and (group[0].plain in STOP_WORDS or group[0].plain == "or")
 
 
+def _with_synonyms(groups: list[list[_Term]]) -> list[list[_Term]]:
+    """Gives each term the synonyms of the longest phrase that it is part of.
+
+    So `Higgs boson` asks for (Higgs) and (boson or Higgs). A record that has the typed words is
+    still found, wherever it has them.
+    """
+    found: list[list[_Term]] = []
+    while rest := groups[len(found) :]:
+        if phrase := _first_phrase(rest):
+            others = synonyms.of([word for term in phrase for word in term.words])
+            found += [[term._replace(synonyms=others)] for term in phrase]
+        else:
+            found.append([_alone(term) for term in rest[0]])
+    return found
+
+
+def _first_phrase(groups: list[list[_Term]]) -> list[_Term]:
+    """Returns the most terms at the start that have synonyms together. No sign or OR marks them."""
+    terms = []
+    for term, *alternatives in groups[: synonyms.PHRASE_WORDS_MAX]:
+        if alternatives or not term.plain:
+            break
+        terms.append(term)
+    while terms and not synonyms.of([word for term in terms for word in term.words]):
+        terms.pop()
+    return terms
+
+
+def _alone(term: _Term) -> _Term:
+    """Gives a term its own synonyms. Quotes and a star ask for the words as they are."""
+    if term.is_quoted or term.is_prefix:
+        return term
+    return term._replace(synonyms=synonyms.of(term.words))
+
+
 def _loosened(group: list[_Term]) -> list[list[_Term]]:
     """Takes a name such as `/DoubleMu/AOD` apart."""
     term = group[0]
@@ -139,6 +173,18 @@ def _loosened(group: list[_Term]) -> list[list[_Term]]:
 
 
 def _spellings(term: _Term, is_loose: bool = False) -> list[Spelling]:
+    """Returns the spellings of a term and of its synonyms, each once."""
+    found = _own_spellings(term, is_loose)
+    for synonym in term.synonyms:
+        its_words = words.split(synonym)
+        if all(len(word) == 1 for word in its_words):  # e+e- is a beam, and ee a final state
+            found.append(Spelling(tuple(map(words.folded, its_words))))
+        else:
+            found += _own_spellings(_Term(its_words, is_quoted=False, is_prefix=False, is_excluded=False))
+    return list(dict.fromkeys(found))
+
+
+def _own_spellings(term: _Term, is_loose: bool = False) -> list[Spelling]:
     whole = tuple(map(words.folded, term.words))
     parts = tuple(part for word in term.words for part in words.parts_of(word))
     joined = words.folded("".join(whole))
@@ -152,12 +198,8 @@ def _spellings(term: _Term, is_loose: bool = False) -> list[Spelling]:
         found[0] = Spelling(whole, is_stemmed=True)
     if is_loose and len(joined) >= PREFIX_CHARS_MIN and not joined.isdecimal():
         found.append(Spelling(whole, is_prefix=True))
-    return found + [Spelling(tuple(synonym.split())) for synonym in _synonyms(joined)]
-
-
-def _synonyms(word: str) -> tuple[str, ...]:
-    if energy := _ENERGY.fullmatch(word):
+    if energy := _ENERGY.fullmatch(joined):
         unit, exponent = _OTHER_UNIT[energy[2]]
         number = Decimal(energy[1].replace("p", ".")).scaleb(exponent).normalize()
-        return (f"{number:f}{unit}".replace(".", "p"),)
-    return SYNONYMS.get(word, ())
+        found.append(Spelling((f"{number:f}{unit}".replace(".", "p"),)))
+    return found

@@ -59,7 +59,7 @@ UPGRADES = (
     Upgrade(
         "newer rules",
         UpgradeMoment.AFTER_PUBLISHING,
-        is_needed=lambda connection: rules_version.is_outdated(connection) or record_index.is_behind(connection),
+        is_needed=lambda connection: rules_version.is_outdated(connection) or record_index.must_be_filled(connection),
         list_changes=lambda tx, _: tx.upgrade() > 0 or bool(tx.catalogue.changed_withdrawals),
     ),
     Upgrade(

@@ -3,6 +3,7 @@ and at a member on SQLite that has another name for a scope."""
 
 from __future__ import annotations
 
+import json
 import re
 from urllib.parse import parse_qsl, urlsplit
 from xml.etree import ElementTree
@@ -14,6 +15,7 @@ from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.rucio_bridge.upgrades import Upgrader
 from nsync.store import schema
 from nsync.store.records import index
 from nsync.store.sql import named_values
@@ -91,6 +93,19 @@ def test_the_index_that_is_filled_after_an_upgrade_equals_the_one_that_was_kept(
         named_values.write(connection, "unindexed", b"")
         index.catch_up(Transaction(connection, CHARTER).catalogue)
         assert connection.execute(rows).all() == kept != [] and not index.is_behind(connection)
+
+
+def test_a_node_that_starts_gives_the_rows_of_an_earlier_release_all_facets(members):
+    at, rows = members[1]["cms"], select(schema.record).order_by("scope", "name")
+    as_in_0_4 = json.dumps({facet: [] for facet in ("energy", "experiment", "format", "type", "year")})
+    with at.engine.connect() as connection, searching_schema(connection):  # it is not committed
+        kept, upgrades = connection.execute(rows).all(), Upgrader(writer=None)
+        assert not index.lacks_facets(connection) and not Upgrader(writer=None).is_due(connection)
+        connection.execute(schema.record.update().values(facets=as_in_0_4))
+        assert index.lacks_facets(connection) and upgrades.is_due(connection)
+        assert not index.is_behind(connection), "readers are served meanwhile"
+        Transaction(connection, CHARTER).upgrade()
+        assert connection.execute(rows).all() == kept and not upgrades.is_due(connection)
 
 
 def test_each_did_is_shown_whole_or_answers_as_an_absent_one(client, world, monkeypatch):

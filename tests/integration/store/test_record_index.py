@@ -13,7 +13,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
-from nsync.records import search_text
+from nsync.records import search_text, synonyms
 from nsync.store import schema
 from nsync.store.records import counts, index, ranking
 from nsync.store.records.rows import document_keys, index_key
@@ -100,6 +100,64 @@ def test_what_physicists_type_finds_the_right_records_and_no_others(connection):
     assert {text: " ".join(sorted(names[int(hit)] for hit in search(connection, text))) for text in TYPED} == TYPED
 
 
+SPELT = {
+    "higgs": {"title": "/VBFToHToZZTo4L/AODSIM", "categories": {"primary": "Higgs Physics"}},
+    "higgs2": {"title": "hzha", "categories": {"primary": "Higgs"}},
+    "susy": {"title": "SUSY signal samples"},
+    "lead": {"title": "Run 1", "type": {"secondary": ["Collision"]}, "collision_information": {"type": "PbPb"}},
+    "lead2": {"title": "Run 2", "type": "Simulated", "collision_information": {"type": "Pb-Pb"}},
+    "lep": {"title": "rawd90", "type": {"secondary": ["Collision"]}, "collision_information": {"type": "e+e-"}},
+    "apart": {"title": "An electron, and then a positron"},
+    "ee": {"title": "Z to ee", "collaboration": "The CMS Collaboration"},
+    "group": {"title": "Pulsars", "creators": [{"name": "SKA collaboration"}, {"name": "Examplesen, Ada"}]},
+}
+IN_PLAIN_WORDS = {
+    **dict.fromkeys(("Higgs boson", "where can I find Higgs bosons"), "higgs higgs2"),
+    **dict.fromkeys(("supersymmetry", "Supersymmetric particles"), "susy"),
+    **dict.fromkeys(("lead-lead collisions", "lead on lead collision", "heavy ions -MC"), "lead"),
+    "electron positron collisions": "lep",
+    "electron positron": "apart lep",
+    "Higgs to four leptons": "higgs",
+    "supersymmetry OR lead-lead": "lead lead2 susy",
+    "run -lead-lead": "",
+    **dict.fromkeys(('"Higgs boson"', "supersymmetry*", "boson"), ""),
+}
+
+
+@pytest.fixture
+def spelt(connection):
+    """Indexes SPELT, under numbers so that no name is found. Gives the names of hits."""
+    names = list(SPELT)
+    index.update(catalogue(connection), {Did("x", str(names.index(name))): entry(SPELT[name]) for name in names}, {})
+    return lambda hits: " ".join(sorted(names[int(hit)] for hit in hits))
+
+
+def test_the_words_of_the_field_find_the_spellings_of_the_records(connection, spelt):
+    assert {text: spelt(search(connection, text)) for text in IN_PLAIN_WORDS} == IN_PLAIN_WORDS
+
+
+def test_each_phrase_among_the_synonyms_can_be_typed_and_has_one_row():
+    for row, found in synonyms.SYNONYMS.items():
+        for typed in row.split(", "):
+            assert synonyms.of(typed.split()) == tuple(found.split(", ")), typed
+            assert len(typed.split()) <= synonyms.PHRASE_WORDS_MAX and not search_text.parse(typed).notes
+
+
+@pytest.mark.parametrize(
+    ("facet", "values", "found"),
+    [
+        ("collision", ("PbPb", "pb-pb"), "lead lead2"),
+        ("category", ("Higgs", "higgs physics"), "higgs higgs2"),
+        ("experiment", ("cms",), "ee"),
+        ("experiment", ("SKA",), "group"),
+    ],
+)
+def test_a_facet_finds_each_spelling_of_a_value(connection, spelt, facet, values, found):
+    for value in values:
+        query = select(schema.record.c.name).where(ranking.has_facet(connection, facet, value))
+        assert spelt(connection.execute(query).scalars()) == found
+
+
 def test_what_is_not_searched_for_is_named():
     ignored = {"the muon": "the", "(mu | e)": "( | )", "mu OR": "OR", "mu OR -e": "OR", "*muon - pt>20": "* - >"}
     for text, named in ignored.items():
@@ -121,6 +179,7 @@ def test_each_count_of_a_facet_is_the_number_of_hits_with_its_value(connection, 
     assert counted == {
         **dict.fromkeys([("experiment", "CMS"), ("energy", "8 TeV"), ("year", "2012")], 2),
         **dict.fromkeys([("type", "Dataset"), ("type", "Derived"), ("year", "2011"), ("format", "csv")], 1),
+        ("collision", "pp"): 1,
     }
     for (facet, value), hits in counted.items():
         narrowed = query.where(ranking.has_facet(connection, facet, value.upper()))
@@ -128,7 +187,15 @@ def test_each_count_of_a_facet_is_the_number_of_hits_with_its_value(connection, 
     sample = counts.count(connection, query, true(), 2)
     assert (whole["hits"], whole["capped"], sample["hits"], sample["capped"]) == (3, False, 2, True)
     monkeypatch.setattr(counts, "VALUES_MAX", 1)
-    assert [facet["more_values"] for facet in counts.count(connection, query, true(), 4)["facets"]] == [0, 1, 1, 0, 0]
+    assert [facet["more_values"] for facet in counts.count(connection, query, true(), 4)["facets"]] == [
+        0,
+        1,
+        1,
+        0,
+        0,
+        0,
+        0,
+    ]
 
 
 def test_a_record_is_found_only_by_its_present_words(connection):

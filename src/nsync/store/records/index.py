@@ -10,6 +10,7 @@ from sqlalchemy import Connection, delete, func, or_, select, text
 from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Did, Fact
+from nsync.records.facets import FACETS
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records import full_text
@@ -31,6 +32,8 @@ _ROW, _ENTRY = schema.record.c, schema.entry.c
 _DELETE = BoundQuery(("scope", "name"), lambda sql: sql.delete(schema.record.name, same("t", "scope", "name")))
 _DELETE_WORDS = text(f"DELETE FROM {WORDS} WHERE rowid = :id")  # noqa: S608 - constants
 _ADD_WORDS = text(f"REPLACE INTO {WORDS} (rowid, {', '.join(RANKS)}) VALUES (:id, :{', :'.join(RANKS)})")  # noqa: S608
+_LACKS_FACETS = ~_ROW.facets.contains(f'"{FACETS[-1]}":')
+"""A row names each facet that its release knew, also without values. New facets come last."""
 _NUMBERS = ("id", "title_chars", "record_id")
 
 
@@ -72,10 +75,24 @@ def is_behind(connection: Connection) -> bool:
     return named_values.read(connection, _UNINDEXED) is not None
 
 
+def must_be_filled(connection: Connection) -> bool:
+    """Tells whether the index lacks records, or has rows of a release with fewer facets. Those can
+    be searched until then. It reads all rows, so ask it only at a start."""
+    return (
+        is_behind(connection) or connection.execute(select(_ROW.id).where(_LACKS_FACETS).limit(1)).first() is not None
+    )
+
+
+def lacks_facets(connection: Connection) -> bool:
+    """Tells whether an earlier release has filled the index. One row shows that, since the index is
+    filled in one transaction."""
+    return bool(connection.execute(select(_LACKS_FACETS).order_by(_ROW.id).limit(1)).scalar())
+
+
 def catch_up(catalogue: Catalogue) -> None:
-    """Indexes the whole catalogue if the index is behind."""
+    """Indexes the whole catalogue if that is needed."""
     connection = catalogue.connection
-    if is_behind(connection):
+    if must_be_filled(connection):
         clear(connection)
         containers = []
         for part in _candidates(connection):

@@ -17,6 +17,7 @@ from nsync.core.namespace.keys import Did
 from nsync.records import doi, facets, markup
 from nsync.records.authors import creators_of
 from nsync.records.description import RecordKeys, describe
+from nsync.records.file_lists import stated_name
 from nsync.records.words import IndexedWords
 from nsync.store.records import full_text
 
@@ -92,7 +93,7 @@ def _file_names(document: dict[str, Any]) -> Iterator[str]:
     listed = document.get("files")
     for file in listed if isinstance(listed, list) else ():
         if isinstance(file, dict):
-            yield markup.line(file.get("uri")).rpartition("/")[2]
+            yield markup.line(stated_name(file) or file.get("uri")).rpartition("/")[2]
 
 
 def document_keys(document: dict[str, Any]) -> dict[str, list[Any]]:
