@@ -101,6 +101,8 @@ paths:
         - &facet_year {name: facet.year, in: query, schema: {type: string}}
         - &facet_energy {name: facet.energy, in: query, schema: {type: string}}
         - &facet_format {name: facet.format, in: query, schema: {type: string}}
+        - &facet_collision {name: facet.collision, in: query, schema: {type: string}}
+        - &facet_category {name: facet.category, in: query, schema: {type: string}}
         - {name: counts, in: query, schema: {type: string, enum: ['true', 'false'], default: 'false'}, description: Adds `counts` to the answer.}
         - {name: filters, in: query, schema: {type: string, maxLength: 4000}, description: 'On shared metadata, and on keys of the document.'}
         - {name: doi, in: query, schema: {type: string}, description: 'In any letter case, also as a link.'}
@@ -259,6 +261,8 @@ paths:
         - *facet_year
         - *facet_energy
         - *facet_format
+        - *facet_collision
+        - *facet_category
         - {name: filters, in: query, schema: {type: string}}
         - *after
       responses:
@@ -274,11 +278,12 @@ paths:
         - {name: name, in: query, schema: {type: string}}
         - {name: doi, in: query, schema: {type: string}}
         - {name: cite, in: query, schema: {type: string, enum: [bibtex, datacite]}, description: Gives only the citation.}
+        - {name: list, in: query, schema: {type: string, enum: [wget, xrdcp]}, description: 'Gives only the list of the files, with the addresses for this program.'}
         - {name: after_dataset, in: query, schema: {type: string}, description: The cursor for the next page of a container's datasets.}
         - *after
       responses:
         '200':
-          description: The page, or the citation.
+          description: The page, the citation, or the list.
           content: {text/html: {schema: {type: string}}, text/plain: {schema: {type: string}}, application/json: {schema: {type: object}}}
         default: *page
   /nsync/public/sitemap.xml:

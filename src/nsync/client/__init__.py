@@ -25,6 +25,7 @@ from nsync.records.authors import Creator
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
+from nsync.records.funding import Funder
 
 if TYPE_CHECKING:
     from nsync.client.client import Found, NsyncClient
@@ -47,6 +48,7 @@ __all__ = [
     "FileResult",
     "FilesMissing",
     "Found",
+    "Funder",
     "Json",
     "NsyncClient",
     "OnSkipped",

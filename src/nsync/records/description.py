@@ -60,11 +60,11 @@ class RecordKeys:
         """Returns the first text in the value that wins."""
         return next(iter(self.lines(*keys)), "")
 
-    def paragraphs(self, *keys: str) -> tuple[Paragraph, ...]:
+    def paragraphs(self, *keys: str, read_link: markup.LinkReader = markup.link) -> tuple[Paragraph, ...]:
         """Returns the paragraphs of the value that wins, which may hold HTML."""
         for value in self.values(*keys):
             texts = (one[: markup.TEXT_CHARS_MAX + 1] for one in _leaves(value) if isinstance(one, str))
-            if found := markup.paragraphs("\n\n".join(texts)):
+            if found := markup.paragraphs("\n\n".join(texts), read_link):
                 return found
         return ()
 

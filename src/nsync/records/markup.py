@@ -1,6 +1,6 @@
 """Reads the texts of a document: plain lines, and abstracts that may hold HTML.
 
-Of HTML only paragraphs, list items, code and http(s) links are kept, as values. So no markup of a
+Of HTML only paragraphs, list items, code and links are kept, as values. So no markup of a
 curator reaches a page. Physicists also write "pT < 20 GeV" and "<pT>", so only a whole tag with a
 name that HTML knows is markup.
 """
@@ -8,6 +8,7 @@ name that HTML knows is markup.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from html.parser import HTMLParser
 from itertools import groupby
 from typing import Any, NamedTuple, Optional
@@ -41,6 +42,9 @@ _MARKUP = re.compile(
 _UNPRINTABLE = re.compile("[\0-\x08\x0e-\x1b\x7f-\x84\x86-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]")
 """Matches what controls a terminal, turns the direction of writing, or is no UTF-8."""
 _LINK = re.compile(r"https?://[^\s/?#\\<>\"]+[^\s\\<>\"]*", re.IGNORECASE)
+_SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:")
+
+LinkReader = Callable[[Any], Optional[str]]
 
 
 class Phrase(NamedTuple):
@@ -77,9 +81,18 @@ def link(value: Any) -> Optional[str]:
     return text if text.isprintable() and _LINK.fullmatch(text) else None
 
 
-def paragraphs(text: str) -> tuple[Paragraph, ...]:
+def reference(value: Any) -> Optional[str]:
+    """Returns an http(s) address or a relative one. A page must resolve that before it links to
+    it."""
+    text = value.strip().replace(" ", "%20") if isinstance(value, str) else ""
+    if _SCHEME.match(text):
+        return link(text)
+    return text if text.isprintable() and 0 < len(text) <= LINE_CHARS_MAX else None
+
+
+def paragraphs(text: str, read_link: LinkReader = link) -> tuple[Paragraph, ...]:
     """Returns the paragraphs of HTML or plain text. An empty line ends one too."""
-    parser = _ParagraphParser()
+    parser = _ParagraphParser(read_link)
     parser.feed(_MARKUP.sub(_only_markup, _printable(text, TEXT_CHARS_MAX)))
     parser.close()
     parser.end_paragraph()
@@ -107,8 +120,9 @@ class _ParagraphParser(HTMLParser):
 
     CDATA_CONTENT_ELEMENTS = ()  # type: ignore[assignment,misc,unused-ignore]
 
-    def __init__(self) -> None:
+    def __init__(self, read_link: LinkReader) -> None:
         super().__init__()
+        self._read_link = read_link
         self.found: list[Paragraph] = []
         self._phrases: list[Phrase] = []
         self._kind, self._is_unseen, self._is_in_row = "text", False, False
@@ -123,7 +137,7 @@ class _ParagraphParser(HTMLParser):
         elif tag in _UNSEEN:
             self._is_unseen = True
         elif tag == "a":
-            self._link = link(dict(attrs).get("href"))
+            self._link = self._read_link(dict(attrs).get("href"))
         elif tag in _SIGNS:
             self.handle_data(_SIGNS[tag])
         elif tag in _CELLS:

@@ -1,21 +1,32 @@
 """Tests what readers and mirrors at a peer get of imported records. One web server stands for the
-portal's storage and for its API, which the portal's own client reads."""
+portal's storage and for its API, which the portal's own client reads.
+
+With NSYNC_PICTURES=FOLDER, the pages that the browser visits are saved there.
+"""
 
 import json
+import os
+import re
+import shlex
 import subprocess
 import sys
 import threading
 import zlib
+from contextlib import closing
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import requests
+from bs4 import BeautifulSoup
+from playwright.sync_api import expect, sync_playwright
 
 from nsync.testbed import control, layout
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.site import lent_rse
 from tests.support.idle_nodes import wait_until_idle
+from tests.support.plugins import left_out
+from tests.support.programs.storage_servers import xrootd
 from tests.support.testbeds import NSYNC, open_directory, running, succeed
 from tests.support.waiting import wait_until
 
@@ -205,3 +216,93 @@ def test_a_file_in_two_records_of_a_container_is_in_both_folders(portal, tmp_pat
     find = "import fsspec; print(*fsspec.filesystem('nsync').find('tree/atlas.portal:twice'))"
     found = succeed(client_environment(portal.cms), sys.executable, "-c", find).split()
     assert found == [f"tree/atlas.portal:{path}" for path in sorted(on_disk(tmp_path))]
+
+
+SCHOOL_FILES = {"diphoton.csv": b"E1,E2\n60,65\n", "-a b/é $(touch x) `touch y` 'q\" #;*.csv": b"odd"}
+
+
+def pasted(portal, name, program, folder):
+    """Runs the line of a record's page in a shell. Returns its exit code and all files it made."""
+    line = BeautifulSoup(portal.page(name), "html.parser").select_one(f"pre#{program}").text
+    folder.mkdir()
+    done = subprocess.run(["sh", "-c", line], cwd=folder, capture_output=True, text=True)
+    print(line, done.stderr)
+    (folder / f"atlas.portal_{name}.txt").unlink()
+    return done.returncode, {path.removeprefix(f"atlas.portal_{name}/"): data for path, data in on_disk(folder).items()}
+
+
+def click_to_the_file(browser, portal, width):
+    """Goes from the search to the file of record 31 with the mouse. Returns what is saved."""
+    with closing(browser.new_context(viewport={"width": width, "height": 800})) as context:
+        page = context.new_page()
+
+        def look(name):
+            assert page.evaluate("document.documentElement.scrollWidth") == width
+            if folder := os.environ.get("NSYNC_PICTURES"):
+                page.screenshot(path=f"{folder}/{name}-{width}.png", full_page=True)
+
+        page.goto(f"{portal.reader['NSYNC_FROM']}/nsync/public/")
+        for value in ("pp", "Higgs Physics"):
+            page.locator("#facets").get_by_role("link", name=value, exact=True).click()
+        look("search")
+        page.get_by_role("link", name="Events for schools").click()
+        expect(page.locator("#columns")).to_contain_text("Energy of the first photon")
+        look("record")
+        page.get_by_role("link", name="Get the files").click()
+        with page.expect_download() as in_the_table:
+            page.get_by_role("link", name="diphoton.csv").click()
+        page.get_by_role("link", name="the good runs").click()
+        look("one-file")
+        with page.expect_download() as by_the_button:
+            page.get_by_role("link", name="Download runs.csv").click()
+        saved = (in_the_table.value, by_the_button.value)
+        return {file.suggested_filename: file.path().read_bytes() for file in saved}
+
+
+def test_a_reader_gets_the_files_with_a_browser_wget_or_xrdcp(portal, tmp_path):
+    for program in ("wget", "curl"):
+        left_out.program(program, program)
+    chromium = left_out.program("chromium", "chromium")
+    (door := portal.folder / "door/school").mkdir(parents=True)
+    with xrootd() as storage:
+
+        def stored(path, data, **stated):
+            storage.put(f"school/{path}", data)
+            (door / path).write_bytes(data)
+            checksum = f"adler32:{zlib.adler32(data):08x}"
+            return {"uri": storage.url(f"school/{path}"), "size": len(data), "checksum": checksum, **stated}
+
+        (plain, plain_data), (odd, odd_data) = SCHOOL_FILES.items()
+        events = {
+            "recid": "31",
+            "title": "Events for schools",
+            "abstract": {"description": '<p>Two photons. First read <a href="/record/32">the good runs</a>.</p>'},
+            "categories": {"primary": "Higgs Physics"},
+            "collision_information": {"energy": "7TeV", "type": "pp"},
+            "dataset_semantics": [{"variable": "E1", "unit": "GeV", "description": "Energy of the first photon"}],
+            "files": [stored(plain, plain_data), stored("4711", odd_data, filename=odd)],
+        }
+        portal.store("school.json", [events, {"recid": "32", "title": "Runs", "files": [stored("runs.csv", b"1\n")]}])
+
+        def imported(*options):
+            words = ("import", "records", portal.folder / "school.json", "--scope=atlas.portal", "--publish")
+            said = portal.run(server_environment(portal.atlas), *words, *options)
+            wait_until_idle(portal.atlas, portal.cms)
+            return said
+
+        (advice,) = re.findall("a browser cannot download its files.*options: (.*)", imported())
+        assert "<td>" in (page := portal.page("record-31")) and " download=" not in page and 'id="wget"' not in page
+        assert pasted(portal, "record-31", "xrdcp", tmp_path / "xrdcp") == (0, SCHOOL_FILES)
+
+        options = shlex.split(advice.replace("https://SERVER/FOLDER/", f"{portal.url}/door/"))
+        assert "browser" not in imported(*options)
+        assert pasted(portal, "record-31", "wget", tmp_path / "wget") == (0, SCHOOL_FILES)
+        with sync_playwright() as playwright, closing(playwright.chromium.launch(executable_path=chromium)) as browser:
+            for width in (375, 1280):
+                assert click_to_the_file(browser, portal, width) == {plain: plain_data, "runs.csv": b"1\n"}
+
+        storage.rot(f"school/{plain}")
+        assert pasted(portal, "record-31", "xrdcp", tmp_path / "rotten") == (123, {odd: odd_data})
+        (door / plain).unlink()
+        code, saved = pasted(portal, "record-31", "wget", tmp_path / "lost")
+        assert code != 0 and plain not in saved and saved[odd] == odd_data

@@ -5,9 +5,11 @@ With NSYNC_PICTURE=docs/user/public_page.png, the picture for the manual is made
 
 from __future__ import annotations
 
+import html
 import json
 import os
 import re
+import shlex
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -19,17 +21,22 @@ from xml.etree import ElementTree
 
 import extruct
 import pytest
+from bs4 import BeautifulSoup
 from flask.testing import FlaskClient
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
 from rucio.db.sqla.constants import RSEType
+from sqlalchemy import select
 from werkzeug.serving import make_server
 
 from nsync.instance.server_limits import ServerLimits
+from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.store import schema
 from nsync.web.limits import turns
 from nsync.web.limits.shares import READERS, GuestName, ThreadShares
 from nsync.web.public import records
+from nsync.web.public.pages import file_list
 from tests.support.bridge import held_copies, storage
 from tests.support.databases.instances import Instance, settle
 from tests.support.plugins import left_out
@@ -180,7 +187,7 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
     assert page.locator(".all-authors li").count() == 300
     assert page.evaluate("document.documentElement.scrollWidth") == 375
     assert json.loads(page.locator("script").text_content() or "")["name"] == HOSTILE
-    command = page.locator("#fetch pre").first.inner_text()
+    command = page.locator("#client pre").first.inner_text()
     said = subprocess.run(["sh", "-c", f"printf '%s\\n' {command}"], capture_output=True, text=True, check=True)
     assert said.stdout.splitlines() == ["nsync", "download", "--true-names", "--from", SERVER, f"{SCOPE}:{ODD_NAME}"]
 
@@ -245,6 +252,88 @@ def test_a_record_shows_its_events_formats_and_software(client, monkeypatch):
         assert f"<dd>{value}</dd>" in shown
 
 
+def shown_with(client, monkeypatch, document):
+    monkeypatch.setattr(records, "record", lambda *_: record(document, name=PLAIN))
+    return BeautifulSoup(client.get(path_of(PLAIN)).text, "html.parser")
+
+
+HERE = path_of(PLAIN).removeprefix("/nsync/public/")
+AT_A_SOURCE, OF_THE_PORTAL = {"url": "https://data.example.org/record/7"}, {"publisher": "CERN Open Data Portal"}
+
+
+@pytest.mark.parametrize(
+    ("source", "address", "link"),
+    [
+        ({}, "/record/6004", HERE),
+        ({}, "/record/1", "./?text=1"),
+        (AT_A_SOURCE, "https://data.example.org/record/6004?ln=en", HERE),
+        (AT_A_SOURCE, "https://other.example.org/record/6004", "https://other.example.org/record/6004"),
+        (AT_A_SOURCE, "/record/1", "https://data.example.org/record/1"),
+        (AT_A_SOURCE, "/record/6004/files/a.txt", "https://data.example.org/record/6004/files/a.txt"),
+        (AT_A_SOURCE, "#top", "https://data.example.org/record/7#top"),
+        (OF_THE_PORTAL, "/search?q=a b", "https://opendata.cern.ch/search?q=a%20b"),
+        *((AT_A_SOURCE, odd, None) for odd in ("javascript:alert(1)", " JavaScript:alert(1)", "//[", "\\\\a.example")),
+        ({"url": "javascript:alert(1)"}, "#a", None),
+        ({}, "/rucio/accounts", None),
+    ],
+)
+def test_a_link_leads_to_the_page_of_its_record_or_to_the_source(client, monkeypatch, source, address, link):
+    usage = {"description": f'<a href="{html.escape(address)}">guide</a>', "links": [{"url": address}]}
+    text = shown_with(client, monkeypatch, {**source, "usage": usage}).select_one(".prose")
+    assert [found["href"] for found in text.select("a")] == ([link, link] if link else [])
+    assert "guide" in text.text
+
+
+def test_a_link_without_a_known_source_shows_its_address(client, monkeypatch):
+    shown = shown_with(client, monkeypatch, {"usage": '<a href="/docs/start">guide</a>'})
+    assert shown.select_one(".prose p").text == "guide (/docs/start)"
+
+
+def test_a_page_shows_columns_and_funders_as_text_and_links_to_the_whole_document(client, monkeypatch):
+    columns = [{"variable": f"Q{n}", "description": "Charge, if |η| < 2"} for n in range(30)]
+    columns.append({"variable": HOSTILE, "type": "Float_t", "unit": "GeV", "description": HOSTILE})
+    funding = [{"funderName": HOSTILE, "awardNumber": "101", "awardUri": "javascript:alert(1)"}]
+    document = {"dataset_semantics": columns, "fundingReferences": funding, "validation": "Compared with 2011"}
+    shown = shown_with(client, monkeypatch, document)
+    rows = [[cell.text.strip() for cell in row.select("td")] for row in shown.select("#columns tbody tr")]
+    assert (len(rows), rows[0], rows[-1][0]) == (31, ["Q0", "Charge, if |η| < 2"], f"{HOSTILE} Float_t, GeV")
+    funder = shown.find("dt", string="Funding").find_next("dd")
+    assert " ".join(funder.text.split()) == f"{HOSTILE} 101" and not funder.select("a") and not shown.select("img")
+    whole = shown.find("a", string="the whole document")["href"]
+    assert client.get(f"/nsync/public/{whole}").json["document"] == document
+
+
+def listed(client, path):
+    return [shlex.split(line) for line in client.get(path).text.splitlines()]
+
+
+def test_a_list_has_a_line_for_each_file_and_for_what_it_lacks(client, monkeypatch):
+    whole = listed(client, path_of(ODD_NAME, list="wget"))
+    lacking = [line[0].removeprefix("unavailable://") for line in whole if not line[0].startswith("https://")]
+    assert (len(whole), sorted(lacking)) == (len(ODD_FILES), ["no-replica", "not-for-wget", "tape"])
+    assert {(line[2], line[3][:8]) for line in whole} == {("2200000000", "adler32:")}
+    assert listed(client, path_of("all", list="wget"))[-1][0].startswith("incomplete://")
+
+    monkeypatch.setattr(file_list, "FILES_MAX", 30)
+    *first, (following, _) = listed(client, path_of(ODD_NAME, list="wget"))
+    assert first + listed(client, following.removeprefix(f"next-list+{SERVER}")) == whole
+    assert "One list has 30 files" in client.get(path_of(ODD_NAME)).text
+
+
+def test_a_search_of_an_index_from_an_earlier_release_says_what_it_may_lack(cms, client):
+    with cms.engine.begin() as connection, searching_schema(connection):
+        kept = connection.execute(select(schema.record.c.name, schema.record.c.facets)).all()
+        connection.execute(schema.record.update().values(facets='{"experiment":["CMS"]}'))
+    try:
+        shown = client.get("/nsync/public/?facet.experiment=cms").text
+        assert TITLE in shown and "Records may be missing" in shown
+    finally:
+        with cms.engine.begin() as connection, searching_schema(connection):
+            for name, facets in kept:
+                connection.execute(schema.record.update().where(schema.record.c.name == name).values(facets=facets))
+    assert "may be missing" not in client.get("/nsync/public/?facet.experiment=cms").text
+
+
 def test_a_file_has_the_citation_of_its_record(client: FlaskClient) -> None:
     assert f"CMS Collaboration (2017). {TITLE}." in client.get(path_of("muons_1.root")).text
     assert client.get(path_of("muons_1.root", cite="datacite")).json["doi"] == DOI
@@ -262,6 +351,8 @@ def test_an_incomplete_record_says_so(client: FlaskClient) -> None:
         ("/nsync/public/page?doi=10.5072/none", 404, "has the DOI 10.5072/none"),
         ("/nsync/public/page", 400, "scope and name"),
         (path_of(PLAIN, cite="ris"), 400, "bibtex or datacite"),
+        (path_of(PLAIN, list="ftp"), 400, "wget or xrdcp"),
+        (path_of("withdrawn", list="wget"), 404, "no such public record"),
         ("/nsync/public/?text=muon&filters=energy", 400, 'value="energy"'),
         ("/nsync/public/?text=wrong", 200, "No public record matches"),
     ],

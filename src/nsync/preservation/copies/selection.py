@@ -27,7 +27,7 @@ from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import PublicDataset
-from nsync.records.relations import PART
+from nsync.records.relations import PART, relations_in
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.visibility import Audience, Located
@@ -80,7 +80,7 @@ def parts_of(tx: RucioTransaction, records: Collection[Did]) -> tuple[set[Did], 
     while waiting:
         parents, waiting = waiting, []
         for parent, document in published_documents(tx.catalogue, parents):
-            for relation, part in related_records(tx.connection, tx.charter, parent, document):
+            for relation, part in related_records(tx.connection, tx.charter, parent, relations_in(document)):
                 if relation.kind != PART:
                     continue
                 if part is None:

@@ -13,7 +13,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
 from nsync.records.file_lists import shortfall, whole_number
-from nsync.records.relations import IMPORTED, Relation, relations_in
+from nsync.records.relations import IMPORTED, Relation
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.rows import document_of
@@ -56,13 +56,13 @@ def shortfalls(
 
 
 def related_records(
-    connection: Connection, charter: Charter, did: Did, document: Any
+    connection: Connection, charter: Charter, did: Did, all_relations: Sequence[Relation]
 ) -> Iterator[tuple[Relation, Optional[RelatedRecord]]]:
     """Yields each relation of a record, with the PUBLIC record that it names.
 
     A recid means nothing at another portal, so it finds only records of the same home.
     """
-    for relations in chunks(relations_in(document), DOCUMENTS_AT_ONCE):
+    for relations in chunks(all_relations, DOCUMENTS_AT_ONCE):
         rows = _candidates(connection, did.scope, relations)
         by_doi = {row.doi_key: row for row in rows}
         by_name = {row.name: row for row in rows if row.scope == did.scope}

@@ -18,16 +18,17 @@ from nsync.core.namespace.keys import Did
 from nsync.records import doi, search_text, words
 from nsync.records.description import describe
 from nsync.records.facets import FACETS
+from nsync.records.relations import relations_in
 from nsync.records.search_text import SearchText
 from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.rucio_bridge.tables.visibility import Audience, Finds, as_in_rucio, is_parked
 from nsync.store import schema
-from nsync.store.records import counts, ranking, rows
+from nsync.store.records import counts, index, ranking, rows
 from nsync.store.sql.name_patterns import matches
 from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.holdings import holdings
-from nsync.web.public.related import related
+from nsync.web.public.related import described
 from nsync.web.public.view import PublicView
 
 FACET_PARAMETERS = {f"facet.{facet}": facet for facet in FACETS}
@@ -55,6 +56,7 @@ ALL_COUNTED_MAX = 10_000
 """The same for the list of all records, from which a reader learns which values there are."""
 
 _SECOND_TRY = "no record matches exactly; these records contain the words separately, or words that begin with them"
+_OLD_INDEX = "records may be missing, since this member's node has not run after an update; ask another member"
 
 _ROW = schema.record.c
 
@@ -79,6 +81,8 @@ def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
         connection.exec_driver_sql("SET LOCAL enable_seqscan = off")
     found, following = ranking.page(connection, query, asked, after, limit)
     notes = list(asked.notes)
+    if any(map(args.get, FACET_PARAMETERS)) and index.lacks_facets(connection):
+        notes.append(_OLD_INDEX)
     loose = search_text.parse(text, is_loose=True)
     needs_second_try = not found and loose != asked
     if needs_second_try and args.get("after"):  # an empty later page can also be the end of the first try
@@ -121,7 +125,7 @@ def record(view: PublicView, scope: str, name: str) -> dict[str, Any]:
     return {
         **_summary(view, found.did, DIDType(found.did_type), found.state, title, entry.doi, entry.record),
         **holdings(view, found, document),
-        "related": related(view, found.did, document),
+        "related": described(view, found.did, relations_in(document)),
         "within": [view.named(did) for did in found.within],
         "metadata": metadata,
         "document": document,

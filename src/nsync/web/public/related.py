@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.records.relations import Relation
 from nsync.store.records.documents import related_records
 from nsync.web.public.addresses import canonical
 from nsync.web.public.view import PublicView
 
 
-def related(view: PublicView, did: Did, document: Any) -> list[dict[str, Any]]:
+def described(view: PublicView, did: Did, stated: Sequence[Relation]) -> list[dict[str, Any]]:
     """Returns each relation. Of a record that is not public it has only what the document says."""
-    relations = list(related_records(view.session.connection(), view.charter, did, document))
+    relations = list(related_records(view.session.connection(), view.charter, did, stated))
     dids = {record.did for _, record in relations if record is not None}
     shown = {}
     for scope in {other.scope for other in dids}:

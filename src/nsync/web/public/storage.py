@@ -60,11 +60,16 @@ def open_rses(view: PublicView) -> dict[str, OpenRse]:
     return found
 
 
-def describe(view: PublicView, files: Sequence[Did], paths: Mapping[Did, Sequence[str]]) -> list[dict[str, Any]]:
-    """Returns each of these files with its true name, size, checksums and replicas."""
-    rses = open_rses(view)
+def describe(
+    view: PublicView, files: Sequence[Did], paths: Mapping[Did, Sequence[str]], all_protocols: bool = False
+) -> list[dict[str, Any]]:
+    """Returns each of these files with its true name, size, checksums and replicas. A replica has
+    the address of its RSE's first protocol, or with `all_protocols` one of each."""
+    rses, schemes = open_rses(view), None
+    if all_protocols:
+        schemes = sorted(view.session.execute(select(models.RSEProtocol.scheme).distinct()).scalars())
     asked = [{"scope": InternalScope(swapped(did.scope)), "name": did.name} for did in files]
-    listed = list_replicas(asked, all_states=True, domain="wan", resolve_archives=False, session=view.session)
+    listed = list_replicas(asked, schemes, all_states=True, domain="wan", resolve_archives=False, session=view.session)
     by_did = {Did(swapped(file["scope"].external), file["name"]): file for file in listed}
     judged = Counting(view.sums).of_files(by_did)
     found = {did: _file(view, by_did[did], rses, file.reasons) for did, file in judged.items()}

@@ -4,6 +4,8 @@ The server renders all of it, and the pages have no script. They edit nothing.
 
 search      finds what a person has typed
 record      collects what the page of a record shows
+texts       collects its texts, and resolves their links
+file_list   lists its files for wget and xrdcp
 sitemap     lists the pages of all records
 rendering   fills the templates, and tells the browser to load nothing else
 """

@@ -6,37 +6,32 @@ import json
 import re
 import shlex
 from collections.abc import Mapping
-from typing import Any, Callable, Optional
+from typing import Any, Callable
 
 import flask
 from rucio.common.exception import DataIdentifierNotFound, InvalidObject
 
-from nsync.records import facets, markup, pfn, tree_paths
+from nsync.records import doi, facets, tree_paths
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
-from nsync.records.description import LINES_MAX, RecordKeys
-from nsync.records.markup import Paragraph, Phrase
+from nsync.records.description import RecordKeys
 from nsync.records.relations import HEADINGS, PART
 from nsync.records.schema_org import as_schema_org
 from nsync.records.tombstones import citation_in
 from nsync.web.public import access, addresses, files, records
-from nsync.web.public.pages.rendering import grouped, render, search_link
+from nsync.web.public.pages import file_list
+from nsync.web.public.pages.rendering import grouped, render
+from nsync.web.public.pages.texts import texts_of
 from nsync.web.public.view import PublicView, RecordGone
 
 FILES_PER_PAGE = 50
-"""Limits the files of a page. Who wants all of them takes `nsync files`."""
+"""Limits the files of a page. Who wants all of them takes their list."""
 
-_SECTIONS = {
-    "About": ("abstract", "description"),
-    "How the data were made": ("methodology",),
-    "How to use": ("usage",),
-    "Note": ("note",),
-}
 _FACTS = {
-    "Experiment": ("experiment",),
     "Type": ("type", "datatype"),
-    "Collisions": ("collision_information", "energy"),
+    "Collisions": ("collision_information", "collision", "energy"),
+    "Category": ("categories", "category"),
     "Created": ("date_created",),
 }
 """Gives the label for keys of the document or of the metadata."""
@@ -47,47 +42,62 @@ _PROBLEMS = {
     "archive": "only inside an archive",
     "no-replica": "no public copy",
 }
+_TEXT = "text/plain; charset=utf-8"
 _DOWNLOADS: dict[str, tuple[str, str, Callable[[Citation], str]]] = {
-    "bibtex": ("citation.bib", "text/plain; charset=utf-8", as_bibtex),
+    "bibtex": ("citation.bib", _TEXT, as_bibtex),
     "datacite": ("datacite.json", "application/json", lambda citation: json.dumps(as_datacite(citation), indent=2)),
 }
 """Gives the file name, the media type and the writer for each value of the parameter `cite`."""
 
 
 def show() -> flask.Response:
-    """Shows the page of a DID or a DOI. With `cite`, it gives only the citation."""
+    """Shows the page of a DID or a DOI. With `cite`, it gives only the citation, and with `list`
+    only the files."""
     args = flask.request.args
+    after = args.get("after", "")
     if "cite" in args and args["cite"] not in _DOWNLOADS:
         raise InvalidObject(f"cite should be {' or '.join(_DOWNLOADS)}")
+    if "list" in args and args["list"] not in file_list.PROGRAMS:
+        raise InvalidObject(f"list should be {' or '.join(file_list.PROGRAMS)}")
     with access.viewing() as view:
         try:
             record = records.record(view, *_asked(view, args))
         except RecordGone as gone:
             return _tombstone_page(view, citation_in(gone.tombstone))
+        server = addresses.own_server(view)
+        if "list" in args:
+            lines = file_list.written(view, server, record, args["list"], after)
+            return _attachment(file_list.name_of(record), _TEXT, lines)
         cited = records.record(view, **record["within"][0]) if record["within"] else record
         citation = Citation.of(cited)
         if "cite" in args:
-            return _download(citation, args["cite"])
-        listed = files.page(view, record["scope"], record["name"], args.get("after", ""), FILES_PER_PAGE)
+            name, media_type, write = _DOWNLOADS[args["cite"]]
+            return _attachment(name, media_type, f"{write(citation)}\n")
+        listed = files.page(view, record["scope"], record["name"], after, FILES_PER_PAGE, all_protocols=True)
         content = _content(view, record, args.get("after_dataset", ""))
-    rows, server = [{**one, "url": _url(one)} for one in listed["files"]], addresses.own_server(view)
-    keys = RecordKeys(record["document"], record["metadata"])
+        keys = RecordKeys(record["document"], record["metadata"])
+        texts = texts_of(view, record, keys)
+    rows = list(map(_row, listed["files"]))
     address = addresses.canonical(view, record)
     return render(
         "record.html",
         federation=view.charter.name,
         me=view.me,
         record=record,
-        sections={heading: found for heading, its in _SECTIONS.items() if (found := _section(keys, its))},
+        cited=cited,
+        texts=texts,
         facts=_facts(keys),
         canonical=address,
         files=rows,
         content=content,
         after_dataset=args.get("after_dataset", ""),
         relations=HEADINGS,
-        after=args.get("after", ""),
+        stated_types={doi.key(identifier): relation for relation, _, identifier in citation.related},
+        after=after,
         next=listed["next"],
         problems=_PROBLEMS,
+        plain_commands=file_list.commands(server, record, rows),
+        lists=file_list,
         commands=_commands(server, record, rows),
         citation=citation,
         text_citation=as_text(citation),
@@ -121,15 +131,15 @@ def _content(view: PublicView, record: Mapping[str, Any], after: str) -> dict[st
     return files.content(view, record["scope"], record["name"], after, FILES_PER_PAGE)
 
 
-def _download(citation: Citation, form: str) -> flask.Response:
-    name, media_type, write = _DOWNLOADS[form]
+def _attachment(name: str, media_type: str, text: str) -> flask.Response:
     headers = {"Content-Disposition": f"attachment; filename={name}"}
-    return flask.Response(f"{write(citation)}\n", headers=headers, content_type=media_type)
+    return flask.Response(text.encode(errors="replace"), headers=headers, content_type=media_type)
 
 
 def _facts(keys: RecordKeys) -> dict[str, tuple[str, ...]]:
     """Returns what the record says of its data, by its label."""
-    facts = {label: keys.lines(*names) for label, names in _FACTS.items()}
+    facts = {"Experiment": facets.experiments_of(keys)}
+    facts.update((label, keys.lines(*names)) for label, names in _FACTS.items())
     facts["Events"] = tuple(map(_grouped, facets.events_of(keys)))
     facts["Formats"] = facets.formats_of(keys)
     facts.update(facets.software_of(keys))
@@ -140,24 +150,8 @@ def _grouped(count: str) -> str:
     return grouped(int(count)) if re.fullmatch("[0-9]{1,20}", count) else count
 
 
-def _url(file: Mapping[str, Any]) -> Optional[str]:
-    """Returns the address of the best replica that a browser can fetch."""
-    return next(filter(None, (markup.link(pfn.address(one["pfn"])) for one in file["replicas"])), None)
-
-
-def _section(keys: RecordKeys, names: tuple[str, ...]) -> list[Paragraph]:
-    """Returns a text of the document. The portal's texts end with a list of links."""
-    links = next((one.get("links") for one in keys.values(*names) if isinstance(one, dict)), None)
-    phrases = filter(None, map(_linked, links[:LINES_MAX] if isinstance(links, list) else []))
-    return [*keys.paragraphs(*names), *(Paragraph("text", (phrase,)) for phrase in phrases)]
-
-
-def _linked(link: Any) -> Optional[Phrase]:
-    said = RecordKeys(link, None)
-    text, url, number = said.line("description", "title"), said.line("url"), said.line("recid")
-    if number:
-        return Phrase(text or f"Record {number}", search_link(text=number))
-    return Phrase(text or url, markup.link(url)) if text or url else None
+def _row(file: Mapping[str, Any]) -> dict[str, Any]:
+    return {**file, "url": file_list.link_for_browsers(file), "checksum": file_list.checksum_of(file)}
 
 
 def _stream_url(record: Mapping[str, Any], file: Mapping[str, Any], rows: list[dict[str, Any]]) -> str:
@@ -170,7 +164,7 @@ def _stream_url(record: Mapping[str, Any], file: Mapping[str, Any], rows: list[d
 
 
 def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]) -> dict[str, str]:
-    """Returns what a reader can paste into a shell or into Python, by what it does."""
+    """Returns the commands of nsync's client, for a shell or for Python, by what they do."""
     where = ["--from", server, f"{record['scope']}:{record['name']}"]
     has_parts = any(related["relation"] == PART for related in record["related"])
     if has_parts:

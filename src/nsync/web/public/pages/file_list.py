@@ -1,0 +1,126 @@
+"""Writes the list of a record's files, and the lines with which wget and xrdcp fetch them.
+
+    URL PATH BYTES [CHECKSUM]
+
+The list is read by xargs, which knows the quotes of a shell and expands nothing. So the texts of a
+record are only ever arguments. What the list lacks has a line too, with a scheme that no program
+knows: the command then names it and fails, and never ends well with a part of the data.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, NamedTuple, Optional
+
+from nsync.records import markup, pfn
+from nsync.records.tree_paths import FileTree
+from nsync.records.true_names import paths_of
+from nsync.web.public import files
+from nsync.web.public.addresses import page_link
+from nsync.web.public.view import PublicView
+
+FILES_MAX = 5000
+"""Limits the files of one list to about three seconds of a server."""
+
+
+class Program(NamedTuple):
+    """Describes a program that fetches files."""
+
+    schemes: Collection[str]
+    saves_list: str
+    """The start of a command that saves a URL under the name that follows."""
+    saves_file: str
+    """The shell's command for one line of the list, whose words are $0 to $3."""
+    remark: str
+
+
+PROGRAMS = {
+    "wget": Program(
+        pfn.WEB_SCHEMES,
+        "wget -nv -O",
+        # wget leaves an empty file if it fails.
+        'mkdir -p "${1%/*}" && wget -nv -O "$1.$$" "$0" && mv "$1.$$" "$1"',
+        "which does not verify them",
+    ),
+    "xrdcp": Program(
+        ("root", "roots", "xroot", "xroots"),
+        "curl -fsS -o",
+        'xrdcp --force --path --rm-bad-cksum ${3:+--cksum "$3"} "$0" "$1"',
+        "which verifies their checksums",
+    ),
+}
+
+
+def address_for(program: str, file: Mapping[str, Any]) -> Optional[str]:
+    """Returns the address of the best replica that a program can fetch."""
+    pfns = (replica["pfn"] for replica in file["replicas"])
+    addresses = (pfn.address(its) for its in pfns if pfn.scheme_of(its) in PROGRAMS[program].schemes)
+    return next((address for address in addresses if address.isprintable()), None)
+
+
+def link_for_browsers(file: Mapping[str, Any]) -> Optional[str]:
+    """Returns the address of the best replica that a browser can fetch."""
+    return markup.link(address_for("wget", file))
+
+
+def checksum_of(file: Mapping[str, Any]) -> str:
+    """Returns a checksum with its kind, as xrdcp takes it; nothing if the file has none."""
+    return next((f"{kind}:{file[kind]}" for kind in ("adler32", "md5") if file[kind]), "")
+
+
+def folder_of(record: Mapping[str, Any]) -> str:
+    """Returns the folder for the files. With the scope before it, no name makes it `.ssh`."""
+    return re.sub("[^A-Za-z0-9._-]", "_", f"{record['scope']}_{record['name']}")[:200].lstrip(".")
+
+
+def name_of(record: Mapping[str, Any]) -> str:
+    """Returns the name of the saved list. Lines for two records may run in one folder at once."""
+    return f"{folder_of(record)}.txt"
+
+
+def commands(server: str, record: Mapping[str, Any], some_files: Collection[Mapping[str, Any]]) -> dict[str, str]:
+    """Returns the line for each program that can fetch one of these files of a record."""
+    found, saved = {}, name_of(record)
+    for name, program in PROGRAMS.items():
+        if any(address_for(name, file) for file in some_files):
+            url = shlex.quote(_url(server, record, list=name))
+            found[name] = f"{program.saves_list} {saved} {url} && xargs -L1 sh -c '{program.saves_file}' < {saved}"
+    return found
+
+
+def written(view: PublicView, server: str, record: Mapping[str, Any], program: str, after: str) -> str:
+    """Returns the list of the files that follow `after`."""
+    listed: dict[str, Mapping[str, Any]] = {}
+    following: Optional[str] = after
+    at_once = min(files.PAGE_MAX, FILES_MAX)
+    while following is not None and len(listed) < FILES_MAX:
+        page = files.page(view, record["scope"], record["name"], following, at_once, all_protocols=True)
+        listed.update((f"{file['scope']}:{file['name']}", file) for file in page["files"])
+        following = page["next"]
+    folder, lines = f"./{folder_of(record)}/", []
+    for path, did in _paths(listed).items():
+        file = listed[did]
+        address = address_for(program, file) or f"unavailable://{file['problem'] or f'not-for-{program}'}"
+        lines.append(_line([address, folder + path, str(file["bytes"] or 0), checksum_of(file)]))
+    if following is not None:
+        lines.append(_line([f"next-list+{_url(server, record, list=program, after=following)}", folder + "UNLISTED"]))
+    elif record["incomplete"]:
+        lines.append(_line(["incomplete://see-the-page-of-the-record", folder + "UNLISTED"]))
+    return "".join(lines)
+
+
+def _paths(listed: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
+    """Returns the DID at each path. A name with a line break gives way to the DID, as does one that
+    would leave the folder."""
+    true_names = ((did, path if path.isprintable() else "") for did, file in listed.items() for path in paths_of(file))
+    return FileTree(true_names).dids
+
+
+def _line(words: Iterable[str]) -> str:
+    return shlex.join(filter(None, words)) + "\n"
+
+
+def _url(server: str, record: Mapping[str, Any], **args: str) -> str:
+    return f"{server}/nsync/public/{page_link(record, **args)}"

@@ -1,0 +1,168 @@
+"""Collects the texts of a record's page, and lets their links lead somewhere.
+
+A document was written for its source, such as a portal, and its relative links mean that one.
+
+    link                          leads to
+    /record/N, or a `recid`       the page of that record, if it is public here; else the source
+    any other relative one        the source; if that is not known, the address is shown as text
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple, Optional
+from urllib.parse import quote, urljoin, urlsplit
+
+from nsync.core.namespace.keys import Did
+from nsync.records import forms, markup
+from nsync.records.description import RecordKeys
+from nsync.records.markup import CUT, Paragraph, Phrase
+from nsync.records.relations import OTHER, Relation
+from nsync.web.public.addresses import page_link
+from nsync.web.public.pages.rendering import search_link
+from nsync.web.public.related import described
+from nsync.web.public.view import PublicView
+
+LINKS_MAX = 100
+"""Limits the links that follow one text."""
+COLUMNS_MAX = 2000
+"""Limits the columns that are shown. The portal's widest table has 622."""
+RECORDS_MAX = 1000
+"""Limits the records that are looked up for one page. Further ones lead to the source."""
+
+_SECTIONS = {
+    "About": ("abstract", "description"),
+    "How the data were made": ("methodology",),
+    "How to use": ("usage",),
+    "Note": ("note",),
+}
+_PORTALS = {"cern open data portal": "https://opendata.cern.ch/"}
+"""Gives the addresses of those publishers whose documents do not state their own."""
+_RECORD_PATH = re.compile(r"/records?/([A-Za-z0-9][A-Za-z0-9._-]{0,99})/?")
+
+
+class Column(NamedTuple):
+    """Says what a column of a table means, or a branch of a tree."""
+
+    name: str
+    kind: str
+    """Its type and its unit."""
+    meaning: list[Paragraph]
+
+
+class Texts(NamedTuple):
+    """Holds the texts of a page. Each link in them is an http(s) address, or a page of this
+    server."""
+
+    sections: dict[str, list[Paragraph]]
+    columns: list[Column]
+    more_columns: list[Paragraph]
+    """Tells where those columns are described that the page lacks."""
+    source: Optional[str]
+    """The page of the record at its source."""
+
+
+def texts_of(view: PublicView, record: Mapping[str, Any], keys: RecordKeys) -> Texts:
+    """Returns the texts of a record."""
+    sections = {heading: found for heading, names in _SECTIONS.items() if (found := _section(keys, names))}
+    columns, more_columns = _columns(keys)
+    texts = [*sections.values(), *(column.meaning for column in columns), more_columns]
+    links = _Links(view, record, _source(keys), (paragraph for text in texts for paragraph in text))
+    return Texts(
+        {heading: links.resolved(text) for heading, text in sections.items()},
+        [column._replace(meaning=links.resolved(column.meaning)) for column in columns],
+        links.resolved(more_columns),
+        links.source,
+    )
+
+
+def _source(keys: RecordKeys) -> Optional[str]:
+    if stated := markup.link(keys.line("url")):
+        return stated
+    portal, recid = _PORTALS.get(keys.line("publisher").lower()), keys.line("recid")
+    return f"{portal}record/{quote(recid, safe='')}" if portal and recid else portal
+
+
+def _section(keys: RecordKeys, names: tuple[str, ...]) -> list[Paragraph]:
+    """Returns a text of the document. The portal's texts end with a list of links."""
+    links = next((text.get("links") for text in keys.values(*names) if isinstance(text, dict)), None)
+    return [*keys.paragraphs(*names, read_link=markup.reference), *_listed(links)]
+
+
+def _listed(links: Any) -> list[Paragraph]:
+    """Returns a paragraph for each link. One to a record may have no text yet."""
+    phrases = []
+    for link in links[:LINKS_MAX] if isinstance(links, list) else ():
+        said = RecordKeys(link, None)
+        text, url, recid = said.line("description", "title"), said.line("url"), said.line("recid")
+        if recid:
+            phrases.append(Phrase(text, f"/record/{quote(recid, safe='')}"))
+        elif text or url:
+            phrases.append(Phrase(text or url, markup.reference(url)))
+    if isinstance(links, list) and len(links) > LINKS_MAX:
+        phrases.append(Phrase(CUT))
+    return [Paragraph("text", (phrase,)) for phrase in phrases]
+
+
+def _columns(keys: RecordKeys) -> tuple[list[Column], list[Paragraph]]:
+    """Returns the columns, and what tells of others. The portal has long lists in files."""
+    listed = next((value for value in keys.values("dataset_semantics") if isinstance(value, list)), [])
+    columns = []
+    for said in (RecordKeys(entry, None) for entry in listed[:COLUMNS_MAX]):
+        if name := said.line("variable", "name"):
+            kind = ", ".join(filter(None, (said.line("type"), said.line("unit"))))
+            columns.append(Column(name, kind, list(said.paragraphs("description", read_link=markup.reference))))
+    others = []
+    if len(listed) > COLUMNS_MAX:
+        others.append({"description": f"The whole document has {len(listed) - COLUMNS_MAX} more."})
+    if url := forms.as_object(next(keys.values("dataset_semantics_files"), None)).get("url"):
+        others.append({"description": "The list of all columns", "url": url})
+    return columns, _listed(others)
+
+
+class _Links:
+    """Knows where the links of these paragraphs lead. It looks their records up together."""
+
+    def __init__(
+        self, view: PublicView, record: Mapping[str, Any], source: Optional[str], paragraphs: Iterable[Paragraph]
+    ) -> None:
+        self.source = source
+        addresses = dict.fromkeys(phrase.link for paragraph in paragraphs for phrase in paragraph.phrases)
+        recids = [recid for address in addresses if address and (recid := self._recid(address))]
+        wanted = [Relation(OTHER, "", "", recid, "") for recid in recids[:RECORDS_MAX]]
+        found = described(view, Did(record["scope"], record["name"]), wanted)
+        self._records = {other["recid"]: other for other in found if other["name"]}
+
+    def resolved(self, paragraphs: list[Paragraph]) -> list[Paragraph]:
+        """Returns the paragraphs with links that a page may have."""
+        return [paragraph._replace(phrases=tuple(map(self._phrase, paragraph.phrases))) for paragraph in paragraphs]
+
+    def _phrase(self, phrase: Phrase) -> Phrase:
+        text, address = phrase
+        if address is None:
+            return phrase
+        if recid := self._recid(address):
+            if other := self._records.get(recid):
+                return Phrase(text or other["title"] or f"Record {recid}", page_link(other))
+            return Phrase(text or f"Record {recid}", self._absolute(address) or search_link(text=recid))
+        if link := self._absolute(address):
+            return Phrase(text or address, link)
+        return Phrase(address if text in ("", address) else f"{text} ({address})")
+
+    def _absolute(self, address: str) -> Optional[str]:
+        with suppress(ValueError):  # such as a bracket in the name of a host
+            return markup.link(address) or markup.link(urljoin(self.source or "", address))
+        return None
+
+    def _recid(self, address: str) -> Optional[str]:
+        """Returns the record that an address names at the source. At another host, the same number
+        is another record."""
+        with suppress(ValueError):
+            parts = urlsplit(address)
+            if parts.netloc in ("", urlsplit(self.source or "").netloc) and (
+                found := _RECORD_PATH.fullmatch(parts.path)
+            ):
+                return found[1]
+        return None
