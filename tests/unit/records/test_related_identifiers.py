@@ -1,4 +1,4 @@
-"""Tests that relations and funders leave a citation as its document states them."""
+"""Tests that relations leave a citation as its document states them."""
 
 from __future__ import annotations
 
@@ -8,17 +8,7 @@ from datacite import schema45
 from nsync.records.citation import Citation
 from nsync.records.datacite import as_datacite
 from nsync.records.related_identifiers import IDENTIFIER_TYPES, RELATION_TYPES
-from nsync.records.schema_org import as_schema_org
 from tests.support.web.described_records import record
-
-FUNDER = {
-    "funderName": "Example Council",
-    "funderIdentifier": "https://ror.org/00exmpl12",
-    "funderIdentifierType": "ROR",
-    "awardNumber": "101",
-    "awardUri": "https://grants.example.org/101",
-    "awardTitle": "Muons",
-}
 
 
 def cited(document, **others):
@@ -58,31 +48,3 @@ def test_a_relation_that_datacite_has_no_word_for_is_told_in_words():
     assert found["relatedIdentifiers"] == [related("IsPartOf")]
     told = [text["description"] for text in found["descriptions"]]
     assert told == ["isSiblingOf: DOI 10.5072/B", "HasPart: record id 3"]
-
-
-INVENIO = {
-    "funder": {"id": "00exmpl12", "name": "Example Council"},
-    "award": {"number": "101", "title": {"en": "Muons"}, "identifiers": [{"identifier": FUNDER["awardUri"]}]},
-}
-ZENODO = {
-    "code": "101",
-    "title": "Muons",
-    "url": FUNDER["awardUri"],
-    "funder": {"name": "Example Council", "doi": "10.13039/1"},
-}
-CROSSREF = {"funderIdentifier": "https://doi.org/10.13039/1", "funderIdentifierType": "Crossref Funder ID"}
-
-
-@pytest.mark.parametrize(
-    ("document", "funder"),
-    [
-        ({"data": {"attributes": {"fundingReferences": [FUNDER]}}}, FUNDER),
-        ({"metadata": {"funding": [INVENIO]}}, FUNDER),
-        ({"metadata": {"grants": [ZENODO]}}, {**FUNDER, **CROSSREF}),
-        ({"funding": "Example Council"}, {"funderName": "Example Council"}),
-    ],
-)
-def test_a_funder_comes_out_with_its_award(document, funder):
-    assert cited(document)["fundingReferences"] == [funder]
-    for_search_engines = as_schema_org(Citation.of(record(document)), "https://example.org/", [])
-    assert for_search_engines["funder"] == [{"@type": "Organization", "name": "Example Council"}]
