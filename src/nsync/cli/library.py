@@ -15,6 +15,7 @@ _MODULES = {
     "copy_list": "nsync.preservation.copies.report",
     "decisions": "nsync.curation.decisions",
     "did_report": "nsync.curation.did_report",
+    "did_search": "nsync.curation.did_search",
     "doctor": "nsync.monitoring.doctor",
     "drift": "nsync.curation.drift",
     "grants": "nsync.federation.grants",
@@ -52,6 +53,7 @@ __all__ = [
     "copy_list",
     "decisions",
     "did_report",
+    "did_search",
     "doctor",
     "drift",
     "grants",
@@ -84,7 +86,7 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
-    from nsync.curation import conflicts, decisions, did_report, drift, listings
+    from nsync.curation import conflicts, decisions, did_report, did_search, drift, listings
     from nsync.federation import (
         approval,
         grants,
@@ -115,12 +117,23 @@ else:
     def __getattr__(name: str) -> object:
         if name not in __all__:
             raise AttributeError(name)
-        _serve_no_metrics()
-        try:
-            return import_module(_MODULES[name])
-        except Exception:
-            _require_database()
-            raise
+        return _imported(name)
+
+
+def load(*names: str) -> None:
+    """Imports modules now. Call it before threads use them: two threads that import the same
+    package can get one of its modules half made."""
+    for name in names:
+        _imported(name)
+
+
+def _imported(name: str) -> object:
+    _serve_no_metrics()
+    try:
+        return import_module(_MODULES[name])
+    except Exception:
+        _require_database()
+        raise
 
 
 def _require_database() -> None:

@@ -10,9 +10,13 @@ import json
 import os
 import re
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -159,6 +163,23 @@ def hostile(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -
     PeerTable(cms.engine).save([PeerRecord("atlas", contact_ms=1, heads=tuple(atlas.bridge.peer_log.heads()))])
     yield cms, serve(cms)
     bed.close()
+
+
+def test_the_first_requests_import_nothing(hostile: tuple[Site, int]) -> None:
+    """The page sends them together, and two threads that import one package can both fail."""
+    (port,) = free_ports(1)
+    environment = {**hostile[0].environment(), "PYTHONPROFILEIMPORTTIME": "1", "PYTHONUNBUFFERED": "1"}
+    command = [sys.executable, "-m", "nsync", "dashboard", "--listen", f"{LOOPBACK}:{port}"]
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as it:
+        try:
+            assert any(line.startswith("open http") for line in it.stdout)
+            with ThreadPoolExecutor() as pool:
+                paths = ("/state", "/holdings", "/dids?part=emb", "/did?name=atlas:embargoed")
+                statuses = [answer[0] for answer in pool.map(partial(get, port), paths)]
+        finally:
+            it.terminate()
+        imported = re.findall(r"\| +((?:nsync|rucio)\S*)$", it.stdout.read(), re.MULTILINE)
+    assert (statuses, imported) == ([200] * 4, [])
 
 
 def test_a_pasted_doi_finds_its_record_and_a_suspension_is_marked(hostile: tuple[Site, int]) -> None:

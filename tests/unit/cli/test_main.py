@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import configparser
 import json
+import os
 import sqlite3
 import subprocess
 import sys
@@ -33,6 +34,23 @@ def test_help_imports_no_heavy_library() -> None:
         shown = subprocess.run([sys.executable, "-c", code, *arguments], capture_output=True, text=True)
         assert shown.returncode == 0, shown.stderr
         assert shown.stdout.endswith("[]\n"), shown.stdout
+
+
+def test_each_command_shows_its_help_without_a_rucio_cfg(tmp_path: Path) -> None:
+    """Some modules of Rucio read the file while they are imported."""
+    code = """
+import click
+from nsync.cli.main import cli
+def show(words, command):
+    cli([*words, "--help"], "nsync", standalone_mode=False)
+    for name in command.list_commands(None) if isinstance(command, click.Group) else ():
+        show([*words, name], command.get_command(None, name))
+show([], cli)
+"""
+    environment = {**os.environ, "RUCIO_CONFIG": str(tmp_path / "none.cfg"), "RUCIO_HOME": str(tmp_path)}
+    shown = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=environment)
+    assert shown.returncode == 0, shown.stderr
+    assert all(f"Usage: nsync {name} " in shown.stdout for name in (*COMMANDS, "grant add"))
 
 
 def test_help_lists_every_command_and_the_exit_codes() -> None:

@@ -13,7 +13,6 @@ from nsync.cli.output import TextTable
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.curation.did_list import HIDDEN, ListedDid
-from nsync.curation.did_search import SearchCursor
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
 from nsync.wording import counted, size
 
@@ -24,6 +23,9 @@ if TYPE_CHECKING:
     from nsync.preservation.copies.report import CopySpread
     from nsync.preservation.copies.tables import CopySum
     from nsync.preservation.mirrors.manage import MirrorReport
+
+MODULES = ("did_report", "did_search", "holdings", "instances", "listings", "overview")
+"""Names the modules of `library` that the answers need."""
 
 CASES_MAX = 5
 """Limits the cases that the page shows of one group."""
@@ -82,7 +84,7 @@ def holdings(_: Mapping[str, str]) -> dict[str, Any]:
 def dids(query: Mapping[str, str]) -> dict[str, Any]:
     """Returns one page of the DIDs that have the text `part` in their name, or of all collections.
     `next` has the parameters for the page after it."""
-    after = SearchCursor(query.get("files") == "yes", query.get("scope", ""), query.get("after", ""))
+    after = library.did_search.SearchCursor(query.get("files") == "yes", query.get("scope", ""), query.get("after", ""))
     found, following = library.listings.search(query.get("part", "").strip(), after)
     return {
         "columns": ("DID", "type", "open data", "from", "here"),

@@ -59,6 +59,7 @@ def dashboard(listen: tuple[str, int]) -> None:
     Exit codes: 0 ended, 1 failed.
     """
     library.listings.instance_name()  # so that a wrong configuration ends the command
+    library.load(*answers.MODULES)
     host, port = listen
     url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
     try:
