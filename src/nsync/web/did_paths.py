@@ -32,7 +32,9 @@ for."""
 STAND_IN = "-/-"
 """No DID has this name. So a view that does not ask `parse` finds nothing."""
 
-_OF_RUCIO = re.compile(r"(?P<before>/dids|/opendata(?:/public)?/dids)/(?P<scope>[^/]+)/(?P<name>[^/]+)(?P<after>.*)")
+_OF_RUCIO = re.compile(
+    r"(?P<before>/dids|/replicas|/opendata(?:/public)?/dids)/(?P<scope>[^/]+)/(?P<name>[^/]+)(?P<after>.*)"
+)
 """Matches a path of Rucio in which the slashes of the name are encoded, as its client does it."""
 _OF_NSYNC = re.compile(
     r"(?P<before>/nsync/(?:(?P<parts>dids)|replicas))/(?P<scope>[^/]+)/(?P<name>.+?)"

@@ -109,10 +109,12 @@ _TYPES: Mapping[str, tuple[Callable[[Any], bool], str]] = {
     **dict.fromkeys(("rse_expression", "grouping", "activity", "comment", "sort", "domain"), (_is_text, "a text")),
     **dict.fromkeys(("dids", "files", "attachments", "rules"), (_list_of(dict), "a list of objects")),
     **dict.fromkeys(("bytes", "copies"), (is_plain, "a number of at most 63 bits")),
-    **dict.fromkeys(("open", "all_states", "resolve_parents"), (_is_flag, "true or false")),
+    **dict.fromkeys(("open", "all_states", "resolve_parents", "resolve_archives"), (_is_flag, "true or false")),
     **dict.fromkeys(("ignore_availability", "ignore_duplicate"), (_is_flag, "true or false")),
     **dict.fromkeys(("dataset", "statuses"), (lambda value: isinstance(value, dict), "an object")),
-    "schemes": (_list_of(str), "a list of texts"),
+    "notify": (_is_text, "a text"),
+    # `rucio replica list file --protocols` sends one text.
+    "schemes": (lambda value: _is_text(value) or _list_of(str)(value), "a list of texts"),
     "lifetime": (_is_lifetime, "a number of seconds, below 1000 years"),
     "meta": (_is_metadata, "an object, with plain values for Rucio's columns"),
 }

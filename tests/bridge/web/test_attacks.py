@@ -56,6 +56,19 @@ REFUSED: dict[str, tuple[str, str, Any]] = {
     "a nested expression": ("GET", "/rses/?expression=" + "(" * 900, None),
     "a huge number": ("GET", f"/dids/{SHARED}/dids/search?length.gt=1e" + "9" * 30, None),
     "a name that is no text": ("POST", "/replicas/list", {"dids": [{"scope": SHARED, "name": "\ud800"}]}),
+    "a higher priority than other rules": ("POST", "/rules/", rule(priority=5)),
+    "new files at an RSE, with a dataset": (
+        "POST",
+        f"/dids/{SHARED}/new",
+        {"type": "DATASET", "rse": "DISK", "dids": [OPEN_FILE]},
+    ),
+    "a dataset at a private RSE": ("POST", f"/dids/{SHARED}/new", {"type": "DATASET", "rse": "VAULT"}),
+    "a key of a private file": ("DELETE", f"/dids/{PRIVATE}/secret.f/meta?key=colour", None),
+    "a sample of a private file": ("POST", "/replicas/list", {"dids": [SECRET], "nrandom": 1}),
+    "the replicas of a private DID": ("GET", f"/replicas/{PRIVATE}/secret.f/datasets?deep=True", None),
+    "the usage at a private RSE": ("GET", f"/accounts/{GUEST}/usage/local/VAULT", None),
+    "the rules of all accounts": ("GET", f"/accounts/{GUEST}/rules?account=*", None),
+    "the rules in a private scope": ("GET", f"/accounts/{GUEST}/rules?scope={PRIVATE}", None),
     "no rule id": ("GET", "/rules/" + "z" * 32, None),
 }
 
@@ -68,10 +81,8 @@ def test_it_is_refused_and_changes_nothing(atlas: tuple[Instance, FlaskClient], 
     assert everything(atlas[0]) | {"tokens": []} == before | {"tokens": []}
 
 
-@pytest.mark.parametrize(
-    "path", [f"/accounts/{GUEST}/rules?account=*", f"/accounts/{GUEST}/rules?scope={PRIVATE}", "/rses/DISK/attr/"]
-)
-def test_parameters_do_not_widen_an_answer(atlas: tuple[Instance, FlaskClient], path: str) -> None:
+@pytest.mark.parametrize("path", [f"/accounts/{GUEST}/rules", "/rses/DISK/attr/"])
+def test_an_answer_names_no_other_account(atlas: tuple[Instance, FlaskClient], path: str) -> None:
     answer = ask(atlas[1], guest_token("cms", "atlas"), "GET", path)
     assert answer.status_code == 200 and not any(text in answer.text for text in ("secret", "root", "carol"))
 

@@ -65,10 +65,13 @@ QUERIES: dict[str, dict[str, Any]] = {
     "/rses/": {"expression": None},
     "/rses/<rse>/lfns2pfns": {"lfn": f"{SHARED}:open.f0", **dict.fromkeys(("scheme", "domain", "operation"))},
     "/dids/<scope>/dids/search": dict.fromkeys(("type", "limit", "long", "recursive", "filters", "name")),
+    "/dids/<path:scope_name>": {"dynamic_depth": "FILE"},
+    "/replicas/<path:scope_name>/datasets": {"deep": "True"},
     "/dids/<path:scope_name>/files": {"long": None},
     "/dids/<path:scope_name>/meta": {"plugin": None},
 }
 """The parameters of each GET. Those with None are left out of the sound request."""
+DELETE_QUERIES = {("DELETE", "/dids/<path:scope_name>/meta"): {"key": "colour"}}
 BODIES: dict[tuple[str, str], Any] = {
     ("POST", "/nsync/uploads/check"): {**UPLOAD, "files": [{**FILE, "name": "new.f", "bytes": 3}], "bytes_before": 0},
     ("POST", "/nsync/uploads"): {**UPLOAD, "is_part": True},
@@ -76,6 +79,7 @@ BODIES: dict[tuple[str, str], Any] = {
     ("POST", "/replicas/list"): {
         **{"dids": [FILE], "rse_expression": "DISK", "schemes": ["file"], "all_states": True},
         **{"resolve_parents": True, "sort": "random", "ignore_availability": True, "domain": "wan"},
+        **{"nrandom": 1, "resolve_archives": True, "updated_after": "2020-01-01T00:00:00"},
     },
     ("POST", "/dids/<path:scope_name>"): {
         **{"type": "DATASET", "account": GUEST, "statuses": {"monotonic": True}, "meta": {"project": "p"}},
@@ -90,6 +94,8 @@ BODIES: dict[tuple[str, str], Any] = {
     ("POST", "/replicas"): {"rse": "DISK", "files": [{**files("added.f")["files"][0], "state": "C"}]},
     ("PUT", "/replicas"): {"rse": "DISK", "files": [{**FILE, "name": "added.f", "state": "A"}]},
     ("POST", "/rules/"): {"dids": [FILE], "account": GUEST, "copies": 1, "rse_expression": "DISK", "lifetime": 60},
+    ("DELETE", "/rules/<rule_id>"): {"purge_replicas": None},
+    ("DELETE", "/dids/<path:scope_name>/meta"): None,
 }
 HEADERS = ("X-Rucio-Auth-Token", "Accept", "User-Agent", "If-None-Match", "Range", "X-Forwarded-For", "Origin")
 _ODD = "@odd@"
@@ -151,7 +157,7 @@ def tokens() -> Iterator[str]:
 
 
 def requests(method: str, rule: str) -> Iterator[Request]:
-    query = QUERIES.get(rule, {}) if method == "GET" else {}
+    query = QUERIES.get(rule, {}) if method == "GET" else DELETE_QUERIES.get((method, rule), {})
     body = None if method == "GET" else BODIES[method, rule]
     sound = Request("nothing", url(rule, IN_PATH, query), "" if body is None else json.dumps(body))
     yield sound

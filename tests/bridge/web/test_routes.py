@@ -38,6 +38,10 @@ def client(template_database: Path, tmp_path_factory: pytest.TempPathFactory) ->
     atlas.close()
 
 
+def path_for(rule: str) -> str:
+    return re.sub(r"<(?:\w+:)?(\w+)>", lambda found: ARGUMENTS.get(found[1], "1"), rule)
+
+
 def test_every_path_of_the_server_is_classified() -> None:
     served = {
         (method, rule.rule)
@@ -54,9 +58,17 @@ def test_what_was_not_admitted_is_refused(client: FlaskClient) -> None:
     answers = {}
     for what, method, rule in WRITTEN:
         if what == "refused":
-            path = re.sub(r"<(?:\w+:)?(\w+)>", lambda found: ARGUMENTS.get(found[1], "1"), rule)
-            answers[method, rule] = (answer := ask(client, token, method, path, {})).status_code, answer.text
+            answers[method, rule] = (answer := ask(client, token, method, path_for(rule), {})).status_code, answer.text
     shown = {
         place: answer for place, answer in answers.items() if answer[0] != 403 or "users of other" not in answer[1]
     }
     assert shown == {} and len(answers) > 180
+
+
+@pytest.mark.parametrize(("method", "rule"), ROUTES)
+def test_a_parameter_or_field_that_is_not_listed_is_refused(client: FlaskClient, method: str, rule: str) -> None:
+    token, path = guest_token("cms", "atlas"), path_for(rule)
+    answers = [ask(client, token, method, f"{path}?newest=0{'&filters=[]' if rule.endswith('search') else ''}", {})]
+    if method != "GET":
+        answers += [ask(client, token, method, path, {"newest": value}) for value in (True, 0, "x")]
+    assert all(answer.status_code in (400, 403) and "newest" in answer.text for answer in answers)

@@ -52,9 +52,9 @@ VERBS = {
 }
 """The verb that a grant must have for each action of Rucio."""
 
-_READS = "get_local_account_usage"
-"""The only permission that Rucio asks for on a path where guests read. It is their own
-account's."""
+_READS = ("get_local_account_usage", "get_global_account_usage")
+"""The only permissions that Rucio asks for on paths where guests read. They are about their own
+account."""
 _NEVER = ("skip_availability_check", "get_signed_url")
 """Actions that Rucio asks about during other requests. Guests can never do them."""
 
@@ -92,7 +92,7 @@ def guard(vo: str) -> None:
 def _guest_may(action: str, session: Session) -> bool:
     try:
         with searching_schema(session.connection()):
-            return action == _READS or (action not in _NEVER and request_filter.may_write(session))
+            return action in _READS or (action not in _NEVER and request_filter.may_write(session))
     except Exception as error:  # after a TypeError, Rucio would ask its generic permissions
         LOG.exception("the permission of a user of another instance cannot be checked")
         raise DatabaseException("your permission cannot be checked now; try again later") from error

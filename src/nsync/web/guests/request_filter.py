@@ -17,21 +17,19 @@ import logging
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Optional
-from urllib.parse import urlencode
 
 import flask
 from rucio.common.exception import AccessDenied, CannotAuthenticate, DatabaseException, InvalidObject, RucioException
 from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import Session
-from werkzeug.datastructures import ImmutableMultiDict
 from werkzeug.wsgi import get_input_stream
 
 from nsync.errors import ConfigError, NotAuthorised
 from nsync.web import did_paths, malformed
 from nsync.web.guests import accounts, tokens
 from nsync.web.guests.accounts import Guest, reading
-from nsync.web.guests.rights import Call, NotSeen, Rights
+from nsync.web.guests.rights import Call, NotSeen, Rights, not_for_guests
 from nsync.web.guests.routes import ROUTES, Route
 from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
@@ -44,6 +42,7 @@ _UNCHECKED = ("/auth/", "/nsync/")
 The paths of nsync check who asks, or ask Rucio's paths with the same token (web.query.views)."""
 
 _MALFORMED = "the request is malformed"
+_SHOWN_CHARS_MAX = 200
 
 
 class Visit(NamedTuple):
@@ -85,9 +84,9 @@ def enter() -> Optional[flask.Response]:
     if rule is None:
         return None  # Rucio says that there is no such path
     if route is None:
-        return refusal(403, AccessDenied(f"users of other instances cannot {flask.request.method} {rule.rule} here"))
+        return refusal(403, not_for_guests(guest, f"send {flask.request.method} {_path()}"))
     try:
-        visit = Visit(guest, route, flask.request.view_args or {}, _read_body(route))
+        visit = Visit(guest, route, flask.request.view_args or {}, _read_body(guest, route))
         flask.g.nsync_visit = visit
         with reading() as session:
             call = _check(visit, session)
@@ -139,26 +138,32 @@ def leave(response: flask.Response) -> flask.Response:
     return response
 
 
+def _path() -> str:
+    """Returns the path of the request for a message, which must fit into a header."""
+    return flask.request.path[:_SHOWN_CHARS_MAX]
+
+
 def _check(visit: Visit, session: Session) -> Call:
     call = Call(Rights(session, visit.guest), visit.args, visit.body)
     visit.route.check(call)
     return call
 
 
-def _read_body(route: Route) -> Any:
-    """Returns the JSON of the request, without what the route does not allow.
+def _read_body(guest: Guest, route: Route) -> Any:
+    """Returns the JSON of the request, as Rucio may get it. Raises AccessDenied if the JSON or the
+    query has something that the route does not list.
 
-    Writes it again into the request, so that Rucio reads exactly the value that is checked. Does
-    the same with the parameters of the query.
+    Writes the JSON again into the request, so that Rucio reads exactly the value that is checked.
     """
-    is_get = flask.request.method == "GET"
-    flask.request.args = ImmutableMultiDict(route.allowed(flask.request.args.to_dict()) if is_get else {})
-    flask.request.query_string = urlencode(flask.request.args).encode()
-    if is_get:
-        return None
-    body = malformed.read_json(get_input_stream(flask.request.environ, max_content_length=BODY_BYTES_MAX).read())
-    body = route.allowed(body) if isinstance(body, dict) else body
-    _replace_body(body)
+    request, body = flask.request, None
+    if request.method != "GET":
+        body = malformed.read_json(get_input_stream(request.environ, max_content_length=BODY_BYTES_MAX).read())
+    if unlisted := route.unlisted(request.args, body if isinstance(body, dict) else {}):
+        raise not_for_guests(guest, f"use {', '.join(unlisted)[:_SHOWN_CHARS_MAX]} in {request.method} {_path()}")
+    if isinstance(body, dict):
+        body = {name: value for name, value in body.items() if name in route.fields}
+    if request.method != "GET":
+        _replace_body(body)
     return body
 
 

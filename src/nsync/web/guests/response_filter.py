@@ -43,11 +43,14 @@ def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
 def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     """Yields the guest's rules without the texts of their errors. Rucio copies them from transfers,
     so they can name any source and its protocols."""
-    for line in lines(guest, chunks):
-        rule = json.loads(line)
-        if rule.get("error"):
-            rule["error"] = f"the operator of {guest.host.me.name} can tell you what went wrong"
-        yield (json.dumps(rule) + "\n").encode()
+    text = _split(chunks, "\n")
+    while part := [json.loads(line) for line in islice(text, LINES)]:
+        seen = _seen(guest, (DidName(rule["scope"], rule["name"]) for rule in part))
+        for rule in part:
+            if rule.get("error"):
+                rule["error"] = f"the operator of {guest.host.me.name} can tell you what went wrong"
+            if DidName(rule["scope"], rule["name"]) in seen:
+                yield (json.dumps(rule) + "\n").encode()
 
 
 def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:

@@ -81,6 +81,10 @@ class Rights:
             return False
         return self._rulings.granted(instance, did.scope, did.name, verb, home, self._now_ms).effective
 
+    def may_anywhere(self, verb: str, scope: Optional[str] = None) -> bool:
+        """Tells whether the guest has a verb for some names: in `scope`, or in any."""
+        return any(verb in grant.verbs and scope in (None, grant.scope) for grant in self._grants)
+
     def seen(self, dids: Iterable[DidName], by_grants: bool = True) -> set[DidName]:
         """Returns those of `dids` that the guest may see, with or without those that only a grant
         shows.
@@ -89,7 +93,7 @@ class Rights:
         """
         wanted = set(dids)
         found = {did for did in wanted if by_grants and self._covers(*did)}
-        for scope, part in _parts(wanted):
+        for scope, part in conditions_for(wanted, _DIDS.scope, _DIDS.name):
             rows = self.session.execute(select(_DIDS.name).where(part, self.is_seen(scope, by_grants)))
             found |= {DidName(scope, name) for (name,) in rows}
         return found
@@ -97,7 +101,7 @@ class Rights:
     def rows(self, dids: Iterable[DidName], *columns: Any) -> dict[DidName, Row[Any]]:
         """Returns columns of those of `dids` that exist. Callers must not show them."""
         found = {}
-        for scope, part in _parts(set(dids)):
+        for scope, part in conditions_for(dids, _DIDS.scope, _DIDS.name):
             for row in self.session.execute(select(_DIDS.name.label("_name"), *columns).where(part)):
                 found[DidName(scope, row._name)] = row
         return found
@@ -204,10 +208,17 @@ class Call:
         """Raises AccessDenied unless this organisation has granted `verb` for all `dids`."""
         for did in dids:
             if not self.rights.may(verb, did):
-                home = self.rights.guest.visitor.instance.name
-                raise AccessDenied(
-                    f"{home} has no grant to {verb} in {did.scope}; ask for: nsync grant add {home} {did.scope} {verb}"
-                )
+                raise self.no_grant(verb, did)
+
+    def no_grant(self, verb: str, did: DidName, before: str = "") -> AccessDenied:
+        """Returns the error that tells the guest which grant to ask for."""
+        home = self.rights.guest.visitor.instance.name
+        command = f"nsync grant add {home} {did.scope} {verb}"
+        return AccessDenied(f"{before}{home} has no grant to {verb} in {did.scope}; ask for: {command}")
+
+    def refused(self, what: str) -> AccessDenied:
+        """Returns the error for something that no guest can do."""
+        return not_for_guests(self.rights.guest, what)
 
     def narrowed(self, expression: Optional[str], names: Optional[set[str]] = None) -> str:
         """Returns an RSE expression for those RSEs of `expression` that are in `names`, by default
@@ -225,6 +236,21 @@ class Call:
         return "|".join(sorted(names))
 
 
+def not_for_guests(guest: Guest, what: str) -> AccessDenied:
+    """Returns the error for something that no guest can do. It begins with where the command works,
+    because parts of Rucio's client show only 125 characters."""
+    host, home = guest.host.me.name, guest.visitor.instance.name
+    return AccessDenied(
+        f'not for users of other instances: run it at {home}, after eval "$(nsync login)". All shared data are there'
+        f" too. At {host}, only its own accounts can {what}"
+    )
+
+
+def is_on(value: object) -> bool:
+    """Reads a switch of a query or a body as Rucio does."""
+    return str(value).lower() in ("true", "1")
+
+
 def dids_in(values: Any) -> list[DidName]:
     """Returns the DIDs that a field of the JSON names. Raises InvalidObject."""
     return [DidName(str(item["scope"]), str(item["name"])) for item in objects_in(values)]
@@ -237,10 +263,12 @@ def objects_in(values: Any) -> Sequence[Mapping[str, Any]]:
     return values
 
 
-def _parts(dids: set[DidName]) -> Iterator[tuple[str, ColumnElement[bool]]]:
-    """Yields conditions that select `dids`, with the scope of each. Each one names at most
-    CHUNK."""
-    for scope, group in groupby(sorted(dids), key=lambda did: did.scope):
+def conditions_for(
+    dids: Iterable[DidName], scope_column: Any, name_column: Any
+) -> Iterator[tuple[str, ColumnElement[bool]]]:
+    """Yields conditions that select the rows of `dids`, with the scope of each. Each one names at
+    most CHUNK."""
+    for scope, group in groupby(sorted(set(dids)), key=lambda did: did.scope):
         names = [did.name for did in group]
         for start in range(0, len(names), CHUNK):
-            yield scope, (_DIDS.scope == InternalScope(scope)) & _DIDS.name.in_(names[start : start + CHUNK])
+            yield scope, (scope_column == InternalScope(scope)) & name_column.in_(names[start : start + CHUNK])

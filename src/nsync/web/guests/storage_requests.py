@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Optional
-from urllib.parse import parse_qs
 
 import flask
 from rucio.common.constants import DEFAULT_VO
@@ -17,8 +16,9 @@ from werkzeug.datastructures import ImmutableMultiDict
 
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_rows import SHARED_ATTRIBUTES
-from nsync.web.guests.rights import Call, DidName, NotSeen, dids_in
-from nsync.web.guests.writes import no_quota
+from nsync.web.guests import content
+from nsync.web.guests.rights import Call, DidName, NotSeen, dids_in, is_on
+from nsync.web.guests.writes import is_stock_upload, no_quota
 
 
 def list_rses(call: Call) -> None:
@@ -29,32 +29,39 @@ def list_rses(call: Call) -> None:
 
 def show_rse(call: Call) -> None:
     """Answers with the settings and protocols that a guest may have."""
-    rse = _seen_rse(call)
-    call.answer = flask.jsonify(for_guest(_settings(call, rse), rse in call.rights.rses_with_quota()))
+    rse = seen_rse(call)
+    settings, has_quota = _settings(call, rse), rse in call.rights.rses_with_quota()
+    shown = for_guest(settings, has_quota)
+    if is_stock_upload():
+        _refuse_unless_deterministic(settings)
+        if not has_quota or not call.rights.may_anywhere("upload"):
+            # With --register-after-upload the client stores the bytes first. Now it must ask for
+            # their path before that, and is told what is missing.
+            shown["lfn2pfn_algorithm"] = ASK_THE_SERVER
+    call.answer = flask.jsonify(shown)
 
 
 def list_attributes(call: Call) -> None:
     """Answers with the attributes that peers get too. Others name accounts of this instance."""
     attribute, rse = models.RSEAttrAssociation, models.RSE
     wanted = select(attribute.key, attribute.value).join(rse, rse.id == attribute.rse_id)
-    rows = call.rights.session.execute(wanted.where(rse.rse == _seen_rse(call), attribute.key.in_(SHARED_ATTRIBUTES)))
+    rows = call.rights.session.execute(wanted.where(rse.rse == seen_rse(call), attribute.key.in_(SHARED_ATTRIBUTES)))
     call.answer = flask.jsonify({row.key: row.value for row in rows})
 
 
 def list_addresses(call: Call) -> None:
     """Answers with the addresses of files that the guest may upload."""
-    rse, arguments = _seen_rse(call), flask.request.args
+    rse, arguments = seen_rse(call), flask.request.args
     if rse not in call.rights.rses_with_quota():
         raise no_quota(call, rse)
-    _refuse_lan(arguments.get("domain"))
-    named = parse_qs(flask.request.environ["QUERY_STRING"]).get("lfn", [])  # `arguments` has only the first one
+    _refuse_lan(call, arguments.get("domain"))
+    named = arguments.getlist("lfn")
     if not named or not all(":" in name for name in named):
         raise InvalidObject("name each file as lfn=SCOPE:NAME")
     dids = [DidName(*name.split(":", 1)) for name in named]
     call.need("upload", dids)
     settings = _settings(call, rse)
-    if not settings["deterministic"]:  # Rucio would look up replicas, also private ones
-        raise AccessDenied(f"{rse} is not deterministic; ask its operator for a deterministic RSE")
+    _refuse_unless_deterministic(settings)  # Rucio would look up replicas, also private ones
     files = [did._asdict() for did in dids]
     call.answer = flask.jsonify(addresses(settings, files, arguments.get("scheme"), arguments.get("operation")))
 
@@ -62,18 +69,29 @@ def list_addresses(call: Call) -> None:
 def list_replicas(call: Call) -> None:
     """Admits a question about DIDs that the guest may see, and narrows it to the WAN addresses at
     the RSEs that she may see."""
-    call.see(dids_in(call.body.get("dids")))
-    _refuse_lan(call.body.get("domain"))
-    expression = call.narrowed(call.body.get("rse_expression"))
-    call.body = {**call.body, "rse_expression": expression, "resolve_archives": False, "domain": "wan"}
+    body, dids = dict(call.body), dids_in(call.body.get("dids"))
+    call.see(dids)
+    _refuse_lan(call, body.get("domain"))
+    content.updated_after(body)  # Rucio answers a wrong one with 500
+    expression = call.narrowed(body.get("rse_expression"))
+    # An empty sample leaves the DIDs as they are: Rucio then finds nothing that the guest may see.
+    if body.pop("nrandom", None) and (chosen := content.sample(call, expression)):
+        dids, body["dids"] = chosen, [did._asdict() for did in chosen]
+    with_archives = is_on(body.get("resolve_archives", True)) and content.may_resolve_archives(call, dids)
+    call.body = {**body, "rse_expression": expression, "resolve_archives": with_archives, "domain": "wan"}
 
 
-def _refuse_lan(domain: object) -> None:
+def _refuse_lan(call: Call, domain: object) -> None:
     if domain not in (None, "wan", "all"):
-        raise AccessDenied("users of other instances get only WAN addresses; leave out the domain, or use wan")
+        raise call.refused("get LAN addresses; leave out the domain, or use wan")
 
 
-def _seen_rse(call: Call) -> str:
+def _refuse_unless_deterministic(settings: RseSettings) -> None:
+    if not settings["deterministic"]:
+        raise AccessDenied(f"{settings['rse']} is not deterministic; ask its operator for a deterministic RSE")
+
+
+def seen_rse(call: Call) -> str:
     """Returns the RSE in the path. Raises NotSeen unless the guest may see it."""
     rse = str(call.args["rse"])
     if rse not in call.rights.rses():

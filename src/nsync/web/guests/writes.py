@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+import flask
 from rucio.common.exception import AccessDenied, InvalidObject, InvalidRSEExpression
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, ReplicaState
@@ -17,13 +18,14 @@ from sqlalchemy import exists, select
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
+from nsync.web.guests import taking_back
 from nsync.web.guests.rights import Call, DidName, dids_in, objects_in
 from nsync.web.malformed import is_plain
 from nsync.web.uploads import missing, places
 
 _DID = models.DataIdentifier
 
-RULE = frozenset(("account", "copies", "rse_expression", "grouping", "lifetime", "activity", "comment"))
+RULE = frozenset(("account", "copies", "rse_expression", "grouping", "lifetime", "activity", "comment", "notify"))
 """What a guest can say about a rule."""
 FILE = frozenset(("scope", "name", "type", "bytes", "adler32", "md5", "meta", "state", "account"))
 """What a guest can say about a file. `pfn` is missing: the RSE decides where the file is
@@ -38,10 +40,16 @@ OWN_COLUMNS = {"lifetime", "guid", "transient", *(set(DIDS.c.keys()) - set(COLUM
 def add_did(call: Call) -> None:
     _check_names([call.did], are_files=False)
     call.need("create", [call.did])
-    _check_owner(call, call.body)
-    _check_metadata(call.body.get("meta") or ())
-    if call.body.get("dids"):
-        _check_children(call, call.did, objects_in(call.body["dids"]))
+    rse, children = call.body.get("rse"), call.body.get("dids")
+    # Rucio would register the children at the RSE. `rucio upload --recursive` names no children.
+    _check_owner(call, call.body if children else {**call.body, "rse": None})
+    if rse is not None:
+        _check_quota(call, rse)
+    if is_stock_upload():
+        _check_upload_can_follow(call)
+    _check_metadata(call, call.body.get("meta") or ())
+    if children:
+        _check_children(call, call.did, objects_in(children))
     if call.body.get("rules"):
         call.body = {**call.body, "rules": [_checked_rule(call, rule) for rule in objects_in(call.body["rules"])]}
 
@@ -58,11 +66,6 @@ def attach_many(call: Call) -> None:
         _check_children(call, DidName(attachment["scope"], attachment["name"]), objects_in(attachment.get("dids")))
 
 
-def detach(call: Call) -> None:
-    call.need("remove", [call.did])
-    dids_in(call.body.get("dids"))
-
-
 def set_status(call: Call) -> None:
     call.need("close", [call.did])
     if "open" not in call.body:
@@ -72,9 +75,28 @@ def set_status(call: Call) -> None:
 def set_metadata(call: Call) -> None:
     call.need("meta", [call.did])
     key = call.args.get("key")
-    _check_metadata([key] if key is not None else dict(call.body["meta"]))
+    values = dict(call.body["meta"]) if key is None else {key: call.body["value"]}
+    _check_metadata(call, values.keys() - {"lifetime"})
+    if "lifetime" in values:
+        taking_back.check_lifetime(call, values["lifetime"])
     if key in COLUMNS and not is_plain(call.body["value"]):
         raise InvalidObject(f"{key} is a column of Rucio, and takes a plain value")
+
+
+def is_stock_upload() -> bool:
+    """Tells whether the request is a step of `rucio upload`. The client says so itself, so this is
+    only a reason to refuse early."""
+    return flask.request.headers.get("X-Rucio-Script", "").endswith("::upload")
+
+
+def _check_upload_can_follow(call: Call) -> None:
+    """Refuses a collection that would stay empty. Rucio's client makes it before it names a file,
+    and with `--recursive` it goes on after an error."""
+    call.need("attach", [call.did])
+    if not call.rights.may_anywhere("upload", call.did.scope):
+        raise call.no_grant("upload", call.did)
+    if not call.body.get("rules") and not call.rights.rses_with_quota():  # a rule gets an error that names its RSE
+        raise no_quota(call, "RSE", "An upload needs a quota, and ")
 
 
 def _check_names(dids: Iterable[DidName], are_files: bool = True) -> None:
@@ -88,13 +110,16 @@ def _check_names(dids: Iterable[DidName], are_files: bool = True) -> None:
 def _check_owner(call: Call, given: Mapping[str, Any]) -> None:
     """Refuses requests that act as another account, or that also register replicas."""
     if given.get("account") not in (None, call.me) or given.get("rse") is not None or "rse_id" in given:
-        raise AccessDenied("users of other instances act as their own account, and register replicas by uploading")
+        raise AccessDenied(
+            "users of other instances act as their own account, and register replicas by uploading; anything else"
+            f" needs an account at {call.rights.guest.host.me.name}"
+        )
 
 
-def _check_metadata(keys: Iterable[str]) -> None:
+def _check_metadata(call: Call, keys: Iterable[str]) -> None:
     for key in keys:
         if key in OWN_COLUMNS:
-            raise AccessDenied(f"users of other instances cannot set {key}")
+            raise call.refused(f"set {key}")
 
 
 def _check_children(call: Call, parent: DidName, children: Sequence[Mapping[str, Any]]) -> None:
@@ -105,7 +130,7 @@ def _check_children(call: Call, parent: DidName, children: Sequence[Mapping[str,
     """
     call.need("attach", [parent])
     if any(row.did_type == DIDType.FILE for row in call.rights.rows([parent], _DID.did_type).values()):
-        raise AccessDenied(f"{parent} is a file; users of other instances attach to datasets and containers")
+        raise call.refused(f"attach to a file, such as {parent}")
     for child in children:
         _check_owner(call, child)
     call.see([DidName(str(child["scope"]), str(child["name"])) for child in children], by_grants=False)
@@ -121,7 +146,7 @@ def add_rule(call: Call) -> None:
     call.see(dids, by_grants=False)
     for did, row in call.rights.rows(dids, _DID.did_type, _DID.constituent).items():
         if row.did_type != DIDType.FILE or row.constituent:
-            raise AccessDenied(f"{did} is not a single file; users of other instances make rules for files only")
+            raise call.refused(f"make a rule for {did}, which is not a single file")
     rule = _checked_rule(call, {key: value for key, value in call.body.items() if key in RULE})
     call.body = {**rule, "account": call.me, "dids": call.body["dids"]}
 
@@ -129,8 +154,10 @@ def add_rule(call: Call) -> None:
 def _checked_rule(call: Call, rule: Mapping[str, Any]) -> Mapping[str, Any]:
     """Returns a rule that uses only the guest's own quota."""
     given = {key: value for key, value in rule.items() if value is not None}
-    if given.get("account", call.me) != call.me or not given.keys() <= RULE:
-        raise AccessDenied(f"a rule of a user of another instance is for {call.me}, with {', '.join(sorted(RULE))}")
+    if given.get("account", call.me) != call.me:
+        raise call.refused(f"make a rule for another account than {call.me}")
+    if others := given.keys() - RULE:
+        raise call.refused(f"make a rule with {', '.join(sorted(others))}")
     expression = str(given["rse_expression"])
     try:
         return {**given, "rse_expression": call.narrowed(expression, call.rights.rses_with_quota())}
@@ -162,7 +189,7 @@ def _check_files(call: Call, are_read: bool) -> None:
     _check_names(dids_in(files))
     for file in files:
         _check_owner(call, file)
-        _check_metadata((file.get("meta") or {}).keys() - {"guid", "events"})
+        _check_metadata(call, (file.get("meta") or {}).keys() - {"guid", "events"})
     there = call.rights.rows(dids_in(files), _DID.bytes, _DID.adler32, _DID.md5)
     for did, file in zip(dids_in(files), files):
         if did in there and missing.differs(there[did], file, are_read):
@@ -215,10 +242,14 @@ def _files_to_store(call: Call) -> Sequence[Mapping[str, Any]]:
     files, rse = objects_in(call.body.get("files")), call.body.get("rse")
     call.need("upload", dids_in(files))
     if any(not file.keys() <= FILE for file in files):
-        raise AccessDenied(f"users of other instances describe a file by {', '.join(sorted(FILE))} only")
+        raise call.refused(f"describe a file by more than {', '.join(sorted(FILE))}")
+    _check_quota(call, rse)
+    return files
+
+
+def _check_quota(call: Call, rse: object) -> None:
     if rse not in call.rights.rses_with_quota():
         places.refuse_foreign(call.rights.session, str(rse))
         if rse not in (seen := call.rights.rses()):  # a private RSE gets the same answer as a mistyped one
             raise no_quota(call, str(rse), f"{places.unknown(str(rse), seen)} If it is a private one: ")
         raise no_quota(call, str(rse))
-    return files

@@ -6,7 +6,6 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 
-from rucio.common.exception import UnsupportedOperation
 from rucio.common.types import InternalScope
 from sqlalchemy import select
 
@@ -14,17 +13,15 @@ from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables import private_values
 from nsync.rucio_bridge.tables.metadata import DIDS, holds_json
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
-from nsync.web.guests.rights import Rights
+from nsync.web.guests.rights import Rights, is_on
 
 
 def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator[str]:
     """Yields the lines of the answer, in Rucio's form.
 
-    Raises DIDFilterSyntaxError or UnsupportedOperation before the first line.
+    Raises DIDFilterSyntaxError before the first line.
     """
-    if arguments.get("recursive", "False").lower() == "true":
-        raise UnsupportedOperation("users of other instances cannot search recursively; list the content of each DID")
-    is_long = arguments.get("long", "False").lower() == "true"
+    is_long = is_on(arguments.get("long"))
     groups = sql.parse_arguments(arguments)
     sql.refuse_private(groups, private_values.stored(rights.session.connection()))
     common = stored_swaps(rights.session.connection()).get(scope, scope)

@@ -68,7 +68,7 @@ def show_record(call: Call) -> None:
         call.answer = flask.Response(render_json(**said), mimetype="application/json")
         return
     if arguments.get("download_urls") == "1":
-        raise InvalidObject("users of other instances get no download URLs; leave out --download-urls")
+        raise call.refused("use --download-urls")
     expression = None
     with suppress(InvalidRSEExpression):  # the guest may see no such RSE
         configured = config_get("opendata", "rse_expression", raise_exception=False, default=None, session=session)

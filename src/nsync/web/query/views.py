@@ -141,7 +141,7 @@ def replicas(scope_name: str) -> flask.Response:
 def ask_here(did: DidName, part: str) -> flask.Response:
     """Returns the answer of Rucio's own path for a part of a DID."""
     if part == "replicas":
-        return ask_rucio("/replicas/list", {"dids": [did._asdict()]})
+        return ask_rucio("/replicas/list", {"dids": [did._asdict()]}, QUERY_STRING="")
     path = f"/dids/{did_paths.STAND_IN}/{part}".rstrip("/")
     return ask_rucio(path, None, QUERY_STRING="", **{did_paths.EXACT: did})
 

@@ -1,0 +1,148 @@
+"""Lets guests take back what users of their instance have added (R9.2, ADR 58).
+
+Rucio records who owns a DID or a rule, but not who has attached a DID or set a key. So the owner
+of the DID decides here. The grant `remove` allows detaching and unsetting for any DID.
+
+The reaper deletes a file that no rule keeps. So a guest cannot end the last protection of a file on
+which somebody else relies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import flask
+from rucio.common.exception import AccessDenied, InvalidObject
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDType, ReplicaState
+from sqlalchemy import ColumnElement, exists, func, or_, select
+from sqlalchemy.orm import aliased
+
+from nsync.rucio_bridge.tables import private_values
+from nsync.rucio_bridge.tables.opendata import OPEN
+from nsync.web.guests.rights import Call, DidName, Rights, conditions_for, dids_in
+from nsync.web.malformed import LIFETIME_S_MAX
+
+_DID, _CONTENT = models.DataIdentifier, models.DataIdentifierAssociation
+_RULE, _LOCK, _REPLICA = models.ReplicationRule, models.ReplicaLock, models.RSEFileAssociation
+
+
+def detach(call: Call) -> None:
+    """Without `remove`, admits what the guest could attach again, if she owns the collection or
+    all that leaves it."""
+    rights, parent, children = call.rights, call.did, dids_in(call.body.get("dids"))
+    if rights.may("remove", parent):
+        return
+    is_own = _owns(rights, [parent]) or _owns(rights, children)
+    if not is_own or not rights.may("attach", parent):
+        raise call.no_grant("remove", parent)
+    call.see(children, by_grants=False)
+    row = rights.rows([parent], _DID.did_type, _DID.is_open).get(parent)
+    if row is None:
+        return  # Rucio says so
+    if not row.is_open:
+        raise call.no_grant("remove", parent, f"{parent} is closed, and ")
+    at_stake = _kept_by_rules_above(rights, parent)
+    if row.did_type == DIDType.DATASET:
+        at_stake &= set(children)
+    if _others_rely_on(rights, at_stake):
+        raise _in_use(call, f"a file would lose its last rule outside {parent}")
+
+
+def unset_metadata(call: Call) -> None:
+    """Without `remove`, admits the keys of the guest's own DIDs."""
+    rights, key = call.rights, flask.request.args.get("key", "")
+    if not (rights.may("meta", call.did) and _owns(rights, [call.did])):
+        call.need("remove", [call.did])
+    call.see([call.did])
+    if private_values.stored(rights.session.connection()).has(key):
+        raise call.refused(f"unset {key}")
+
+
+def check_lifetime(call: Call, seconds: object) -> None:
+    """Admits a lifetime for the guest's own DID, which is how `rucio did remove` erases it."""
+    rights, did = call.rights, call.did
+    if not _owns(rights, [did]):
+        raise call.refused(f"set the lifetime of {did}, which {call.me} does not own")
+    if seconds is None:
+        return
+    if not isinstance(seconds, (int, float)) or abs(seconds) > LIFETIME_S_MAX:
+        raise InvalidObject("lifetime should be a number of seconds, below 1000 years")
+    is_file = rights.rows([did], _DID.did_type)[did].did_type == DIDType.FILE
+    if _others_rely_on(rights, {did} if is_file else {did, *_kept_by_rules_above(rights, did)}):
+        raise _in_use(call, f"this would erase {did}")
+
+
+def check_rule_removal(call: Call, rule_id: str) -> None:
+    """Admits that the guest removes a rule of her own."""
+    if _others_rely_on(call.rights, _kept_only_by(call.rights, _RULE.id == rule_id)):
+        raise _in_use(call, f"rule {rule_id} keeps the last copy of a file")
+
+
+def _owns(rights: Rights, dids: Collection[DidName]) -> bool:
+    rows = rights.rows(dids, _DID.account)
+    return all(did in rows and rows[did].account == rights.guest.account for did in dids)
+
+
+def _kept_by_rules_above(rights: Rights, collection: DidName) -> set[DidName]:
+    """Returns the files that only the guests' rules on a collection or above it keep."""
+    found = set()
+    for _, part in conditions_for(_with_ancestors(rights, {collection}), _RULE.scope, _RULE.name):
+        found |= _kept_only_by(rights, part & (_RULE.account == rights.guest.account))
+    return found
+
+
+def _kept_only_by(rights: Rights, rules: ColumnElement[bool]) -> set[DidName]:
+    """Returns the files of these rules that have no replica which stays without the guests' rules.
+
+    Other rules of the same account do not count, since Rucio keeps the locks of a removed rule
+    for a while. What was attached but has no lock yet is taken to depend on the rules.
+    """
+    other = aliased(_LOCK)
+    at_replica = (other.scope == _REPLICA.scope, other.name == _REPLICA.name, other.rse_id == _REPLICA.rse_id)
+    counted = select(func.count()).select_from(other).where(*at_replica, other.account == rights.guest.account)
+    own_locks = counted.correlate(_REPLICA).scalar_subquery()
+    stays = exists().where(
+        _REPLICA.scope == _LOCK.scope,
+        _REPLICA.name == _LOCK.name,
+        _REPLICA.state == ReplicaState.AVAILABLE,
+        _REPLICA.tombstone.is_(None),
+        or_(own_locks == 0, _REPLICA.lock_cnt > own_locks),
+    )
+    locked = select(_LOCK.scope, _LOCK.name).join(_RULE, _RULE.id == _LOCK.rule_id).where(rules, ~stays)
+    is_its_content = (_RULE.scope == _CONTENT.scope) & (_RULE.name == _CONTENT.name)
+    attached = select(_CONTENT.child_scope, _CONTENT.child_name).join(_RULE, is_its_content)
+    waiting = attached.where(rules, _CONTENT.rule_evaluation.is_(True))
+    return {DidName(scope.external, name) for scope, name in rights.session.execute(locked.union(waiting))}
+
+
+def _others_rely_on(rights: Rights, dids: set[DidName]) -> bool:
+    """Tells whether one of `dids`, or a collection above them, belongs to another account, has a
+    rule of one, or is open data."""
+    me = rights.guest.account
+    is_used = or_(
+        _DID.account != me,
+        exists().where(_RULE.scope == _DID.scope, _RULE.name == _DID.name, _RULE.account != me),
+        exists().where(OPEN.c.scope == _DID.scope, OPEN.c.name == _DID.name),
+    )
+    rows = rights.rows(_with_ancestors(rights, dids), is_used.label("is_used"))
+    return any(row.is_used for row in rows.values())
+
+
+def _with_ancestors(rights: Rights, dids: set[DidName]) -> set[DidName]:
+    found = set(dids)
+    while dids:
+        parents = set()
+        for _, part in conditions_for(dids, _CONTENT.child_scope, _CONTENT.child_name):
+            rows = rights.session.execute(select(_CONTENT.scope, _CONTENT.name).where(part).distinct())
+            parents |= {DidName(scope.external, name) for scope, name in rows}
+        dids = parents - found
+        found |= parents
+    return found
+
+
+def _in_use(call: Call, what: str) -> AccessDenied:
+    return AccessDenied(
+        f"{what}, and others rely on these data: they are open data, or another account owns them or has a collection"
+        f" or rule for them. Detach them there first, or ask the operator of {call.rights.guest.host.me.name}"
+    )
