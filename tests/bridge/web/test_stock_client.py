@@ -216,7 +216,13 @@ def refusal(shell: Shell, line: str) -> str:
     return done.refusals[0]
 
 
-@pytest.mark.parametrize("line", lines.REFUSED)
+def in_its_tier(line: str) -> Any:
+    """Puts the commands of administrators into the long tier. test_routes covers their paths."""
+    is_for_administrators = line.startswith(("account ", "config ", "rse ", "subscription "))
+    return pytest.param(line, marks=[pytest.mark.long] if is_for_administrators else [])
+
+
+@pytest.mark.parametrize("line", list(map(in_its_tier, lines.REFUSED)))
 def test_anything_else_is_refused_with_the_place_where_it_works(uploader: Shell, line: str) -> None:
     reason = refusal(uploader, line)
     assert WHERE_IT_WORKS in reason[:120] and "<" not in reason

@@ -22,7 +22,6 @@ import pytest
 from click.testing import CliRunner
 from dogpile.cache import make_region
 from rucio import rse as rse_package
-from rucio.cli import command
 from rucio.client.rseclient import RSEClient
 from rucio.common.config import get_config
 from rucio.common.types import InternalAccount
@@ -36,8 +35,12 @@ from rucio.rse.protocols import protocol
 from tests.support.databases.instances import ROOT, Instance, everything
 from tests.support.web.guest_server import application, ask, guest_token, listening, serving
 
-LOCAL = "root"
 OLD_CLICK = "'BaseCommand' is deprecated"
+with warnings.catch_warnings():
+    warnings.filterwarnings("ignore", OLD_CLICK)
+    from rucio.cli import command
+
+LOCAL = "root"
 _LOCAL_TOKEN = "root-ddmlab-unknown-0123456789abcdef"
 _LOCATION = {"ip": "127.0.0.1", "fqdn": "localhost", "site": "ROAMING", "latitude": None, "longitude": None}
 _LOCATING = ("cli.replica", "cli.bin_legacy.rucio", "client.uploadclient", "client.downloadclient")
