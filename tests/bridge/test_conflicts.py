@@ -213,6 +213,21 @@ def test_a_did_of_the_same_name_parks_the_changeset_until_it_is_renamed(federati
     assert atlas.rows() == cms.rows() == belle2.rows()
 
 
+def test_a_conflict_of_types_ends_when_the_loser_erases_its_did(federation: list[Instance]) -> None:
+    atlas, cms, _ = federation
+    atlas.add_did(SHARED, "clash")
+    cms.add_did(SHARED, "clash", DIDType.CONTAINER)
+    settle(federation)
+    assert cms.conflicts() and cms.parked()
+    cms.delete_did(SHARED, "clash")
+    cms.work()
+    cms.bridge.retry_parked(cms.now_ms)
+    settle(federation)
+    for instance in federation:
+        assert instance.query("SELECT did_type FROM dids WHERE name = 'clash'") == [("D",)]
+        assert not instance.conflicts() and not instance.parked()
+
+
 # ---- what local users depend on
 
 

@@ -35,6 +35,15 @@ from nsync.store.withheld import Withheld
 Entries = Mapping[Fact, Entry]
 
 
+def disputed_dids(tx: RucioTransaction) -> set[Did]:
+    """Returns the DIDs for which two identities are stated (R3.6)."""
+    if query_cache.is_known_empty(tx.connection, schema.conflict):
+        return set()
+    conflict = schema.conflict.c
+    rows = tx.session.execute(select(conflict.key, conflict.whole).where(conflict.rule == identity.RULE))
+    return {key for key in map(key_in, rows) if isinstance(key, Did)}
+
+
 class StatementMaker:
     """Makes statements within one transaction."""
 
@@ -214,12 +223,8 @@ class StatementMaker:
         return [Assert(did, same[did]) for did in same if did in last and not last[did].retract]
 
     @cached_property
-    def _disputed(self) -> set[Key]:
-        if query_cache.is_known_empty(self.tx.connection, schema.conflict):
-            return set()
-        conflict = schema.conflict.c
-        query = select(conflict.key, conflict.whole).where(conflict.rule == identity.RULE)
-        return set(map(key_in, self.session.execute(query)))
+    def _disputed(self) -> set[Did]:
+        return disputed_dids(self.tx)
 
     def _large_again(self, statements: Sequence[Statement], shown: Entries) -> list[Statement]:
         """Returns the large values of DIDs whose identity is stated again, which would end them

@@ -19,6 +19,7 @@ from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rs
 from nsync.rucio_bridge.changed_fields import without_their_number
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import publish_limit
+from nsync.rucio_bridge.drain.statements import disputed_dids
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.checks import EntryChecks
@@ -129,6 +130,9 @@ class Commands:
         released = self._writer.write(tx, batch.changeset, now_ms, kind=batch.kind)
         if released and batch.name != RECORD_IDS:
             granted_scopes.audit_unparked(tx)
+            # The shared DID may have replaced an erased one. Only a drain takes the claim of that
+            # one back, which ends their conflict (R3.6).
+            polling.capture_again(tx.connection, disputed_dids(tx), tx.me.name)
         failpoint("retry-before-commit")
         return released
 
