@@ -2,28 +2,14 @@
 
 from __future__ import annotations
 
-import re
-
 from nsync.importing.writer.items import ImportedFile
-from nsync.records.true_names import SLASH, mark_of
+from nsync.records.file_names import is_plain, name_for
 from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
-
-NAME_CHARS_MAX = 250
-"""The width of Rucio's own schema."""
 
 
 def file_name(path: str, prefix: str = "") -> str:
-    """Returns the name of the DID for a path: the path with SLASH for each slash. Rucio's client
-    makes no folders for a name, and some schemas refuse slashes.
-
-    If Rucio refuses that name, or another path could have it too, a hash of the path stands before
-    as much of its end as fits.
-    """
-    name = path.replace("/", SLASH)
-    if not re.search("[-/]{2}", path) and _is_taken(prefix + name):
-        return prefix + name
-    start = f"{prefix}{mark_of(path)}."
-    return start + re.sub("[^A-Za-z0-9._-]", "_", name)[len(start) - NAME_CHARS_MAX :]
+    """Returns the name of the DID for a path, by the schema of this Rucio."""
+    return name_for(path, prefix, _is_taken)
 
 
 def corrected_name(path: str, file: ImportedFile) -> str:
@@ -33,5 +19,4 @@ def corrected_name(path: str, file: ImportedFile) -> str:
 
 
 def _is_taken(name: str) -> bool:
-    is_plain = re.fullmatch("[A-Za-z0-9][A-Za-z0-9._/-]*", name) is not None or is_valid("name", name)
-    return is_plain and name_problem("name", name) is None
+    return (is_plain(name) or is_valid("name", name)) and name_problem("name", name) is None
