@@ -74,7 +74,7 @@ def audit(json_: bool) -> None:
 
 
 @bridge.command(epilog=examples("nsync bridge allow atlas.raw", "nsync bridge allow atlas.open:run2"))
-@click.argument("what", type=param_types.NAME, metavar="SCOPE[:NAME]")
+@click.argument("what", type=param_types.DATA_OR_NAME, metavar="SCOPE[:NAME]")
 @json_option()
 def allow(what: str, json_: bool) -> None:
     """Let a scope or a DID share more files than [nsync] publish_max.

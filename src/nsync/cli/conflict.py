@@ -63,7 +63,7 @@ def list_(all_: bool, json_: bool) -> None:
     short_help="Show those of one DID, scope, RSE or batch in detail.",
     epilog=examples("nsync conflict show atlas.open:run1", "nsync conflict show 'atlas 12-40'"),
 )
-@click.argument("what", type=param_types.NAME)
+@click.argument("what", type=param_types.DATA_OR_NAME)
 @json_option("Print everything as JSON.")
 def show(what: str, json_: bool) -> None:
     """Show conflicts and parked facts about WHAT in detail.

@@ -148,7 +148,7 @@ def revoke(grant: str, json_: bool) -> None:
 
 @grant.command(epilog=examples("nsync grant test cms atlas.common:d1 attach"))
 @click.argument("instance", type=param_types.NAME)
-@click.argument("did", type=param_types.NAME)
+@click.argument("did", type=param_types.DATA_OR_NAME)
 @click.argument("verb", type=click.Choice(VERBS))
 @json_option()
 def test(instance: str, did: str, verb: str, json_: bool) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+import shlex
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timezone
@@ -23,7 +24,8 @@ import click
 from nsync.core.charter import documents, prefixes
 from nsync.core.charter.charter import ID_BYTES, Place
 from nsync.core.namespace.keys import Did
-from nsync.records import doi
+from nsync.records import doi, pasted
+from nsync.records.pasted import NotUnderstood, WantedData, WantedKind
 
 PORT_MAX = 65535
 CHARS_MAX = 4096
@@ -69,21 +71,41 @@ def _text(text: str) -> str:
 
 
 def did_named(text: str) -> Did:
-    """Returns the DID that is written SCOPE:NAME. Otherwise ends the command."""
-    return Did(*DID.convert(text, None, None).split(":", 1))
+    """Returns the DID of an argument that `DID` has read."""
+    return Did(*text.split(":", 1))
 
 
 def _did(text: str) -> str:
-    scope, colon, name = text.partition(":")
-    if not (scope and colon and name):
-        raise ValueError("is not a DID: write SCOPE:NAME")
-    return text
+    found = _understood(text, "SCOPE:NAME")
+    if found.kind is WantedKind.DOI:
+        lookup = f"nsync query --doi {shlex.quote(found.text)}"
+        raise ValueError(f"is not a DID but a DOI: write SCOPE:NAME, which this shows: {lookup}")
+    return found.text
 
 
 def _did_or_doi(text: str) -> str:
-    if doi.parse(text) is None and not all(text.partition(":")):
-        raise ValueError("is not a DID: write SCOPE:NAME, or a DOI")
-    return text
+    found = _understood(text, "SCOPE:NAME, or a DOI")
+    if found.kind is WantedKind.DOI and doi.parse(text):
+        return pasted.cleaned(text)  # with its label, since a scope can be called "doi"
+    return found.text
+
+
+def _understood(text: str, forms: str) -> WantedData:
+    with suppress(NotUnderstood):
+        if (found := pasted.parse(text)).kind is not WantedKind.RECORD_ID:
+            return found
+    raise ValueError(f"is not a DID: write {forms}")
+
+
+def _data_or_name(text: str) -> str:
+    """Reads data as `pasted` does, and leaves a scope or another name to the command."""
+    try:
+        found = pasted.parse(text)
+    except NotUnderstood as error:
+        if pasted.is_link(pasted.cleaned(text)):
+            raise ValueError(error.why) from None
+        return pasted.cleaned(text)
+    return pasted.cleaned(text) if found.kind is WantedKind.RECORD_ID else found.text
 
 
 # ---- addresses
@@ -273,6 +295,8 @@ NAME = Form("name", str)
 """A name of something that exists. The command looks it up, with `names`."""
 DID = Form("did", _did)
 DID_OR_DOI = Form("did", _did_or_doi)
+DATA_OR_NAME = Form("name", _data_or_name)
+"""A DID or DOI as it was pasted, or a name of another kind, such as a scope."""
 URL = Form("url", _url)
 DATABASE = Form("url", _database, is_secret=True)
 ADDRESS = Form("address:port", _address)

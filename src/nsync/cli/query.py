@@ -27,10 +27,10 @@ from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.cli.selection import SelectingCommand
 from nsync.client.reader import Reader, printable
 from nsync.client.reader.errors import MembersBehind
-from nsync.client.reader.wanted import RECORD_ID_MAX
 from nsync.core.namespace.fields import NAME_CHARS_MAX
 from nsync.records import doi as dois
 from nsync.records.facets import FACETS
+from nsync.records.pasted import RECORD_ID_MAX
 from nsync.wording import NO_ANSWER_IN, age
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class QueryTerms(NamedTuple):
         "nsync query atlas.open:d1 --show files --instance cms",
     ),
 )
-@click.argument("pattern", type=param_types.NAME, default="*")
+@click.argument("pattern", type=param_types.DATA_OR_NAME, default="*")
 @click.option(
     "--text",
     type=param_types.NAME,

@@ -56,7 +56,7 @@ _SHARE, _PERIOD = param_types.Form("share", _share), param_types.Form("period", 
         "nsync verify --continuous --read --rate 100MB",
     )
 )
-@click.argument("data", type=param_types.NAME, nargs=-1, metavar="[DID|DOI]...")
+@click.argument("data", type=param_types.DATA_OR_NAME, nargs=-1, metavar="[DID|DOI]...")
 @click.option("--rse", "rses", type=param_types.NAME, multiple=True, help="Verify only this RSE. May be repeated.")
 @click.option("--read", is_flag=True, help="Read all bytes, even if the storage reports a checksum.")
 @click.option(

@@ -9,17 +9,30 @@ from urllib.parse import quote, unquote
 _LABEL = re.compile(r"(?:urn:doi:|info:doi/|doi\s*:?)\s*", re.IGNORECASE)
 _RESOLVER = re.compile(r"(?:https?://)?(?:(?:dx\.|www\.)?doi\.org|hdl\.handle\.net)/([^?#]*).*", re.IGNORECASE)
 _BARE = re.compile(r"10\.[0-9][0-9.]*/\S+")
-_INVISIBLE = dict.fromkeys(map(ord, "\u00ad\u200b\u200c\u200d\u2060\ufeff"))
-"""The characters by which web pages and PDF files allow a line break."""
-_AROUND = {"<": ">", "(": ")", "[": "]", "{": "}", '"': '"', "'": "'"}
+INVISIBLE = "\u00ad\u200b\u200c\u200d\u2060\ufeff\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
+"""The byte order mark, and the characters by which web pages and PDF files allow a line break or
+set the direction of writing."""
+_INVISIBLE = dict.fromkeys(map(ord, INVISIBLE))
+_AROUND = dict(zip("<([{\"'`\u201c\u2018\u00ab", ">)]}\"'`\u201d\u2019\u00bb"))
 _AFTER = ".,;"
+
+
+def trimmed(text: str) -> str:
+    """Returns a text without white space and invisible characters at its ends."""
+    return text.strip().strip(INVISIBLE).strip()
+
+
+def unwrapped(text: str) -> str:
+    """Returns a text without the quotes or brackets around it."""
+    rest = trimmed(text)
+    if rest[:1] in _AROUND and rest.rstrip(_AFTER).endswith(_AROUND[rest[0]]):
+        return rest.rstrip(_AFTER)[1:-1].strip()
+    return rest
 
 
 def parse(text: str) -> Optional[str]:
     """Returns the DOI in `text`, without label, resolver and brackets; None if it is no DOI."""
-    rest = text.translate(_INVISIBLE).strip()
-    if rest[:1] in _AROUND and rest.rstrip(_AFTER).endswith(_AROUND[rest[0]]):
-        rest = rest.rstrip(_AFTER)[1:-1].strip()
+    rest = unwrapped(text.translate(_INVISIBLE))
     if not _RESOLVER.fullmatch(rest) and (label := _LABEL.match(rest)):
         rest = rest[label.end() :]
     if link := _RESOLVER.fullmatch(rest):

@@ -1,7 +1,7 @@
 """Spells the paths of `nsync://tree/RECORD/PATH`, and arranges a record's files in folders.
 
-RECORD ends at the first slash, or for a DOI at the second. So no server has to be asked where it
-ends. Further slashes in it are written %2F (docs/user/streaming.md).
+RECORD can have slashes, so only a server can tell where it ends. If they are written %2F, the first
+guess is right (docs/user/streaming.md).
 """
 
 from __future__ import annotations
@@ -9,13 +9,11 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 PREFIX = "tree/"
 """Begins no DID, since a scope has no slash, and neither a DOI nor a record id."""
-
-_TREE_PATH = re.compile(rf"(?s){PREFIX}(?P<record>(?:(?i:doi:)?10\.[0-9.]+/)?[^/]*)/*(?P<inner>.*)")
 
 
 class TreePath(NamedTuple):
@@ -28,11 +26,11 @@ class TreePath(NamedTuple):
     """The path below the root; empty for the root itself."""
 
 
-def parse(path: str) -> Optional[TreePath]:
-    """Returns the parts of a path without `nsync://`; None if it has another spelling."""
-    if found := _TREE_PATH.fullmatch(path):
-        return TreePath(PREFIX + found["record"], unquote(found["record"]), found["inner"])
-    return None
+def readings(path: str) -> Iterator[TreePath]:
+    """Yields each way to divide a path that begins with PREFIX, the shortest record first."""
+    for end in re.compile(r"(?<=[^/])(?:/+|\Z)").finditer(path, len(PREFIX)):
+        root = path[: end.start()]
+        yield TreePath(root, unquote(root.removeprefix(PREFIX)), path[end.end() :])
 
 
 def url_of(did: str, inner: str) -> str:

@@ -168,7 +168,7 @@ def test_each_refusal_has_its_cause(bed: MadeUpFederation, fs: Any) -> None:
         (A, OSError, "cannot be read: it is only on tape"),
         (D1, IsADirectoryError, f"its files are {D1}/"),
         (f"{D1}/none", FileNotFoundError, f"{D1} has no file named none"),
-        ("muons", FileNotFoundError, "has no scope"),
+        ("muons", OSError, r"\[Errno 22\] 'muons' has no scope"),
         ("atlas.open:gone", PermissionError, "is SUSPENDED.* add allow_suspended=True"),
     ]:
         for reading in (fs.open, fs.cat_file, lambda one: fs.cat_ranges([one] * 2, 0, 1)):

@@ -6,8 +6,12 @@
     DIRECTORY/PATTERN                   its files with either name matching, from any folder on
     SCOPE:PATTERN[/PATTERN]             the DIDs that match, or their files
 
-Names and DOIs can have slashes, so outside `tree/`, `a/b` does not tell where a directory ends.
-There a listed file is named by its DID, which another process can open without a listing.
+Names and DOIs can have slashes, so `a/b` does not tell where a directory ends. In a tree, the
+shortest record that has the next part of the path counts, and elsewhere the longest directory.
+Outside `tree/`, a listed file is named by its DID, which another process can open without a
+listing.
+
+A path is absent only if it was understood (records.pasted). Otherwise it raises InvalidName.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from fnmatch import translate
 from itertools import islice
 from typing import NamedTuple, Optional, TypeVar, Union
 
-from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, why_unreadable
+from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, wanted, why_unreadable
 from nsync.client.reader.errors import DataRetracted, InvalidName, MembersBehind
 from nsync.client.reader.families import remarks_on
 from nsync.client.reader.shapes import Json, printable
@@ -41,9 +45,6 @@ DIRECTORIES_MAX = 64
 """Limits the remembered directories, each of which may hold the list of its files."""
 SPLITS_MAX = 16
 """Limits the slashes at which a directory may end. Each costs a request."""
-
-ABSENT = (DataNotFound, InvalidName)
-"""The only errors which say that a path names nothing."""
 
 _MAGIC = re.compile(r"[*?\[]")
 _Kept = TypeVar("_Kept")
@@ -131,24 +132,27 @@ class PathLookup:
         self._directories: dict[str, KnownDirectory] = {}
         self._dids: dict[str, str] = {}
         """The DID that was found at each path in a directory."""
+        self._roots: dict[str, str] = {}
+        """The record at each root of a tree that was not the first guess. Shorter ones are not
+        tried again."""
 
     def forget(self) -> None:
         """Forgets all answers."""
         with self._lock:
-            self._files, self._directories, self._dids = {}, {}, {}
+            self._files, self._directories, self._dids, self._roots = {}, {}, {}, {}
 
     def find(self, path: str) -> Known:
-        """Returns what a path names; for a folder of a tree, its collection. Raises one of ABSENT
+        """Returns what a path names; for a folder of a tree, its collection. Raises DataNotFound
         with the cause.
 
         A correction gives a true name to another DID. uproot asks by path for each range, so a path
         keeps its DID: otherwise it would get parts of two files.
         """
         if earlier := self._dids.get(path):
-            with suppress(*ABSENT):
+            with suppress(DataNotFound):
                 return self._named(earlier)
-        in_tree = tree_paths.parse(path)
-        found = self._find_in_tree(in_tree) if in_tree else self._find_by_names(path)
+        is_in_tree = path.startswith(tree_paths.PREFIX)
+        found = self._find_in_tree(self.divide(path)) if is_in_tree else self._find_by_names(path)
         if isinstance(found, KnownFile) and found.did != path:
             with self._lock:
                 _keep(self._dids, {path: found.did}, FILES_MAX)
@@ -156,12 +160,41 @@ class PathLookup:
                 raise TransportError(printable(f"{path} was {earlier}, and is now {found.did}; open it again"))
         return found
 
-    def entries(self, path: str, in_tree: TreePath) -> list[Json]:
+    def entries(self, path: str) -> list[Json]:
         """Returns fsspec's details of what is in a folder of a tree, or of the file itself."""
         found = self.find(path)
         if isinstance(found, KnownFile):
             return [tree_info(path, found)]
-        return self._tree_of(found).entries(in_tree)
+        return self._tree_of(found).entries(self.divide(path))
+
+    def divide(self, path: str, is_pattern: bool = False) -> TreePath:
+        """Returns a path in a tree, divided where its record ends. Raises DataNotFound if there is
+        no such record."""
+        readings = _understood_readings(path, is_pattern)
+        start = max((at for at, reading in enumerate(readings) if reading.root in self._roots), default=0)
+        lacking: Optional[TreePath] = None
+        absent: Optional[DataNotFound] = None
+        for reading in readings[start:]:
+            try:
+                has_beginning = self._has_beginning(reading)
+            except DataRetracted as error:
+                absent = error
+                continue
+            except DataNotFound as error:
+                absent = absent or DataNotFound(printable(f"{path} begins with no record: {error}"))
+                continue
+            if reading != readings[start]:
+                with self._lock:
+                    _keep(self._roots, {reading.root: reading.record}, FILES_MAX)
+            if has_beginning:
+                return reading
+            lacking = lacking or reading
+            if re.fullmatch(r"[^/]*\.[^/]*", reading.inner):
+                break  # libraries probe for many such files, and each would cost a request
+        if lacking is not None:
+            return lacking
+        assert absent is not None
+        raise absent
 
     def files(self, known: Known) -> list[KnownFile]:
         """Returns all files of a directory, or the file itself. Warns if some cannot be listed."""
@@ -182,8 +215,9 @@ class PathLookup:
         """Returns what matches. Raises DataNotFound if not even the directory exists."""
         if not _MAGIC.search(pattern):
             return [self.find(pattern)]
+        _check_understood(pattern)
         if "*" not in pattern:  # a name can have ? and [ in it
-            with suppress(*ABSENT):
+            with suppress(DataNotFound):
                 return [self._named(pattern)]
         if split := self._directory_in(pattern):
             return [*self._matching(*split)]
@@ -201,15 +235,24 @@ class PathLookup:
         found = self._ask(file.did)
         return found if isinstance(found, KnownFile) else file
 
+    def _has_beginning(self, path: TreePath) -> bool:
+        """Tells whether the record of a path has the first part of the rest. Raises DataNotFound if
+        there is no such record."""
+        first = path.inner.partition("/")[0]
+        try:
+            root = self._named(path.record, FILES_AT_ONCE)
+        except TransportError:
+            if path.record in self._directories:
+                return True  # `_find_in_tree` decides whether the old listing is enough
+            raise
+        if not first or isinstance(root, KnownFile):
+            return not first
+        tree = root.tree or self._tree_of(root)
+        return tree.is_folder(first) or tree.file(first) is not None
+
     def _find_in_tree(self, path: TreePath) -> Known:
         try:
             root = self._named(path.record, FILES_AT_ONCE)
-        except DataRetracted:
-            raise
-        except ABSENT as error:
-            raise DataNotFound(
-                f"{error}. If its name or DOI suffix has a slash, write that as %2F after tree/"
-            ) from None
         except TransportError:  # storage may work while no member does
             old = self._directories.get(path.record)
             if old and old.tree and (file := old.tree.file(path.inner)):
@@ -236,9 +279,10 @@ class PathLookup:
     def _find_by_names(self, path: str) -> Known:
         if file := self._in_known_record(path):
             return file
+        _check_understood(path)
         try:
             return self._named(path)
-        except (DataNotFound, InvalidName, MembersBehind) as error:
+        except (DataNotFound, MembersBehind) as error:
             if (split := self._directory_in(path)) is None:
                 raise
             directory, name = split
@@ -264,7 +308,9 @@ class PathLookup:
         if kept := self._fresh(path):
             return kept
         if "*" in path:
-            raise InvalidName(printable(f"{path} is a pattern; use glob() or fsspec.open_files() for it"))
+            raise DataNotFound(printable(f"{path} is a pattern; use glob() or fsspec.open_files() for it"))
+        if problem := _misunderstanding(path):  # the caller has understood another part of its path
+            raise DataNotFound(str(problem))
         with self._lock:
             try:
                 return self._fresh(path) or self._ask(path, files_max)
@@ -305,7 +351,7 @@ class PathLookup:
         for head, rest in _splits(path):
             try:
                 found = self._named(head)
-            except ABSENT:
+            except DataNotFound:
                 continue
             except MembersBehind as error:
                 doubt = error
@@ -331,10 +377,37 @@ class PathLookup:
         return [file for file in self.files(known) if any(map(matches, (_name(file), *file.paths)))]
 
     def _dids_like(self, pattern: str) -> list[str]:
-        with suppress(*ABSENT):
+        with suppress(DataNotFound, InvalidName):  # the caller has understood another part of its path
             dids = self._reader.resolve(re.sub(r"(\[[^]]*\]?|[*?])+", "*", pattern))
             return sorted(filter(re.compile(translate(pattern)).match, dids))
         return []
+
+
+def _misunderstanding(text: str) -> Optional[InvalidName]:
+    try:
+        wanted.parse(text)
+    except InvalidName as error:
+        return error
+    return None
+
+
+def _check_understood(path: str) -> None:
+    """Raises InvalidName unless a path, or its part before a slash, can name data."""
+    problem = _misunderstanding(path)
+    if problem and all(_misunderstanding(head) for head, _ in _splits(path)):
+        raise problem
+
+
+def _understood_readings(path: str, is_pattern: bool) -> list[TreePath]:
+    """Returns the ways to divide a path in a tree whose record can name one. Raises InvalidName."""
+    readings = list(islice(tree_paths.readings(path), SPLITS_MAX))
+    understood = [reading for reading in readings if not _misunderstanding(reading.record)]
+    if not understood:
+        wanted.parse(readings[-1].record if readings else "")
+    magic = _MAGIC if is_pattern else re.compile(r"\*")  # a name can have ? and [ in it
+    if literal := [reading for reading in understood if not magic.search(reading.root)]:
+        return literal
+    raise InvalidName(printable(f"{path} has a pattern for its record; a tree has only one record"))
 
 
 @contextmanager
@@ -342,7 +415,7 @@ def _known_to_exist() -> Iterator[None]:
     """Keeps one match that has gone from making all matches absent."""
     try:
         yield
-    except ABSENT as error:
+    except DataNotFound as error:
         raise TransportError(f"the matches have just changed; try again: {error}") from error
 
 

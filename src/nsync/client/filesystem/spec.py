@@ -15,7 +15,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import datetime, timezone
 from functools import lru_cache
-from glob import has_magic
 from itertools import repeat
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -26,10 +25,10 @@ from fsspec.mapping import FSMap
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem, make_instance
 from fsspec.utils import isfilelike, stringify_path
 
-from nsync.client.filesystem.lookup import ABSENT, Known, KnownDirectory, KnownFile, PathLookup, tree_info
+from nsync.client.filesystem.lookup import Known, KnownDirectory, KnownFile, PathLookup, tree_info
 from nsync.client.filesystem.ranges import RangeReader
 from nsync.client.local_names import folded, unfit_parts
-from nsync.client.reader import DataSuspended, Reader, WrongRequest, printable
+from nsync.client.reader import DataNotFound, DataSuspended, Reader, WrongRequest, printable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient
 from nsync.client.storage.ranges import ByteRange
@@ -98,8 +97,8 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         path = stringify_path(path).removeprefix("nsync://")
         return path.rstrip("/") if path.startswith(tree_paths.PREFIX) else path
 
-    def _in_tree(self, path: str) -> Optional[tree_paths.TreePath]:
-        return tree_paths.parse(self._strip_protocol(path))
+    def _in_tree(self, path: str) -> bool:
+        return bool(self._strip_protocol(path).startswith(tree_paths.PREFIX))
 
     # ---- listing
 
@@ -141,9 +140,9 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     def ls(self, path: str, detail: bool = True, **options: Any) -> Union[list[Json], list[str]]:
         """Lists a folder of a tree, or all files of a collection by their DIDs."""
-        if in_tree := self._in_tree(path):
+        if self._in_tree(path):
             with _as_os_errors():
-                entries = self._shared.lookup.entries(self._strip_protocol(path), in_tree)
+                entries = self._shared.lookup.entries(self._strip_protocol(path))
         else:
             entries = [file.info() for file in self._files(self._find(path))]
         return entries if detail else [entry["name"] for entry in entries]
@@ -172,12 +171,10 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def glob(self, path: str, maxdepth: Optional[int] = None, detail: bool = False, **options: Any) -> Any:
         """Returns the paths in a tree that match, by fsspec's rules. Elsewhere it returns DIDs, and
         * stands for any text, also with slashes, as in Rucio."""
-        in_tree = self._in_tree(path)
-        if in_tree and has_magic(in_tree.root):
-            raise OSError(errno.EINVAL, printable(f"{path} has a pattern for its record; a tree has only one record"))
         try:
-            if in_tree:
-                self._find(in_tree.root)  # for the warning; fsspec would only find nothing
+            if self._in_tree(path):
+                with _as_os_errors():  # fsspec would only find nothing
+                    self._shared.lookup.divide(self._strip_protocol(path), is_pattern=True)
                 return super().glob(path, maxdepth, detail=detail, **options)
             with _as_os_errors():
                 return _shown(self._shared.lookup.glob(self._strip_protocol(path)), detail)
@@ -383,7 +380,7 @@ def _as_os_errors() -> Iterator[None]:
     """Raises the errors that users of a file system expect."""
     try:
         yield
-    except ABSENT as error:
+    except DataNotFound as error:
         raise FileNotFoundError(errno.ENOENT, str(error)) from None
     except DataSuspended as error:
         raise PermissionError(errno.EACCES, str(error)) from None

@@ -1,54 +1,30 @@
-"""Reads what people type to name data: a DID, a pattern, a DOI, a record id, or a link to a page of
-a record."""
+"""Reads what a reader asks for (records.pasted), and checks that it can be sent to a server."""
 
 from __future__ import annotations
 
 import re
-from enum import Enum
-from typing import NamedTuple
-from urllib.parse import parse_qsl
 
 from nsync.client.reader.errors import InvalidName
-from nsync.records import doi
-
-CHARS_MAX = 1000
-"""Limits what is typed. A name in Rucio has 250 characters, and in some installations 500."""
-RECORD_ID_MAX = 2**31 - 1
-"""The greatest number that fits Rucio's column."""
-
-_FORMS = "write SCOPE:NAME, a DOI or a record id"
-
-
-class WantedKind(Enum):
-    """Says how data are named. The value is the word for people."""
-
-    DID = "DID"
-    PATTERN = "pattern"
-    DOI = "DOI"
-    RECORD_ID = "record id"
-
-
-class WantedData(NamedTuple):
-    """Holds what was typed, in its plain form."""
-
-    kind: WantedKind
-    text: str
+from nsync.records import doi, pasted
+from nsync.records.pasted import CHARS_MAX
+from nsync.records.pasted import WantedData as WantedData
+from nsync.records.pasted import WantedKind as WantedKind
 
 
 def parse(what: str, as_doi: bool = False) -> WantedData:
-    """Returns what `what` names. With `as_doi` any text is a DOI, as it is for Rucio."""
-    text = checked(what).strip()
+    """Returns what `what` names. With `as_doi` any text is a DOI, as it is for Rucio. Raises
+    InvalidName."""
+    text = pasted.cleaned(checked(what))
     if not text:
-        raise InvalidName(f"no data were specified; {_FORMS}")
-    if (bare := doi.parse(text)) or as_doi:
-        return WantedData(WantedKind.DOI, bare or text)
-    if re.fullmatch("[0-9]+", text):
-        if int(text) > RECORD_ID_MAX:
-            raise InvalidName(f"{text} is too large for a record id; {_FORMS}")
-        return WantedData(WantedKind.RECORD_ID, str(int(text)))
-    if re.match("(?i)https?://", text):
-        return _linked(text)
-    return _named(text.removeprefix("nsync://"))
+        raise InvalidName("no data were specified; write SCOPE:NAME, a DOI or a record id")
+    if as_doi:
+        return WantedData(WantedKind.DOI, doi.parse(text) or text)
+    try:
+        found = pasted.parse(what)
+    except pasted.NotUnderstood as error:
+        raise InvalidName(str(error)) from None
+    checked(found.text)  # a link can have any byte
+    return found
 
 
 def checked(text: str) -> str:
@@ -58,24 +34,3 @@ def checked(text: str) -> str:
     if re.search("[\0\ud800-\udfff]", text):
         raise InvalidName(f"{text!a} has bytes that are not valid UTF-8; type it again")
     return text
-
-
-def _named(text: str) -> WantedData:
-    scope, colon, name = text.partition(":")
-    if not colon:
-        raise InvalidName(f"{text!r} has no scope; {_FORMS}, or search for it with 'nsync query --text'")
-    if not scope or not name:
-        raise InvalidName(f"{text!r} has no {'name' if scope else 'scope'}; {_FORMS}")
-    if "*" in scope:
-        raise InvalidName(f"{text!r} has * in its scope; * is allowed only in the name")
-    return WantedData(WantedKind.PATTERN if "*" in name else WantedKind.DID, text)
-
-
-def _linked(link: str) -> WantedData:
-    path, _, query = link.partition("#")[0].partition("?")
-    given = dict(parse_qsl(query)) if path.endswith("/nsync/public/page") else {}
-    if "doi" in given:
-        return parse(given["doi"], as_doi=True)
-    if "scope" in given and "name" in given:
-        return _named(checked(f"{given['scope']}:{given['name']}"))
-    raise InvalidName(f"{link!r} is a link, but neither to a DOI nor to nsync's page of a record; {_FORMS}")

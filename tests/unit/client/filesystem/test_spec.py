@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from pathlib import Path
 from types import SimpleNamespace
@@ -34,10 +35,10 @@ def fs(bed):
     return fsspec.filesystem("nsync")
 
 
-def publish(bed, contents, did="s:d1", prefix="eos--"):
+def publish(bed, contents, did="s:d1", prefix="eos--", doi="10.5072/d1"):
     """Publishes files as an import does: their names are not their paths."""
     names = {path: prefix + path.replace("/", "--") for path in contents}
-    files = bed.publish(did, {names[path]: data for path, data in contents.items()}, doi="10.5072/d1", record_id=7)
+    files = bed.publish(did, {names[path]: data for path, data in contents.items()}, doi=doi, record_id=7)
     for path, name in names.items():
         files[name]["path"] = path
 
@@ -102,8 +103,51 @@ def test_nothing_is_absent_from_an_incomplete_record(bed, fs):
         fs.exists(f"{ROOT}/none")
 
 
-def test_a_misspelt_record_is_told(bed, fs, caplog):
-    assert fs.glob("tree/s:/Mu/AOD/*") == [] and "%2F" in caplog.text
+def test_an_absent_record_is_told(bed, fs, caplog):
+    assert fs.glob("tree/s:/Mu/AOD/*") == [] and "begins with no record" in caplog.text
+    assert not fs.exists("tree/10.7910/DVN/NONE/a b.csv") and not fs.exists("10.7910/DVN/NONE/a b.csv")
+
+
+@pytest.mark.parametrize("tree", ["", "tree/"])
+@pytest.mark.parametrize(
+    "record",
+    ["10.7910/DVN/AB1", "doi:10.7910/dvn/ab1", "https://doi.org/10.7910/DVN/AB1", "\ufeffs:/Mu/AOD", "s:/Mu/AOD"],
+)
+def test_both_kinds_of_path_take_a_record_as_it_is_pasted(bed, fs, tree, record):
+    publish(bed, CONTENTS, "s:/Mu/AOD", doi="10.7910/DVN/AB1")
+    root = tree + record
+    assert len(fs.glob(f"{root}/mc/a*.root")) == 1 and len(fs.find(root)) == len(CONTENTS)
+    assert fs.cat(f"{root}/README") == b"read me" and not fs.exists(f"{root}/none")
+    before = len(bed.ska.requests)
+    assert fs.exists(f"{root}/mc/a.root") and (not tree or len(bed.ska.requests) == before)
+
+
+def test_the_doi_of_a_version_can_begin_with_that_of_its_record(bed, fs):
+    publish(bed, CONTENTS)
+    publish(bed, {"README": b"second"}, "s:d2", "two--", doi="10.5072/d1/v2")
+    publish(bed, {"README": b"third"}, "s:d3", "three--", doi="10.5072/d1/3.0")
+    assert fs.ls(f"{ROOT}/v2", detail=False) == [f"{ROOT}/v2/README"]
+    assert fs.glob(f"{ROOT}/3.0/*") == [f"{ROOT}/3.0/README"]
+    assert [fs.cat(f"{ROOT}/{version}README") for version in ("", "v2/", "3.0/")] == [b"read me", b"second", b"third"]
+    before = len(bed.ska.requests)
+    assert not fs.exists(f"{ROOT}/zarr.json") and not fs.exists(f"{ROOT}/v2/.zarray")
+    assert len(bed.ska.requests) == before
+
+
+@pytest.mark.parametrize("tree", ["", "tree/"])
+@pytest.mark.parametrize(
+    "record", ["muons", "10.5072", "doi:10.5072 d1", "*:d1", "https://portal.example.org/record/7"]
+)
+def test_a_path_that_is_not_understood_is_never_absent(bed, fs, tree, record):
+    path = tree + record
+    for ask in (fs.exists, fs.isdir, fs.ls, fs.find, lambda path: list(fs.walk(path)), fs.glob):
+        with pytest.raises(OSError) as raised:
+            ask(f"{path}/*" if ask == fs.glob else path)
+        assert raised.value.errno == errno.EINVAL
+    assert not bed.ska.requests
+
+
+def test_a_tree_has_one_record(bed, fs):
     with pytest.raises(OSError, match="a tree has only one record"):
         fs.glob("tree/s:d*/README")
 
