@@ -198,6 +198,17 @@ def proxy_for(policy: HttpPolicy, url: str, egress: EgressProxy = DIRECT) -> Opt
     return proxy
 
 
+def bypass_warning(url: str) -> Optional[str]:
+    """Returns a warning if the shell names a proxy for `url`, whose protocol cannot use one."""
+    if proxy_for(HttpPolicy.STORAGE, url) is None:
+        return None
+    parts = urlsplit(url)
+    return (
+        f"{parts.scheme}:// cannot use the proxy of ALL_PROXY, so {parts.hostname} is called directly; add it to"
+        " NO_PROXY if that is intended"
+    )
+
+
 def requests_proxies(policy: HttpPolicy, url: str, egress: EgressProxy = DIRECT) -> dict[str, Optional[str]]:
     """Returns the same in the form of requests, which takes any missing key from the shell."""
     return dict.fromkeys(("http", "https", "all"), proxy_for(policy, url, egress))

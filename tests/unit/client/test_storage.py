@@ -31,6 +31,7 @@ from nsync.errors import ConfigError
 from tests.support.plugins import left_out
 from tests.support.web.made_up_members import MadeUpFederation, MadeUpServer, Said, members  # noqa: F401 - a fixture
 from tests.support.web.recording_storage import WebDav, webdav
+from tests.support.web.socks_proxy import socks_proxy, use_only
 
 DATA = random.Random(0).randbytes(600_000)
 RANGES = [(0, None), (0, 1), (5, 5), (7, 300_000), (599_999, None), (599_990, 700_000), (600_000, None), (10**7, 10**8)]
@@ -152,6 +153,19 @@ def test_the_proxy_of_the_environment_is_used(
     assert proxy.headers[0]["proxy-authorization"] == f"Basic {base64.b64encode(b'me:p@ss').decode()}"
     monkeypatch.setenv("no_proxy", "127.0.0.0/8")
     assert read(url) == DATA
+
+
+@pytest.mark.parametrize("scheme", ["socks5h", "socks5"])
+def test_a_socks_proxy_is_used(server: MadeUpServer, dav: WebDav, monkeypatch: pytest.MonkeyPatch, scheme: str) -> None:
+    with socks_proxy() as proxy:
+        use_only(monkeypatch, f"{scheme}://me:p%40ss@{proxy.address}")
+        assert read(f"{server.url}/f") == read(f"davs://127.0.0.1:{dav.port}/a #?%41+é") == DATA
+        assert set(proxy.connections) == {(server.server_port, "me:p@ss"), (dav.port, "me:p@ss")}
+    with pytest.raises(StorageDown):
+        read(f"{server.url}/f")
+    monkeypatch.setattr(https, "find_spec", lambda name: None)
+    with pytest.raises(ReplicaFailed, match="pip install pysocks"):
+        read(f"{server.url}/f")
 
 
 def test_one_connection_serves_all_reads(server: MadeUpServer, monkeypatch: pytest.MonkeyPatch) -> None:

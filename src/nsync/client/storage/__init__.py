@@ -11,6 +11,7 @@ parts of a file at once.
 from __future__ import annotations
 
 import ipaddress
+import logging
 import socket
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
@@ -18,6 +19,7 @@ from functools import cache, partial
 from typing import Any, Callable, Optional
 from urllib.parse import urlsplit
 
+from nsync import net
 from nsync.client.storage import https, xrootd
 from nsync.client.storage.facts import FileFacts, X509Files, user_proxy
 from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
@@ -75,6 +77,7 @@ class StorageClient:
     ) -> None:
         self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
+        self._warn_of_bypass = cache(_warn_of_bypass)
         self._x509 = x509
         self._https = https.Connections(
             x509 or (user_proxy() if token_for else None), self._check_host, is_strict, waits_if_busy=not backs_off
@@ -169,6 +172,7 @@ class StorageClient:
 
     def _login(self, rse: str, pfn: str) -> xrootd.XrootdLogin:
         self._check_host(urlsplit(origin(pfn)).hostname or "")
+        self._warn_of_bypass(origin(pfn))
         ways = ["ztn"] if self._token(rse) else []
         if self._token_for or self._x509:
             ways.append("gsi")
@@ -198,6 +202,11 @@ def _at_rse(rse: str, pfn: str) -> Iterator[None]:
         yield
     except ReplicaFailed as error:
         raise type(error)(f"{rse}: {error}") from error
+
+
+def _warn_of_bypass(host: str) -> None:
+    if warning := net.bypass_warning(host):
+        logging.getLogger("nsync.storage").warning("%s", warning)
 
 
 def _names_this_machine(host: str) -> bool:

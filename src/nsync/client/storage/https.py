@@ -21,6 +21,7 @@ import zlib
 from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import cache
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Callable, Optional, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -342,8 +343,9 @@ class Connections:
             if host not in self._unverified:
                 if self._policy is HttpPolicy.STORAGE and not self._is_strict:
                     _log.warning(f"{text}; the storage is read anyway. Set {net.STORAGE_CA} to refuse such storage.")
-                peer = re.escape(urlsplit(self._proxy_for(host) or host).hostname or "")
-                warnings.filterwarnings("ignore", f"Unverified HTTPS request is being made to host '{peer}'")
+                for called in (host, self._proxy_for(host) or host):  # urllib3 names a web proxy in its place
+                    peer = re.escape(urlsplit(called).hostname or "")
+                    warnings.filterwarnings("ignore", f"Unverified HTTPS request is being made to host '{peer}'")
                 self._unverified.add(host)
 
     def _manager(self, proxy: Optional[str], verifies: bool) -> Any:
@@ -400,8 +402,16 @@ def _new_manager(proxy: Optional[str], tls: ssl.SSLContext) -> Any:
     if proxy is None:
         return urllib3.PoolManager(**options)
     parts = urlsplit(proxy := proxy if "://" in proxy else f"http://{proxy}")
-    login = f"{unquote(parts.username)}:{unquote(parts.password or '')}" if parts.username else None
-    return urllib3.ProxyManager(proxy, proxy_headers=urllib3.make_headers(proxy_basic_auth=login), **options)
+    user, password = unquote(parts.username or ""), unquote(parts.password or "")
+    if not parts.scheme.startswith("socks"):
+        login = urllib3.make_headers(proxy_basic_auth=f"{user}:{password}" if user else None)
+        return urllib3.ProxyManager(proxy, proxy_headers=login, **options)
+    if find_spec("socks") is None:
+        raise ValueError("a SOCKS proxy needs: pip install pysocks")
+    from urllib3.contrib.socks import SOCKSProxyManager  # type: ignore[import-untyped]
+
+    address = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"  # its errors would show the password
+    return SOCKSProxyManager(address, user or None, password or None, **options)
 
 
 def _tls(policy: HttpPolicy, verifies: bool, x509: Optional[X509Files]) -> ssl.SSLContext:
