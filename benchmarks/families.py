@@ -19,7 +19,7 @@ from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
 from benchmarks.real_size import family as real_size
 from benchmarks.results import Goal, Row, number
-from benchmarks.web import busy_host, downloads, guests, query, readers, streaming, uploads
+from benchmarks.web import busy_host, downloads, far_uploads, guests, query, readers, streaming, uploads
 
 
 class Family(NamedTuple):
@@ -49,6 +49,7 @@ FAMILIES: Mapping[str, Family] = {
     "downloads.limited": Family(downloads.NAMES_LIMITED, downloads.measure_limited, downloads.GOALS),
     "streaming": Family(streaming.NAMES, streaming.measure, streaming.GOALS),
     "uploads": Family(uploads.NAMES, uploads.measure, uploads.GOALS),
+    "uploads.far": Family(far_uploads.NAMES, far_uploads.measure, far_uploads.GOALS),
     "copies": Family(copies.NAMES, copies.measure, copies.GOALS),
     "verify": Family(verify.NAMES, verify.measure, verify.GOALS),
     "import": Family(importing.NAMES, importing.measure, importing.GOALS),

@@ -26,7 +26,7 @@ SCOPE, NSYNC = "atlas.common", (sys.executable, "-m", "nsync")
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     count = max(FILES_MIN, min(entries // 10_000, FILES_MAX))
     small_count = max(FILES_MIN, min(entries // 2000, SMALL_FILES_MAX))
-    with _testbed(directory, 2) as bed:
+    with testbed(directory, 2) as bed:
         yield _compare(bed.instances[0], directory / NAMES[0], count, FILE_BYTES)
         yield _compare(bed.instances[0], directory / NAMES[1], small_count, SMALL_BYTES)
 
@@ -46,14 +46,14 @@ def _compare(atlas: RucioInstance, directory: Path, ours: int, size: int) -> Row
         stock.rucio(atlas, "did", "add", "--type", "dataset", f"{SCOPE}:{folder.name}")
         scope = ("--scope", SCOPE) if who == "rucio" else ()
         where = ("--rse", lent_rse(atlas), *scope, f"{SCOPE}:{folder.name}")
-        rates[who] = count / _seconds(client_environment(atlas), *program, "upload", *where, str(folder))
+        rates[who] = count / seconds_of(client_environment(atlas), *program, "upload", *where, str(folder))
     what = f"times the rate of Rucio's command, for folders of {ours:,} and {theirs} files of {size // 1000:,} kB"
     found = f"{rates['nsync']:.3g} and {rates['rucio']:.3g} files a second"
     return Row(directory.name, rates["nsync"] / rates["rucio"], f"{what}: {found}")
 
 
 @contextmanager
-def _testbed(directory: Path, instances: int) -> Iterator[Layout]:
+def testbed(directory: Path, instances: int) -> Iterator[Layout]:
     from nsync.testbed import control, layout, stock
 
     directory.chmod(0o711)  # the user of PostgreSQL has a directory below
@@ -66,7 +66,7 @@ def _testbed(directory: Path, instances: int) -> Iterator[Layout]:
         control.down(bed)
 
 
-def _seconds(environment: Mapping[str, str], *command: str) -> float:
+def seconds_of(environment: Mapping[str, str], *command: str) -> float:
     began = time.perf_counter()
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr[-2000:]

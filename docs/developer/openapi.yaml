@@ -323,6 +323,28 @@ paths:
             line is `{"done": true}`, or an error, after which nothing is registered.
           content: {application/json: {schema: {type: object}}, application/x-json-stream: {}}
         default: {$ref: '#/components/responses/error'}
+  /nsync/uploads/record:
+    post:
+      operationId: try_record
+      summary: Validates a record before its files are uploaded, and changes nothing.
+      description: Refuses all that the PUT would refuse, except for a wrong number of files.
+      requestBody: &record_upload
+        required: true
+        content: {application/json: {schema: {$ref: '#/components/schemas/record_upload'}}}
+      responses:
+        '200':
+          description: >-
+            The `document` and `doi` that the record would have, the DIDs that are in the dataset now (`content`),
+            whether anything `changes`, and `warnings` about what readers would miss.
+          content: {application/json: {schema: {type: object}}}
+        default: {$ref: '#/components/responses/error'}
+    put:
+      operationId: write_record
+      summary: Gives a dataset its document and DOI, and can close and publish it, in one transaction.
+      requestBody: *record_upload
+      responses:
+        '200': {description: The record is written., content: {application/json: {schema: {type: object}}}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/instances:
     get:
       operationId: list_instances
@@ -521,6 +543,18 @@ components:
           nullable: true
           enum: [storage-down, tape, damaged, archive, no-replica, null]
           description: Why it has no replicas.
+    record_upload:
+      type: object
+      required: [rse, dataset, length]
+      properties:
+        rse: {type: string}
+        dataset: {type: object, required: [scope, name], properties: {scope: {type: string}, name: {type: string}}}
+        create: {type: boolean, description: Makes the dataset if it is missing.}
+        length: {type: integer, minimum: 1, maximum: 100000, description: How many files the dataset must have at the PUT.}
+        document: {type: string, nullable: true, description: 'The open-data document, as a text with JSON. Without it, the stored one stays.'}
+        doi: {type: string, nullable: true, description: 'Without it, the stored one stays.'}
+        paths: {type: object, additionalProperties: {type: string}, description: 'The true names that do not follow from the names of their DIDs, by these names.'}
+        publish: {type: boolean, description: Closes the dataset and makes it PUBLIC.}
     upload:
       type: object
       required: [rse, dataset]

@@ -75,7 +75,7 @@ _MAY_BE_LOST = "may be lost"
     show_default=True,
     help="How many files to fetch at a time.",
 )
-@click.option("--true-names", is_flag=True, help="Store imported files under the paths that their record gives them.")
+@click.option("--true-names", is_flag=True, help="Store files under the paths that their record gives them.")
 @parts_option()
 @suspended_option()
 @click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")

@@ -30,13 +30,16 @@ if TYPE_CHECKING:
     from nsync.client.client import Found, NsyncClient
     from nsync.client.upload import OnStored, OnUploadStep
     from nsync.client.upload_files import OnSkipped
+    from nsync.client.upload_record import OnPublish, UploadedRecord
 
 _MODULE_OF = {
     "Found": "client",
     "NsyncClient": "client",
+    "OnPublish": "upload_record",
     "OnSkipped": "upload_files",
     "OnStored": "upload",
     "OnUploadStep": "upload",
+    "UploadedRecord": "upload_record",
 }
 
 __all__ = [
@@ -49,10 +52,12 @@ __all__ = [
     "Found",
     "Json",
     "NsyncClient",
+    "OnPublish",
     "OnSkipped",
     "OnStored",
     "OnUploadStep",
     "Reader",
+    "UploadedRecord",
     "WrongRequest",
     "as_bibtex",
     "as_datacite",

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -11,13 +12,14 @@ from typing import Any, Optional, Union
 from urllib.parse import quote, urljoin
 
 from rucio.client.baseclient import BaseClient
-from rucio.common.exception import RucioException
+from rucio.common.exception import DataIdentifierAlreadyExists, RucioException
 
 from nsync.client.credentials import is_for_storage
 from nsync.client.reader.errors import WrongRequest
 from nsync.client.retry import Retrying
-from nsync.client.upload import OnStored, OnUploadStep, UploadTarget, run
-from nsync.client.upload_files import OnSkipped, find
+from nsync.client.upload import OnStored, OnUploadStep, UploadTarget, check, run
+from nsync.client.upload_files import OnSkipped, UploadRefused, find
+from nsync.client.upload_record import OnPublish, RecordFiles, UploadedRecord, as_text, chosen_doi
 from nsync.client.upload_requests import UploadRequests
 from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError, ProtocolError
@@ -102,14 +104,53 @@ class NsyncClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no t
         of all files are through it. `on_skipped` gets the path and the kind of what Rucio cannot
         hold, such as an empty folder; without it, that is refused.
         """
+        target, found = self._upload_target(rse, scope, dataset, create), find(paths, on_skipped)
+        check(target, found, progress)
+        run(target, found, report, progress)
 
+    def upload_record(
+        self,
+        rse: str,
+        scope: str,
+        dataset: str,
+        paths: Sequence[Union[str, Path]],
+        document: Optional[Mapping[str, Any]] = None,
+        doi: Optional[str] = None,
+        publish: bool = False,
+        on_publish: OnPublish = lambda record: None,
+        on_skipped: Optional[OnSkipped] = None,
+        progress: OnUploadStep = lambda step, done, total: None,
+    ) -> UploadedRecord:
+        """Uploads a folder, or several files and folders, as a record that has exactly these files.
+
+        The files are named after the dataset, and keep their true names. A `document` or `doi` that
+        is None stays as it is. With `publish` the record is closed and PUBLIC, for ever, and
+        otherwise a draft. All is checked before a file is read. Then `on_publish` is called, if
+        anything would become public. After an interruption, the same call continues.
+        """
+        wanted: dict[str, Any] = {"document": as_text(document), "doi": chosen_doi(doi, document), "publish": publish}
+        files, target = RecordFiles(dataset, paths, on_skipped), self._upload_target(rse, scope, dataset, create=True)
+        wanted.update(paths=files.paths, length=len(files.named))
+        with _as_new_version():
+            tried = target.server.try_record(wanted)
+            files.refuse_others(scope, dataset, tried["content"])
+            check(target, files.named, progress)
+            state, warnings = "PUBLIC" if publish else "DRAFT", tuple(tried["warnings"])
+            record = UploadedRecord(f"{scope}:{dataset}", files.sizes, tried["document"], tried["doi"], state, warnings)
+            if publish and tried["changes"]:
+                on_publish(record)
+            run(target, files.named, lambda count: None, progress)
+        # What was shown is written, even if somebody has changed the draft meanwhile.
+        target.server.write_record({**wanted, "document": as_text(record.document), "doi": record.doi})
+        return record
+
+    def _upload_target(self, rse: str, scope: str, dataset: str, create: bool) -> UploadTarget:
         def ask(method: str, path: str, body: str) -> Any:
             url = f"{self.host}/nsync/uploads{path}"
             return self._checked(self._send_request(url, data=body, **release.http_method(method)))
 
         server = UploadRequests(ask, rse, scope, dataset, create)
-        target = UploadTarget(rse, scope, self.vo, partial(self._storage_token, rse), server)
-        run(target, find(paths, on_skipped), report, progress)
+        return UploadTarget(rse, scope, self.vo, partial(self._storage_token, rse), server)
 
     def _list_pending(self, scope: str) -> list[dict[str, Any]]:
         """Lists the instances with `changes_pending` for a scope, or with "" for all scopes."""
@@ -150,6 +191,8 @@ class NsyncClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no t
         if answer.status_code < 300:
             return answer
         is_too_long = answer.status_code in (414, 431) or (answer.status_code == 400 and "is too large" in answer.text)
+        if answer.status_code == 413 and "ExceptionClass" not in answer.headers:
+            raise _TooLong("the web server in front of Rucio refuses a request of this size; tell its operator")
         if is_too_long and "ExceptionClass" not in answer.headers:
             raise _TooLong("the request is too long for the server; use a shorter pattern or filter")
         if _is_unrouted(answer):
@@ -190,6 +233,21 @@ class Found(Iterator[dict[str, Any]]):
         if INSTANCES not in answer.headers:
             raise _not_of_rucio(answer)
         self.instances.update(json.loads(answer.headers[INSTANCES]))
+
+
+@contextmanager
+def _as_new_version() -> Iterator[None]:
+    """Corrects the server's advice for a name that is taken: that of a record's file follows from
+    the dataset."""
+    try:
+        yield
+    except DataIdentifierAlreadyExists as error:
+        cause, is_advised, _ = str(error.args[0]).partition("; give your file")
+        if not is_advised:
+            raise
+        raise UploadRefused(
+            f"{cause}; a file never changes, so give this version of the record another name"
+        ) from error
 
 
 def lines_of(answer: Any) -> Iterator[Any]:

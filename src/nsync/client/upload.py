@@ -7,12 +7,14 @@ none. After an interruption, the same call continues: what is stored already is 
 from __future__ import annotations
 
 import logging
+import math
 import os
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from copy import deepcopy
+from functools import partial
 from itertools import groupby
 from typing import Any, Callable, NamedTuple, Optional
 
@@ -20,17 +22,25 @@ from rucio.common.exception import FileReplicaAlreadyExists, InputValidationErro
 from rucio.rse import rsemanager
 from rucio.rse.protocols import webdav
 
+from nsync import net
 from nsync.client.storage.facts import DIGITS, as_hex, checksum_wait_s, digests_in
-from nsync.client.upload_files import FileToUpload
+from nsync.client.upload_files import FileToUpload, UploadRefused
 from nsync.client.upload_requests import UploadRequests
 from nsync.failpoints import failpoint
+from nsync.records.pfn import WEB_SCHEMES
 
 LOG = logging.getLogger(__name__)
 
 AT_ONCE = 4
 """How many files are read or sent at a time."""
+SMALL_AT_ONCE = 64
+"""How many small files are sent at a time. Each mostly waits for its six round trips."""
+SMALL_BYTES = 1 << 20
+"""Limits a small file. One of this size takes less than a round trip at 100 Mbit/s."""
 PART = 10
 """How many files use one connection. A connection takes longer than a small file."""
+SMALL_PART_MIN = 5
+"""The same where that leaves threads idle. Rucio's two connections take 0.15 s of CPU."""
 
 File = Mapping[str, Any]
 OnStored = Callable[[int], object]
@@ -50,24 +60,22 @@ class UploadTarget(NamedTuple):
     server: UploadRequests
 
 
+def check(target: UploadTarget, found: Sequence[FileToUpload], progress: OnUploadStep) -> None:
+    """Raises what would be refused by the names and sizes of the files, or by the RSE."""
+    target.server.check(_named(target, found), _step("checking", len(found), progress))
+    for protocol in rsemanager.get_protocols_ordered(_settings(target), "write")[:1]:
+        is_direct = protocol["scheme"] not in (*WEB_SCHEMES, "file")
+        if is_direct and (warning := net.bypass_warning(f"{protocol['scheme']}://{protocol['hostname']}")):
+            LOG.warning("%s", warning)
+
+
 def run(target: UploadTarget, found: Sequence[FileToUpload], report: OnStored, progress: OnUploadStep) -> None:
-    """Checks, reads, reserves, sends and registers the files."""
-
-    def step(name: str) -> OnStored:
-        done, lock = 0, threading.Lock()
-
-        def advance(count: int) -> None:
-            nonlocal done
-            with lock:
-                done += count
-                progress(name, done, len(found))
-
-        advance(0)
-        return advance
-
-    files = [{"scope": target.scope, "name": file.name, "bytes": file.bytes} for file in found]
-    target.server.check(files, step("checking"))
-    settings = _settings(target)
+    """Reads, reserves, sends and registers files that were checked."""
+    files, settings, step = (
+        _named(target, found),
+        _settings(target),
+        partial(_step, total=len(found), progress=progress),
+    )
     on_read = step("reading")
 
     def read(indexes: Sequence[int]) -> None:
@@ -79,26 +87,47 @@ def run(target: UploadTarget, found: Sequence[FileToUpload], report: OnStored, p
     missing = target.server.reserve(files, step("reserving"))
     failpoint("upload-reserved")
     on_sent, token = step("sending"), target.find_token()
-    sending = [at for at, file in enumerate(files) if _did(file) in missing]
+    unsent = {at for at, file in enumerate(files) if _did(file) in missing}
     for tell in (report, on_sent):
-        tell(len(files) - len(sending))
+        tell(len(files) - len(unsent))
 
-    def send(indexes: Sequence[int]) -> None:
+    def send(indexes: Sequence[int], log_level: int = logging.WARNING) -> None:
         target.server.renew()
         part = [_with_place(files[at], found[at].path) for at in indexes]
-        _send(target, deepcopy(settings), token, part)  # Rucio passes the token on within the settings
+        _send(target, deepcopy(settings), token, part, log_level)  # Rucio passes the token on within the settings
         for at in indexes:
             found[at].check_unchanged()  # Rucio is content with the right size
         failpoint("upload-part")
+        unsent.difference_update(indexes)
         for tell in (report, on_sent):
             tell(len(part))
 
-    _in_parts(send, sending)
+    small = [at for at in sorted(unsent) if found[at].bytes <= SMALL_BYTES]
+    _try_many_at_once(partial(send, log_level=logging.DEBUG), small)
+    _in_parts(send, sorted(unsent))
     failpoint("upload-stored")
     on_registered = step("registering")
     target.server.register()
     failpoint("upload-registered")
     on_registered(len(files))
+
+
+def _named(target: UploadTarget, found: Sequence[FileToUpload]) -> list[dict[str, Any]]:
+    return [{"scope": target.scope, "name": file.name, "bytes": file.bytes} for file in found]
+
+
+def _step(name: str, total: int, progress: OnUploadStep) -> OnStored:
+    """Begins a step, and returns the function that counts its files."""
+    done, lock = 0, threading.Lock()
+
+    def advance(count: int) -> None:
+        nonlocal done
+        with lock:
+            done += count
+            progress(name, done, total)
+
+    advance(0)
+    return advance
 
 
 def _settings(target: UploadTarget) -> dict[str, Any]:
@@ -108,10 +137,27 @@ def _settings(target: UploadTarget) -> dict[str, Any]:
     return dict(settings)
 
 
+def _try_many_at_once(send: Callable[[Sequence[int]], None], small: Sequence[int]) -> None:
+    """Sends small files in many threads, until one fails. A storage may refuse so many connections,
+    and any other cause comes again when the rest is sent."""
+    if len(small) <= AT_ONCE * SMALL_PART_MIN:
+        return
+    size = min(PART, max(SMALL_PART_MIN, math.ceil(len(small) / SMALL_AT_ONCE)))
+    try:
+        _in_threads(send, small, size, SMALL_AT_ONCE)
+    except UploadRefused:
+        raise
+    except (RucioException, OSError) as error:
+        LOG.info("going on with %d files at a time, after: %s", AT_ONCE, error)
+
+
 def _in_parts(work: Callable[[Sequence[int]], None], indexes: Sequence[int]) -> None:
-    """Does the work in some threads. After an error or Ctrl-C, it begins no further part."""
-    size = max(1, min(PART, len(indexes) // AT_ONCE))
-    with ThreadPoolExecutor(AT_ONCE) as pool:
+    _in_threads(work, indexes, max(1, min(PART, len(indexes) // AT_ONCE)), AT_ONCE)
+
+
+def _in_threads(work: Callable[[Sequence[int]], None], indexes: Sequence[int], size: int, threads: int) -> None:
+    """Does the work in parts of `size`. After an error or Ctrl-C, it begins no further part."""
+    with ThreadPoolExecutor(threads) as pool:
         list(pool.map(work, [indexes[start : start + size] for start in range(0, len(indexes), size)]))
 
 
@@ -120,7 +166,9 @@ def _with_place(file: File, path: str) -> File:
     return {**file, "filesize": file["bytes"], "directory": directory, "filename": name}
 
 
-def _send(target: UploadTarget, settings: dict[str, Any], token: Optional[str], files: Sequence[File]) -> None:
+def _send(
+    target: UploadTarget, settings: dict[str, Any], token: Optional[str], files: Sequence[File], log_level: int
+) -> None:
     """Tries each protocol for writing, in the order of the RSE, until all files are stored."""
     left, problem = files, RucioException(f"{target.rse} has no protocol for writing")
     for protocol in rsemanager.get_protocols_ordered(settings, "write"):
@@ -132,8 +180,8 @@ def _send(target: UploadTarget, settings: dict[str, Any], token: Optional[str], 
             "logger": LOG.log,
         }
         problems = _upload(settings, left, options)
-        if deep := [file for file in left if _did(file) in problems and "/" in file["name"]]:
-            for file in _make_folders(settings, deep, token, protocol["scheme"]):
+        if homeless := [file for file in left if _may_lack_folder(file, problems.get(_did(file)))]:
+            for file in _make_folders(settings, homeless, token, protocol["scheme"]):
                 del problems[_did(file)]
                 problems.update(_upload(settings, [file], options))
         if there := [file for file in left if isinstance(problems.get(_did(file)), FileReplicaAlreadyExists)]:
@@ -144,7 +192,7 @@ def _send(target: UploadTarget, settings: dict[str, Any], token: Optional[str], 
         if not left:
             return
         problem = problems[_did(left[0])]
-        LOG.warning("%s: %s", _did(left[0]), problem)
+        LOG.log(log_level, "%s: %s", _did(left[0]), problem)
     raise problem
 
 
@@ -182,6 +230,12 @@ def _connected(
 def _pfn(protocol: Any, file: File) -> str:
     (pfn,) = protocol.lfns2pfns({"scope": file["scope"], "name": file["name"]}).values()
     return str(pfn)
+
+
+def _may_lack_folder(file: File, problem: Optional[Exception]) -> bool:
+    """Tells whether a missing folder can be the cause of a problem. WebDAV answers it with 409,
+    which Rucio takes for a file that exists."""
+    return isinstance(problem, FileReplicaAlreadyExists) or (problem is not None and "/" in file["name"])
 
 
 def _make_folders(settings: dict[str, Any], files: Sequence[File], token: Optional[str], scheme: str) -> list[File]:

@@ -86,6 +86,23 @@ class UploadRequests:
             if not last.get("done"):
                 raise TransportError("the server has not confirmed the files; run the upload again to resume it")
 
+    def try_record(self, record: Mapping[str, Any]) -> dict[str, Any]:
+        """Raises what the server would refuse of a record. Returns what it would be."""
+        return self._send_record("POST", record)
+
+    def write_record(self, record: Mapping[str, Any]) -> None:
+        """Makes the dataset a record, in one transaction."""
+        self._send_record("PUT", record)
+
+    def _send_record(self, method: str, record: Mapping[str, Any]) -> dict[str, Any]:
+        try:
+            return dict(self._send(method, "/record", **record).json())
+        except ConfigError as error:
+            raise UploadRefused(
+                "this server has no nsync, or one that cannot make records; ask its operator to update, or upload the"
+                " files without --record, --document, --doi and --publish"
+            ) from error
+
     def _send(self, method: str, path: str = "", **fields: object) -> Any:
         return self._ask(method, path, json.dumps({**self._about, **fields}))
 

@@ -76,4 +76,6 @@ def blueprint() -> Blueprint:
     made.add_url_rule("/uploads/check", methods=["POST"], view_func=uploads.check)
     made.add_url_rule("/uploads", methods=["POST"], view_func=uploads.reserve)
     made.add_url_rule("/uploads", methods=["PUT"], view_func=uploads.register)
+    made.add_url_rule("/uploads/record", methods=["POST"], view_func=uploads.try_record)
+    made.add_url_rule("/uploads/record", methods=["PUT"], view_func=uploads.write_record)
     return made

@@ -69,10 +69,16 @@ QUERIES: dict[str, dict[str, Any]] = {
     "/dids/<path:scope_name>/meta": {"plugin": None},
 }
 """The parameters of each GET. Those with None are left out of the sound request."""
+AS_RECORD = {
+    **{"rse": "DISK", "dataset": {"scope": SHARED, "name": "new.record"}, "create": True, "length": 1},
+    **{"document": "{}", "doi": "10.5072/new", "paths": {"a": "b"}, "publish": True},
+}
 BODIES: dict[tuple[str, str], Any] = {
     ("POST", "/nsync/uploads/check"): {**UPLOAD, "files": [{**FILE, "name": "new.f", "bytes": 3}], "bytes_before": 0},
     ("POST", "/nsync/uploads"): {**UPLOAD, "is_part": True},
     ("PUT", "/nsync/uploads"): UPLOAD,
+    ("POST", "/nsync/uploads/record"): AS_RECORD,
+    ("PUT", "/nsync/uploads/record"): AS_RECORD,
     ("POST", "/replicas/list"): {
         **{"dids": [FILE], "rse_expression": "DISK", "schemes": ["file"], "all_states": True},
         **{"resolve_parents": True, "sort": "random", "ignore_availability": True, "domain": "wan"},

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -10,17 +12,19 @@ from typing import Any
 import flask
 import pytest
 from click.testing import CliRunner
-from rucio.common.exception import DataIdentifierNotFound, InsufficientAccountLimit, InvalidObject
+from rucio.common.exception import DataIdentifierNotFound, InsufficientAccountLimit, InvalidObject, ServiceUnavailable
 from rucio.core.account_limit import set_local_account_limit
 from rucio.core.rse import get_rse_id
 
 from nsync.cli.download import download
 from nsync.cli.upload import upload
 from nsync.client import NsyncClient, upload_requests
+from nsync.client import upload as uploading
 from nsync.client.upload_files import FileToUpload, UploadRefused
 from tests.support.databases.instances import ROOT
 from tests.support.web.guest_server import application
 from tests.support.web.recording_storage import STRICT
+from tests.support.web.socks_proxy import socks_proxy, use_only
 from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site, running
 
 pytestmark = [pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
@@ -110,6 +114,52 @@ def test_a_file_that_changes_meanwhile_is_not_registered(site: Site, tmp_path: P
     with pytest.raises(UploadRefused, match="has changed during the upload"):
         NsyncClient().upload(STRICT, SCOPE, "d", [tmp_path / "growing"], progress=write)
     assert "growing" not in site.atlas.names(SCOPE)
+
+
+def test_small_files_go_together_and_in_fewer_threads_if_the_storage_refuses(
+    site: Site, tmp_path: Path, monkeypatch: Patch, caplog: pytest.LogCaptureFixture
+) -> None:
+    parts = uploading.AT_ONCE + 1
+    count, all_there = parts * uploading.SMALL_PART_MIN, threading.Barrier(parts, timeout=60)
+    turns, stock = itertools.count(), uploading.rsemanager.upload
+
+    def crowded(*arguments: Any, **options: Any) -> Any:
+        if next(turns) < parts and all_there.wait() > 0:
+            raise ServiceUnavailable("too many connections")
+        return stock(*arguments, **options)
+
+    monkeypatch.setattr(uploading.rsemanager, "upload", crowded)
+    for number in range(count):
+        (tmp_path / f"small{number}").write_text("small")
+    stored: list[int] = []
+    NsyncClient().upload(STRICT, SCOPE, "small", list(tmp_path.iterdir()), stored.append, create=True)
+    assert len(list((site.dav.directory / STRICT / SCOPE).glob("small*"))) == sum(stored) == count
+    assert not [record for record in caplog.records if record.levelname == "WARNING" and "nsync" in record.name]
+
+
+def test_uploads_and_downloads_use_one_proxy_or_say_that_they_cannot(
+    site: Site, monkeypatch: Patch, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.add_rse("ROOT", site.xrootd.protocol("ROOT"))
+    with site.atlas.session() as session:
+        set_local_account_limit(ROOT, get_rse_id("ROOT", session=session), 100, session=session)
+    with socks_proxy() as proxy:
+        use_only(monkeypatch, f"socks5h://{proxy.address}")
+        for transfer in (lambda: site.upload(STRICT, "by.proxy"), lambda: site.download("by.proxy")):
+            proxy.connections.clear()
+            transfer()
+            ports = {port for port, _ in proxy.connections}
+            assert site.dav.port in ports and len(ports) == 2, "the storage and the server"
+        site.upload("ROOT", "direct")
+        assert "root:// cannot use the proxy of ALL_PROXY" in caplog.text
+        done = CliRunner().invoke(download, [f"{SCOPE}:direct", "--dir", str(site.directory / "direct")])
+        assert done.exit_code == 0 and done.stderr.count("root:// cannot use the proxy of ALL_PROXY") == 1
+
+
+def test_a_record_is_refused_where_no_document_can_keep_its_true_names(site: Site, tmp_path: Path) -> None:
+    done = CliRunner().invoke(upload, ["--rse", STRICT, "--record", f"{SCOPE}:record", str(planted(tmp_path))])
+    assert "only a Rucio on PostgreSQL has documents" in str(done.exception)
+    assert "record" not in site.atlas.names(SCOPE)
 
 
 @pytest.mark.parametrize(

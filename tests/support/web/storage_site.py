@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, Union
 
 import pytest
 import rucio.client  # noqa: F401 - this import drops Rucio's configuration, so it comes before a test changes it
@@ -25,6 +25,7 @@ from nsync.cli.download import download
 from nsync.cli.upload import upload
 from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from tests.support.databases.instances import ROOT, Instance
+from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.fixed_keys import GRANTS
 from tests.support.programs.identity_provider import Provider
 from tests.support.web.guest_server import listening, serving
@@ -99,10 +100,14 @@ def described(name: str, content: bytes) -> dict[str, Any]:
 
 
 @contextmanager
-def running(template: Path, directory: Path, patch: Patch) -> Iterator[Site]:
+def running(template: Union[Path, str], directory: Path, patch: Patch) -> Iterator[Site]:
+    """Provides the site on a copy of a SQLite database, or at the URL of one on PostgreSQL."""
     warnings.filterwarnings("ignore", "Unverified HTTPS request")  # the habit of Rucio's WebDAV protocol
     (directory := directory / "site").mkdir()
-    atlas = Instance(template, directory, "atlas", [SCOPE], durable=False)
+    if isinstance(template, str):
+        atlas: Instance = PostgresInstance(template, "atlas", [SCOPE])
+    else:
+        atlas = Instance(template, directory, "atlas", [SCOPE], durable=False)
     atlas.add_scope(SCOPE)
     atlas.add_did(SCOPE, "d")
     atlas.bridge.publish_ops(GRANTS[:1], atlas.now_ms)  # to cms

@@ -131,7 +131,7 @@ class PathFinder:
     @cached_property
     def _in_datasets(self) -> dict[str, list[str]]:
         found: dict[str, list[str]] = {}
-        for dataset in datasets_in(self._reader, self._record, IMPORTED):
+        for dataset in datasets_in(self._reader, self._record):
             names = TrueNames(dataset["document"])
             for file in () if names.folder is None else self._reader.content(dataset):
                 if (path := names.of(file["name"])) != file["name"]:

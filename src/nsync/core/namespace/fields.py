@@ -271,7 +271,8 @@ def _attributes(value: Any) -> None:
     require(list(value) == sorted(set(value)), value, "sorted attributes")
 
 
-def _doi(value: Any) -> None:
+def check_doi(value: Any) -> None:
+    """Raises RejectedSegment unless `value` is a DOI that Rucio and the logs can hold."""
     check_text(value, "DOI", TEXT_CHARS_MAX)
     require(_DOI.fullmatch(value) is not None, value, "a DOI")
 
@@ -329,7 +330,7 @@ _FIELDS: Mapping[tuple[int, str], Check] = {
     (DID, HIDDEN): _flag(),
     (DID, OBSOLETE): _flag(),
     (DID, OPENDATA): _one_of(PUBLIC, SUSPENDED),
-    (DID, DOI): _doi,
+    (DID, DOI): check_doi,
     (DID, RECORD): _number(0, NUMBER_MAX),
     (DID, OPENDATA_META): check_json_object,
     **{(DID, name): check for name, check in METADATA.items()},

@@ -19,7 +19,7 @@ from rucio.db.sqla import models
 from rucio.web.rest.flaskapi.v1.common import try_stream
 from sqlalchemy import select
 
-from nsync.web.guests import response_filter, writes
+from nsync.web.guests import record_uploads, response_filter, writes
 from nsync.web.guests import storage_requests as storage
 from nsync.web.guests.accounts import reading
 from nsync.web.guests.response_filter import Filter
@@ -159,5 +159,7 @@ ROUTES: Mapping[tuple[str, str], Route] = {
     ("POST", "/nsync/uploads/check"): Route(writes.check_upload, [*_UPLOADED, "bytes_before"], writes=True),
     ("POST", "/nsync/uploads"): Route(writes.upload, [*_UPLOADED, "is_part"], writes=True),
     ("PUT", "/nsync/uploads"): Route(writes.upload, [*_UPLOADED, "parts"], writes=True),
+    ("POST", "/nsync/uploads/record"): Route(record_uploads.check, record_uploads.FIELDS, writes=True),
+    ("PUT", "/nsync/uploads/record"): Route(record_uploads.check, record_uploads.FIELDS, writes=True),
     ("POST", "/rules/"): Route(writes.add_rule, ["dids", *_IGNORED, *writes.RULE], writes=True),
 }

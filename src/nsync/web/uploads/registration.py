@@ -36,6 +36,9 @@ _ACTIONS = {
     "add_dids": "make these files in their scope",
     "attach_dids": "add files to {dataset}",
     "add_rule": "make rules at {rse}",
+    "set_status": "close {dataset}",
+    "add_opendata_did": "make {dataset} a record",
+    "update_opendata_did": "describe or publish the record {dataset}",
 }
 """Words the actions of Rucio's permission policy."""
 
@@ -53,17 +56,19 @@ class UploadRegistration:
         if visit is not None:  # each permission of a guest is decided by this body
             flask.g.nsync_visit = visit._replace(body={**visit.body, "files": files})
         found = missing.find(session, upload._replace(files=files))
-        is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
-        kind = session.scalar(select(_DID.did_type).where(is_dataset))
-        if kind not in (None, DIDType.DATASET):
-            raise UnsupportedOperation(f"{upload.scope}:{upload.dataset} is a {kind.name.lower()}; name a dataset")
+        exists = self._has_dataset()
         if visit is None:
             new = [DidName(file["scope"], file["name"]) for file in found.new]
-            check_grants(session, DidName(upload.scope, upload.dataset), new, upload.create and kind is None)
-        if kind is None:
+            check_grants(session, DidName(upload.scope, upload.dataset), new, upload.create and not exists)
+        if not exists:
             self._add_dataset()
             return missing.find(session, upload._replace(files=files))  # a file may have its name
         return found
+
+    def prepare_dataset(self) -> None:
+        """Makes the dataset if it is missing and that is asked for."""
+        if not self._has_dataset():
+            self._add_dataset()
 
     def write(self, found: Missing, is_trial: bool = False, is_large: bool = False) -> None:
         """Writes what is missing.
@@ -74,17 +79,27 @@ class UploadRegistration:
         upload, rse = self._upload, {"rse": self._upload.rse, "rse_id": found.rse_id}
         if found.stored:
             places.refuse_foreign(self._session, upload.rse)
-            self._need("add_replicas", rse)
+            self.need("add_replicas", rse)
             if new := list({file["scope"]: file for file in found.new}.values()) if is_large else found.new:
-                self._need("add_dids", {**rse, "dids": list(map(did_of, new))})
+                self.need("add_dids", {**rse, "dids": list(map(did_of, new))})
             self._rows.store(found, is_trial)
             rule = {**RULE, "account": upload.issuer, "rse_expression": upload.rse}
-            self._need("add_rule", {**rule, "dids": list(map(did_of, found.stored))})
+            self.need("add_rule", {**rule, "dids": list(map(did_of, found.stored))})
             self._check_quota(found)
         if found.loose:
             attachment = {"dids": list(map(did_of, found.loose))}
-            self._need("attach_dids", {"scope": upload.scope, "name": upload.dataset, "attachment": attachment})
+            self.need("attach_dids", {"scope": upload.scope, "name": upload.dataset, "attachment": attachment})
             self._rows.attach(found.loose)
+
+    def _has_dataset(self) -> bool:
+        """Tells whether the dataset exists. Raises UnsupportedOperation if another kind of DID has
+        its name."""
+        upload = self._upload
+        is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
+        kind = self._session.scalar(select(_DID.did_type).where(is_dataset))
+        if kind not in (None, DIDType.DATASET):
+            raise UnsupportedOperation(f"{upload.scope}:{upload.dataset} is a {kind.name.lower()}; name a dataset")
+        return kind is not None
 
     def _add_dataset(self) -> None:
         """Makes the dataset as `rucio.gateway.did.add_did` does, which takes no session."""
@@ -94,7 +109,7 @@ class UploadRegistration:
         did = {"scope": upload.scope, "name": upload.dataset}
         check_names([did], "DATASET")
         empty: dict[str, Any] = {"account": None, "statuses": {}, "meta": {}, "rules": [], "lifetime": None}
-        self._need("add_did", {**did_of(did, "DATASET"), "issuer": upload.issuer, **empty})
+        self.need("add_did", {**did_of(did, "DATASET"), "issuer": upload.issuer, **empty})
         scope = InternalScope(upload.scope)
         meta = validate_name(scope=scope, name=upload.dataset, did_type="D", session=session) or {}
         validate_meta(meta=meta, did_type=DIDType.DATASET, session=session)
@@ -106,7 +121,8 @@ class UploadRegistration:
         rses, account = parse_expression(self._upload.rse, session=self._session), InternalAccount(self._upload.issuer)
         RSESelector(account, rses, None, 1, session=self._session).select_rse(self._bytes, [])
 
-    def _need(self, action: str, kwargs: dict[str, Any]) -> None:
+    def need(self, action: str, kwargs: dict[str, Any]) -> None:
+        """Raises AccessDenied unless Rucio's permission policy allows the user an action."""
         upload = self._upload
         found = has_permission(upload.issuer, action, kwargs, session=self._session)
         if not found.allowed:
@@ -133,6 +149,12 @@ class UploadRegistration:
 def check_grants(session: Session, dataset: DidName, new_files: Sequence[DidName], is_new: bool) -> None:
     """Raises AccessDenied unless this instance may attach to `dataset`, make it if it `is_new`,
     and make `new_files`."""
+    of_dataset = [(dataset, verb) for verb in (("create", "attach") if is_new else ("attach",))]
+    require_grants(session, [*of_dataset, *((file, verb) for file in new_files for verb in ("create", "replica"))])
+
+
+def require_grants(session: Session, needed: Sequence[tuple[DidName, str]]) -> None:
+    """Raises AccessDenied unless this instance may use each verb with its DID."""
     connection = session.connection()
     charter, key = documents.in_effect(connection), token_key.load(connection)
     me = charter.by_author(key.author) if charter is not None and key is not None else None
@@ -140,12 +162,11 @@ def check_grants(session: Session, dataset: DidName, new_files: Sequence[DidName
         return  # this Rucio is in no federation yet
     rulings, swaps = Transaction(connection, charter).catalogue.rulings, stored_swaps(connection)
     now_ms = time.time_ns() // 1_000_000
-    of_dataset = [(dataset, verb) for verb in (("create", "attach") if is_new else ("attach",))]
-    for did, verb in [*of_dataset, *((file, verb) for file in new_files for verb in ("create", "replica"))]:
+    for did, verb in needed:
         scope = swaps.get(did.scope, did.scope)
         home = charter.home(scope)
         if home is not None and not (ruling := rulings.may(me, scope, did.name, verb, now_ms)).effective:
             raise AccessDenied(
                 f"{did} would not reach other instances: {ruling.reason}; ask {home.name} for: nsync grant add"
-                f" {me.name} {scope} write"
+                f" {me.name} {scope} {'publish' if verb == 'publish' else 'write'}"
             )

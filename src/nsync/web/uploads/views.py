@@ -5,6 +5,11 @@
     PUT           at the end: the ids of the parts, or the files of the only one. Registers the
                   dataset, files, replicas, attachments and rules in one transaction
 
+For a record it adds two requests (`record`):
+
+    POST /record  before it reads the files: the document and the DOI. Changes nothing
+    PUT  /record  when they are registered: writes these, and closes and publishes the dataset
+
 A POST does all that the PUT will do, and undoes it. So what would be refused at the end is refused
 at the start. If everything is registered already, both answer `{"done": true}`. So a client that
 lost an answer sends the request again.
@@ -18,6 +23,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Callable, TypeVar
 
 import flask
@@ -41,7 +47,7 @@ from nsync.rucio_bridge.host.engine import upload_engine
 from nsync.store.sql import lock_waits
 from nsync.store.sql.queries import using_indexes
 from nsync.web.guests.request_filter import refusal
-from nsync.web.uploads import request, reservations
+from nsync.web.uploads import record, request, reservations
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.registration import UploadRegistration
 from nsync.web.uploads.request import Upload
@@ -77,6 +83,16 @@ def reserve() -> flask.Response:
 def register() -> flask.Response:
     """Registers files that were uploaded."""
     return _answered(_register)
+
+
+def try_record() -> flask.Response:
+    """Refuses a record that could not be written after its files, and otherwise describes it."""
+    return _answered(partial(_record, is_trial=True))
+
+
+def write_record() -> flask.Response:
+    """Makes a dataset whose files are registered a record."""
+    return _answered(partial(_record, is_trial=False))
 
 
 def _answered(work: Callable[[], Any]) -> flask.Response:
@@ -120,6 +136,18 @@ def _try(upload: Upload) -> Missing:
 
     *_, missing = _giving_way(upload, rehearse)
     return missing
+
+
+def _record(is_trial: bool) -> dict[str, Any]:
+    upload, wanted = request.upload([]), record.wanted()
+
+    def write(session: Session) -> Iterator[dict[str, Any]]:
+        yield record.RecordWriter(session, upload, wanted).write(is_trial)
+        if is_trial:
+            raise _Undo
+
+    *_, answer = _giving_way(upload, write)
+    return answer
 
 
 def _register() -> Any:

@@ -1,0 +1,42 @@
+"""Checks a guest's request to make an upload a record (R9.2, ADR 59).
+
+Publishing a dataset publishes all that is in it. So the guest's instance needs `publish` for the
+dataset and for each file, and its users must have made the dataset.
+"""
+
+from __future__ import annotations
+
+from rucio.common.exception import AccessDenied
+from rucio.common.types import InternalScope
+from rucio.db.sqla import models
+from sqlalchemy import select
+
+from nsync.rucio_bridge.host.naming_rules import name_problem
+from nsync.web.guests.rights import Call, DidName, dids_in
+
+FIELDS = ("rse", "dataset", "create", "document", "doi", "paths", "publish", "length")
+
+_CHILD = models.DataIdentifierAssociation
+
+
+def check(call: Call) -> None:
+    """Raises AccessDenied unless the guest may make and describe the record."""
+    (dataset,) = dids_in([call.body.get("dataset")])
+    if name_problem("name", dataset.name) is not None:
+        raise AccessDenied(f"users of other instances cannot create {dataset}: its name is not a plain path")
+    call.need("create", [dataset])
+    # Only the files in `paths` have names that a grant for a prefix of the dataset may not cover.
+    call.need("publish", [dataset, *(DidName(dataset.scope, name) for name in call.body.get("paths") or ())])
+    if call.body.get("publish"):
+        call.need("close", [dataset])
+
+    owners = {row.account for row in call.rights.rows([dataset], models.DataIdentifier.account).values()}
+    if owners - {call.rights.guest.account}:
+        raise AccessDenied(f"users of your instance have not made {dataset}; choose another name for the record")
+    in_dataset = select(_CHILD.child_scope, _CHILD.child_name).where(
+        _CHILD.scope == InternalScope(dataset.scope), _CHILD.name == dataset.name
+    )
+    children = {DidName(scope.external, name) for scope, name in call.rights.session.execute(in_dataset)}
+    if children - call.rights.seen(children, by_grants=False):
+        raise AccessDenied(f"{dataset} has private files of others; choose another name for the record")
+    call.need("publish", sorted(children))

@@ -1,0 +1,250 @@
+"""Makes the dataset of an upload a record: gives it a document and a DOI, and closes and publishes
+it if that is asked for (ADR 59).
+
+All of it is one transaction, with the permissions that Rucio's own paths ask for.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, NamedTuple, Optional
+
+import flask
+from rucio.common.exception import InvalidObject, UnsupportedOperation
+from rucio.common.types import InternalScope
+from rucio.core.did import set_status
+from rucio.core.opendata import add_opendata_did, update_opendata_did
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import func, select
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import fields, large_values
+from nsync.core.namespace.canonical_json import normal_json, written
+from nsync.core.namespace.keys import Did
+from nsync.errors import RejectedSegment
+from nsync.records.file_lists import ADDED
+from nsync.rucio_bridge.tables import opendata, private_values
+from nsync.rucio_bridge.tables.metadata import holds_json
+from nsync.rucio_bridge.tables.scope_names import stored_swaps
+from nsync.store import documents, schema
+from nsync.web.guests.rights import DidName
+from nsync.web.uploads import request
+from nsync.web.uploads.registration import UploadRegistration, require_grants
+from nsync.web.uploads.request import Upload
+
+_DOI_COLUMN = next(column for column in opendata.UNIQUE_COLUMNS if column.field == fields.DOI)
+_PUBLIC, _SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED
+
+
+class WantedRecord(NamedTuple):
+    """Holds what a request asks for. A document or DOI that is None stays as it is."""
+
+    document: Optional[dict[str, Any]]
+    doi: Optional[str]
+    paths: Mapping[str, str]
+    """The true names that do not follow from the names of their DIDs."""
+    publishes: bool
+    length: int
+    """How many files the upload has. The dataset must have no others."""
+
+
+class _Stored(NamedTuple):
+    """Holds what Rucio's tables say of the dataset."""
+
+    is_open: bool
+    length: int
+    state: Optional[OpenDataDIDState]
+    document: Optional[dict[str, Any]]
+    doi: Optional[str]
+
+
+def wanted() -> WantedRecord:
+    """Returns what the present request asks for. Raises InvalidObject."""
+    body = request.body()
+    text, doi, paths, length = body.get("document"), body.get("doi"), body.get("paths", {}), body.get("length")
+    if not isinstance(paths, dict) or not all(isinstance(path, str) for path in paths.values()):
+        raise InvalidObject("paths should be an object with the true name of each file that needs one")
+    if type(length) is not int or not 0 < length <= request.FILES_MAX * request.PARTS_MAX:
+        raise InvalidObject("length should be the number of files of the upload")
+    if doi is not None and not _is_doi(doi):
+        raise InvalidObject(
+            f"Rucio does not take the DOI {fields.show(doi)}; it needs '10.', 4 to 9 digits, a slash, and then only"
+            " letters, digits and - . _ ; ( ) / :"
+        )
+    return WantedRecord(None if text is None else _document_in(text), doi, paths, body.get("publish") is True, length)
+
+
+def _is_doi(doi: Any) -> bool:
+    try:
+        fields.check_doi(doi)
+    except RejectedSegment:
+        return False
+    return True
+
+
+def _document_in(text: Any) -> dict[str, Any]:
+    """Reads a document. It comes as a text, since its keys are not those of a request."""
+    try:
+        document = json.loads(text)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidObject(f"the document should be a text with JSON: {error}") from error
+    if not isinstance(document, dict):
+        raise InvalidObject("the document should be a JSON object")
+    return document
+
+
+class RecordWriter:
+    """Writes one record within one transaction."""
+
+    def __init__(self, session: Session, upload: Upload, record: WantedRecord) -> None:
+        self._session, self._upload, self._record = session, upload, record
+        self._registration = UploadRegistration(session, upload)
+        self._did = DidName(upload.scope, upload.dataset)
+        self._key = {"scope": InternalScope(upload.scope), "name": upload.dataset}
+
+    def write(self, is_trial: bool) -> dict[str, Any]:
+        """Writes what differs, and returns what the user should know of it. A trial comes before
+        the files, and its caller undoes it."""
+        record = self._record
+        if not holds_json(self._session):
+            raise UnsupportedOperation(
+                "a record keeps its true names in its document, and only a Rucio on PostgreSQL has documents;"
+                " upload the files without --record, --document, --doi and --publish"
+            )
+        self._registration.prepare_dataset()
+        stored = self._stored()
+        if not is_trial and stored.length != record.length:
+            raise UnsupportedOperation(
+                f"{self._did} has {stored.length} files now, and the upload {record.length}; run the upload again"
+            )
+        document, doi = self._whole_document(stored), record.doi or stored.doi
+        self._refuse_unfit_state(stored)
+        self._refuse_taken_doi(doi)
+        warnings = self._check_federation(document, doi)
+
+        changes: dict[str, Any] = {}
+        if stored.document is None or normal_json(written(document)) != normal_json(written(stored.document)):
+            changes["meta"] = document
+        if doi != stored.doi:
+            changes["doi"] = doi
+        if record.publishes and stored.state is not _PUBLIC:
+            changes["state"] = _PUBLIC
+        closes = record.publishes and stored.is_open
+        self._apply(stored, changes, closes)
+        return {
+            "content": self._content() if is_trial else [],
+            "document": {key: value for key, value in document.items() if key != ADDED},
+            "doi": doi,
+            "changes": bool(changes) or closes or stored.length != record.length,
+            "warnings": warnings,
+        }
+
+    def _stored(self) -> _Stored:
+        def of_dataset(model: Any, value: Any) -> Any:
+            return self._session.scalar(select(value).select_from(model).filter_by(**self._key))
+
+        return _Stored(
+            bool(of_dataset(models.DataIdentifier, models.DataIdentifier.is_open)),
+            of_dataset(models.DataIdentifierAssociation, func.count()),
+            of_dataset(models.OpenDataDid, models.OpenDataDid.state),
+            of_dataset(models.OpenDataMeta, models.OpenDataMeta.meta),
+            of_dataset(models.OpenDataDOI, models.OpenDataDOI.doi),
+        )
+
+    def _content(self) -> list[str]:
+        """Returns the DIDs in the dataset. One more than the upload has is enough to refuse."""
+        child = models.DataIdentifierAssociation
+        found = select(child.child_scope, child.child_name).filter_by(**self._key).limit(self._record.length + 1)
+        return [f"{scope.external}:{name}" for scope, name in self._session.execute(found)]
+
+    def _whole_document(self, stored: _Stored) -> dict[str, Any]:
+        """Returns the document with the true names. Raises InvalidObject if the node would not
+        share it."""
+        record = self._record
+        added: dict[str, Any] = {"folder": f"{self._upload.dataset}/"}
+        if record.paths:
+            added["paths"] = record.paths
+        given = stored.document if record.document is None else record.document
+        document = {**(given or {}), ADDED: added}
+        try:
+            problem = large_values.value_problem(fields.OPENDATA_META, written(document))
+        except (ValueError, RecursionError) as error:
+            problem = str(error)
+        if problem is not None:
+            names = f", with the true names of {len(record.paths)} files," if record.paths else ""
+            raise InvalidObject(f"the document{names} cannot be shared: {problem}")
+        return document
+
+    def _refuse_unfit_state(self, stored: _Stored) -> None:
+        did, record = self._did, self._record
+        if stored.state is _SUSPENDED:
+            raise UnsupportedOperation(
+                f"{did} is SUSPENDED, and an upload does not undo that; choose another name for the dataset, or use"
+                " 'rucio opendata did update'"
+            )
+        if stored.state is _PUBLIC and not record.publishes:
+            raise UnsupportedOperation(f"{did} is PUBLIC, so each change is published; add --publish")
+        if stored.state is _PUBLIC and stored.doi and record.doi not in (None, stored.doi):
+            raise UnsupportedOperation(
+                f"{did} is cited by the DOI {stored.doi}; give a new version another name, or correct the DOI with"
+                " 'rucio opendata did update --doi'"
+            )
+
+    def _refuse_taken_doi(self, doi: Optional[str]) -> None:
+        """Rucio itself would take the same DOI in other letter case, which the merge does not."""
+        holders = opendata.dids_with_any_case(self._session, _DOI_COLUMN, [doi] if doi else [])
+        for holder in holders.values():
+            if holder != Did(*self._did):
+                named = "another DID" if _is_guest() else str(holder)  # it may be a private draft
+                raise UnsupportedOperation(f"{named} has the DOI {doi} already; each record needs its own")
+
+    def _check_federation(self, document: Mapping[str, Any], doi: Optional[str]) -> list[str]:
+        """Refuses a publication that no other member would get. Returns warnings about what would
+        reach readers only in part."""
+        connection, upload = self._session.connection(), self._upload
+        charter = documents.in_effect(connection)
+        if charter is None or not self._record.publishes:
+            return []
+        home = charter.home(stored_swaps(connection).get(upload.scope, upload.scope))
+        if home is None:
+            raise UnsupportedOperation(
+                f"the scope {upload.scope} belongs to no member, so no reader would find {self._did}; choose a scope"
+                " that begins with a prefix of your organisation"
+            )
+        if not _is_guest():
+            files = [(DidName(upload.scope, name), "publish") for name in self._record.paths]
+            require_grants(self._session, [(self._did, "close"), (self._did, "publish"), *files])
+        warnings = []
+        if not self._is_rse_shared():
+            warnings.append(f"{upload.rse} is not shared, so readers cannot fetch the files until they are copied")
+        if doi and (doi_home := charter.doi_home(doi)) not in (None, home):
+            warnings.append(f"the prefix of {doi} belongs to {doi_home.name}, which can give it to another record")
+        private = private_values.stored(connection)
+        if kept := sorted(filter(private.has, document)):
+            warnings.append(f"[nsync] private_metadata keeps these keys from other members: {', '.join(kept)}")
+        return warnings
+
+    def _is_rse_shared(self) -> bool:
+        shared = schema.shared.c
+        rse_id = self._session.scalar(select(models.RSE.id).filter_by(rse=self._upload.rse, deleted=False))
+        found = select(shared.name).where(shared.kind == fields.RSE, shared.name == rse_id)
+        return self._session.scalar(found) is not None
+
+    def _apply(self, stored: _Stored, changes: dict[str, Any], closes: bool) -> None:
+        session, need, named = self._session, self._registration.need, self._did._asdict()
+        if stored.state is None:
+            need("add_opendata_did", named)
+            add_opendata_did(**self._key, session=session)
+        if closes:
+            need("set_status", {**named, "issuer": self._upload.issuer})
+            set_status(**self._key, open=False, session=session)
+        if changes:
+            asked = {"meta": changes.get("meta"), "doi": changes.get("doi"), "record_id": None}
+            need("update_opendata_did", {**named, **asked, "state": "PUBLIC" if "state" in changes else None})
+            update_opendata_did(**self._key, **changes, session=session)
+
+
+def _is_guest() -> bool:
+    return flask.g.get("nsync_visit") is not None

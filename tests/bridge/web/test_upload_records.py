@@ -1,0 +1,262 @@
+"""Tests `nsync upload` for records, against Rucio's server on PostgreSQL and a WebDAV storage."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import flask
+import pytest
+from click.testing import CliRunner, Result
+from rucio.client import Client
+from rucio.client.downloadclient import DownloadClient
+from rucio.common.types import InternalAccount
+from rucio.core.account_limit import set_local_account_limit
+from rucio.core.rse import get_rse_id
+
+from nsync.cli.download import download
+from nsync.cli.output import Terminal
+from nsync.cli.upload import upload
+from nsync.client import NsyncClient, Reader
+from nsync.client.upload_files import FileToUpload
+from nsync.client.upload_requests import UploadRequests
+from nsync.core.charter.verbs import VERB_SETS
+from nsync.core.namespace.ops import Grant, encode_grant
+from tests.support.databases.instances import everything
+from tests.support.web.guest_server import application, ask, guest_token
+from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site, running
+
+pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
+
+RSE, PRIVATE = "WEB", "atlas.private"
+NAMES = ("README.md", "raw/2012/a.root", "Figure 1.csv", "a+b/été.txt", "a--b", "a/b", ".hidden", "x" * 235)
+DOCUMENT = {"title": "Muons", "authors": [{"name": "A. Curator"}], "year": 2026, "publisher": "ATLAS", "size": 1e22}
+
+
+@pytest.fixture(scope="module")
+def site(postgres_server: Any, rucio_on_postgres: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with (
+        postgres_server.database(template=rucio_on_postgres) as url,
+        Patch.context() as patch,
+        running(url, tmp_path_factory.mktemp("records"), patch) as made,
+    ):
+        made.log_in(SESSION)
+        made.add_rse(RSE, made.dav.protocol(RSE))
+        for scope in (PRIVATE, "nobody"):
+            made.atlas.add_scope(scope)
+        NsyncClient().upload_record(
+            RSE, SCOPE, "cited", [planted(made.directory / "cited", {"a": "a"})], DOCUMENT, "10.5072/Cited", True
+        )
+        yield made
+
+
+def planted(folder: Path, contents: Mapping[str, str]) -> Path:
+    for name, content in contents.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(content)
+    return folder
+
+
+def contents_of(folder: Path) -> dict[str, str]:
+    return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
+
+
+def run(*arguments: object) -> Result:
+    return CliRunner().invoke(upload, ["--rse", RSE, *map(str, arguments)])
+
+
+def state_of(name: str) -> tuple[str, bool]:
+    client = Client()
+    return client.get_opendata_did(scope=SCOPE, name=name)["state"], client.get_did(SCOPE, name)["open"]
+
+
+def test_each_version_of_a_folder_is_a_record_with_true_names(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "record.json").write_text(json.dumps(DOCUMENT), encoding="utf-8-sig")
+    versions = {f"paper-v{number}": {name: f"{name} {number}" for name in NAMES} for number in (1, 2)}
+    for name, contents in versions.items():
+        options = ("--document", tmp_path / "record.json", "--doi", f"https://doi.org/10.5072/{name}", "--publish")
+        done = run(*options, "--yes", "--json", f"{SCOPE}:{name}", planted(tmp_path / "data", contents))
+        assert json.loads(done.stdout) == {
+            **{"dataset": f"{SCOPE}:{name}", "rse": RSE, "files": len(NAMES), "skipped": []},
+            **{"state": "PUBLIC", "doi": f"10.5072/{name}"},
+        }
+    site.atlas.work()
+    for name, contents in versions.items():
+        assert state_of(name) == ("PUBLIC", False)
+        done = CliRunner().invoke(download, [f"10.5072/{name}", "--true-names", "--dir", str(tmp_path / "back")])
+        assert contents_of(tmp_path / "back" / name) == contents, (done.output, done.exception)
+    DownloadClient().download_dids([{"did": f"{SCOPE}:paper-v1", "base_dir": str(tmp_path / "stock")}], num_threads=1)
+    fetched = contents_of(tmp_path / "stock" / "paper-v1")
+    assert sorted(fetched.values()) == sorted(versions["paper-v1"].values()) and "paper-v1--README.md" in fetched
+
+    Client().add_container(SCOPE, "papers")
+    Client().attach_dids(SCOPE, "papers", [{"scope": SCOPE, "name": name} for name in versions])
+    with Reader() as reader:
+        paths = {file["path"] for file in reader.files(f"{SCOPE}:papers")}
+    assert paths == {f"{version}/{name}" for version in versions for name in NAMES}
+
+
+@pytest.mark.parametrize("answer", [None, False], ids=["no terminal", "no"])
+def test_it_shows_what_becomes_public_and_writes_nothing_without_a_yes(
+    site: Site, tmp_path: Path, monkeypatch: Patch, answer: Any
+) -> None:
+    monkeypatch.setattr(Terminal, "offer", lambda self, question: answer)
+    (tmp_path / "record.json").write_text(json.dumps({"title": "Red \x9b31m", "doi": "doi:10.5072/shown"}))
+    folder = planted(tmp_path / "data", {"a\x1b[2J.csv": "a", ".env": "secret"})
+    before, site.dav.requests[:] = everything(site.atlas), []
+    done = run("--document", tmp_path / "record.json", "--publish", f"{SCOPE}:shown", folder)
+    assert done.exit_code == 1 and (everything(site.atlas), site.dav.requests) == (before, [])
+    for said in (
+        *("with 2 files (7 B)", "  a?[2J.csv  1 B", '"title": "Red ?31m"', "https://doi.org/10.5072/shown", "for ever"),
+        *("hidden files become public too: '.env'", "has no authors, year, publisher", "WEB is not shared"),
+    ):
+        assert said in done.stderr
+
+
+def test_a_draft_is_published_later_and_corrected_without_losing_its_true_names(site: Site, tmp_path: Path) -> None:
+    folder, asked = planted(tmp_path, {"a b": "a"}), []
+
+    def again(document: Any = None) -> None:
+        NsyncClient().upload_record(RSE, SCOPE, "draft", [folder], document, None, True, asked.append)
+
+    NsyncClient().upload_record(RSE, SCOPE, "draft", [folder], DOCUMENT, "10.5072/draft", on_publish=asked.append)
+    assert state_of("draft") == ("DRAFT", True) and not asked
+    planted(folder, {"c d": "c"})
+    again()
+    assert [(one.document["title"], one.doi, list(one.files)) for one in asked] == [
+        ("Muons", "10.5072/draft", ["a b", "c d"])
+    ]
+    before = everything(site.atlas)
+    again(DOCUMENT)
+    assert len(asked) == 1 and everything(site.atlas) == before, "a second run changes nothing"
+    again({"title": "Corrected"})
+    stored = Client().get_opendata_did(scope=SCOPE, name="draft", include_metadata=True)["meta"]
+    assert len(asked) == 2 and stored["title"] == "Corrected"
+    assert sorted(stored["_nsync"]["paths"].values()) == ["a b", "c d"]
+
+
+@pytest.mark.parametrize("step", ["reserve", "register", "write_record"])
+def test_running_it_again_completes_it(site: Site, tmp_path: Path, step: str) -> None:
+    def interrupt(*arguments: Any) -> None:
+        raise KeyboardInterrupt
+
+    command = ("--doi", f"10.5072/{step}", "--publish", "--yes", f"{SCOPE}:{step}", planted(tmp_path, {"a b": "a"}))
+    with Patch.context() as patch:
+        patch.setattr(UploadRequests, step, interrupt)
+        assert run(*command).exit_code == 1
+    assert not site.atlas.query(f"SELECT 1 FROM dids_opendata WHERE name = '{step}'")
+    assert (
+        run(*command).stdout == f"{SCOPE}:{step} is PUBLIC in this Rucio, with 1 file (1 B) and the DOI {command[1]}\n"
+    )
+    assert state_of(step) == ("PUBLIC", False)
+
+
+REFUSED = {
+    "no JSON": ("new", '{"title": "a",}', (), "is not valid JSON"),
+    "a list": ("new", "[]", (), "should be one JSON object"),
+    "a key twice": ("new", '{"year": 1, "year": 2}', (), "'year' occurs twice"),
+    "NaN": ("new", '{"year": NaN}', (), "cannot be written as JSON"),
+    "U+0000": ("new", '{"a": "\\u0000"}', (), "U+0000"),
+    "half a character": ("new", '{"a": "\\ud800"}', (), "cannot be shared"),
+    "too deep": ("new", '{"a":' * 250 + "1" + "}" * 250, (), "more than 200 levels"),
+    "too large": ("new", json.dumps({"a": "a" * (4 << 20)}), (), "at most 4,194,304 are shared"),
+    "no DOI": ("new", "{}", ("--doi", "5072/a"), "is not a DOI"),
+    "a sentence": ("new", "{}", ("--doi", "10.5072/a."), "ends with '.'"),
+    "not Rucio's DOI": ("new", "{}", ("--doi", "10.5072/a#b"), "Rucio does not take the DOI"),
+    "two DOIs": ("new", '{"doi": "10.5072/a"}', ("--doi", "10.5072/b"), "but the document has 10.5072/a"),
+    "a taken DOI": ("new", "{}", ("--doi", "10.5072/CITED"), f"{SCOPE}:cited has the DOI 10.5072/CITED already"),
+    "another DOI": ("cited", "{}", ("--doi", "10.5072/v2"), "is cited by the DOI 10.5072/Cited"),
+    "other files": ("cited", "{}", (), f"has files that are not in this upload: '{SCOPE}:cited--a'"),
+    "no home": ("nobody:new", "{}", (), "belongs to no member"),
+}
+
+
+@pytest.mark.parametrize(("name", "document", "options", "said"), REFUSED.values(), ids=REFUSED)
+def test_a_wrong_record_is_refused_before_a_file_is_read(
+    site: Site, tmp_path: Path, monkeypatch: Patch, name: str, document: str, options: tuple[str, ...], said: str
+) -> None:
+    monkeypatch.setattr(FileToUpload, "checksums", lambda self: pytest.fail("a file was read"))
+    (tmp_path / "record.json").write_text(document)
+    did, folder = name if ":" in name else f"{SCOPE}:{name}", planted(tmp_path / "data", {"b": "b"})
+    done = run("--document", tmp_path / "record.json", *options, "--publish", "--yes", did, folder)
+    assert said in str(done.exception)
+    assert not site.atlas.query("SELECT 1 FROM dids WHERE name = 'new'")
+
+
+def test_what_is_public_is_not_changed_in_passing(site: Site, tmp_path: Path) -> None:
+    folder, did = planted(tmp_path, {"a": "1"}), f"{SCOPE}:fixed"
+    assert run("--publish", "--yes", did, folder).exit_code == 0
+    assert "is PUBLIC, so each change is published; add --publish" in str(run("--record", did, folder).exception)
+    changed = run("--publish", "--yes", did, planted(folder, {"a": "2"}))
+    assert "exists with other content; a file never changes, so give this version" in str(changed.exception)
+    Client().update_opendata_did(scope=SCOPE, name="fixed", state="suspended")
+    assert "is SUSPENDED" in str(run("--publish", "--yes", did, planted(folder, {"a": "1"})).exception)
+    assert state_of("fixed") == ("SUSPENDED", False)
+
+
+def test_a_file_that_somebody_attaches_meanwhile_is_not_published(site: Site, tmp_path: Path) -> None:
+    def attach(step: str, done: int, total: int) -> None:
+        if (step, done) == ("registering", 1):
+            site.atlas.add_files(PRIVATE, ["secret"])
+            site.atlas.attach(SCOPE, "raced", [(PRIVATE, "secret")])
+
+    with pytest.raises(Exception, match="has 2 files now, and the upload 1"):
+        NsyncClient().upload_record(RSE, SCOPE, "raced", [planted(tmp_path, {"a": "a"})], publish=True, progress=attach)
+    assert not site.atlas.query("SELECT 1 FROM dids_opendata WHERE name = 'raced'")
+
+
+def test_a_name_that_is_no_text_and_an_older_server_are_refused(site: Site, tmp_path: Path, monkeypatch: Patch) -> None:
+    odd = planted(tmp_path / "odd", {os.fsdecode(b"caf\xe9"): "a"})
+    assert "is not valid UTF-8" in str(run("--record", f"{SCOPE}:new", odd).exception)
+    monkeypatch.setitem(application().view_functions, "nsync.try_record", lambda: flask.abort(404))
+    done = run("--record", f"{SCOPE}:new", planted(tmp_path / "plain", {"a": "a"}))
+    assert "cannot make records; ask its operator to update" in str(done.exception)
+    assert "new" not in site.atlas.names(SCOPE)
+
+
+# ---- guests
+
+
+def as_guest(method: str, name: str, scope: str = SCOPE, **more: Any) -> str:
+    body = {"rse": RSE, "dataset": {"scope": scope, "name": name}, "create": True, "length": 1, "publish": True}
+    answer = ask(application().test_client(), guest_token("cms", "atlas"), method, "/nsync/uploads/record", body | more)
+    return f"{answer.status_code} {answer.text}"
+
+
+def test_a_guest_publishes_her_own_upload_by_a_grant(site: Site, tmp_path: Path, request: Any) -> None:
+    assert as_guest("POST", "hers").startswith("200")  # her first visit makes the account
+    with site.atlas.session() as session:
+        set_local_account_limit(InternalAccount("guest-cms"), get_rse_id(RSE, session=session), 100, session=session)
+    request.addfinalizer(lambda: site.log_in(SESSION))
+    site.log_in(guest_token("cms", "atlas"), "guest-cms")
+    for _ in range(2):
+        done = run("--doi", "10.5072/hers", "--publish", "--yes", f"{SCOPE}:hers", planted(tmp_path, {"a b": "a"}))
+        assert done.exit_code == 0, done.exception
+    site.log_in(SESSION)
+    assert state_of("hers") == ("PUBLIC", False)
+
+
+@pytest.mark.parametrize("method", ["POST", "PUT"])
+def test_a_guest_publishes_nothing_else(site: Site, method: str) -> None:
+    atlas, name = site.atlas, f"mixed.{method}"
+    grants = [
+        Grant("cms", PRIVATE, "", tuple(sorted(VERB_SETS["write"])), None),
+        Grant("cms", PRIVATE, "paper", ("publish",), None),
+    ]
+    atlas.bridge.publish_ops(list(map(encode_grant, grants)), atlas.now_ms)
+    atlas.work()
+    assert "no grant to publish" in as_guest(method, "new", PRIVATE)
+    assert "no grant to publish" in as_guest(method, "paper", PRIVATE, paths={"0123456789abcdef.paper--a_b": "a b"})
+    assert "have not made" in as_guest(method, "d")
+    atlas.add_did(SCOPE, name)
+    atlas.edit(f"UPDATE dids SET account = 'guest-cms' WHERE name = '{name}'")
+    taken = as_guest("POST", name, doi="10.5072/cited")
+    assert "another DID has the DOI" in taken and ":cited" not in taken
+    atlas.add_files(PRIVATE, [f"paper.{method}"])
+    atlas.attach(SCOPE, name, [(PRIVATE, f"paper.{method}")])
+    refused = as_guest(method, name)
+    assert "private files of others" in refused and "paper" not in refused
+    assert not atlas.query(f"SELECT 1 FROM dids_opendata WHERE name IN ('new', 'paper', 'd', '{name}')")
