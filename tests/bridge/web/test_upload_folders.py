@@ -152,7 +152,7 @@ def test_uploads_and_downloads_use_one_proxy_or_say_that_they_cannot(
             assert site.dav.port in ports and len(ports) == 2, "the storage and the server"
         site.upload("ROOT", "direct")
         assert "root:// cannot use the proxy of ALL_PROXY" in caplog.text
-        done = CliRunner().invoke(download, [f"{SCOPE}:direct", "--dir", str(site.directory / "direct")])
+        done = CliRunner().invoke(download, [f"{SCOPE}:direct", "--dir", str(site.directory / "back")])
         assert done.exit_code == 0 and done.stderr.count("root:// cannot use the proxy of ALL_PROXY") == 1
 
 
