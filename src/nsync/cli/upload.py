@@ -92,7 +92,7 @@ def upload(
     from nsync.client.upload_record import read_document
 
     made: Optional[UploadedRecord] = None
-    with closing(_Report(yes)) as report:
+    with closing(_UploadReport(yes)) as report:
         told: dict[str, Any] = {"on_skipped": report.skip if skip else None, "progress": report.advance}
         if record or publish or document is not None or doi is not None:
             content = None if document is None else read_document(document)
@@ -106,7 +106,7 @@ def upload(
         click.echo(_uploaded(dataset, files, report) if made is None else _recorded(made))
 
 
-class _Report:
+class _UploadReport:
     """Shows on stderr what an upload does, and asks before it publishes."""
 
     def __init__(self, yes: bool) -> None:
@@ -182,7 +182,7 @@ def _amount(sizes: Sequence[int]) -> str:
     return f"{counted(len(sizes), 'file')} ({size(sum(sizes))})"
 
 
-def _uploaded(dataset: str, files: Sequence[Path], report: _Report) -> str:
+def _uploaded(dataset: str, files: Sequence[Path], report: _UploadReport) -> str:
     from nsync.client.upload_files import name_of
 
     left_out = {file["path"] for file in report.skipped}
