@@ -14,6 +14,7 @@ from click.testing import CliRunner, Result
 from rucio.client import Client
 from rucio.client.downloadclient import DownloadClient
 from rucio.common.types import InternalAccount
+from rucio.core.account import add_account_attribute
 from rucio.core.account_limit import set_local_account_limit
 from rucio.core.rse import get_rse_id
 
@@ -226,10 +227,20 @@ def as_guest(method: str, name: str, scope: str = SCOPE, **more: Any) -> str:
     return f"{answer.status_code} {answer.text}"
 
 
-def test_a_guest_publishes_her_own_upload_by_a_grant(site: Site, tmp_path: Path, request: Any) -> None:
-    assert as_guest("POST", "hers").startswith("200")  # her first visit makes the account
+@pytest.fixture(scope="module")
+def first_answer(site: Site) -> str:
+    """Lets the guests of cms make records. Provides what they were told before."""
+    answer, account = as_guest("POST", "hers"), InternalAccount("guest-cms")  # the first visit makes the account
     with site.atlas.session() as session:
-        set_local_account_limit(InternalAccount("guest-cms"), get_rse_id(RSE, session=session), 100, session=session)
+        add_account_attribute(account, "nsync_publish", "True", session=session)
+        set_local_account_limit(account, get_rse_id(RSE, session=session), 100, session=session)
+    return answer
+
+
+def test_a_guest_publishes_her_own_upload_if_the_operator_allows_it(
+    site: Site, first_answer: str, tmp_path: Path, request: Any
+) -> None:
+    assert first_answer.startswith("403") and "guest-cms --key nsync_publish --value True" in first_answer
     request.addfinalizer(lambda: site.log_in(SESSION))
     site.log_in(guest_token("cms", "atlas"), "guest-cms")
     for _ in range(2):
@@ -239,6 +250,7 @@ def test_a_guest_publishes_her_own_upload_by_a_grant(site: Site, tmp_path: Path,
     assert state_of("hers") == ("PUBLIC", False)
 
 
+@pytest.mark.usefixtures("first_answer")
 @pytest.mark.parametrize("method", ["POST", "PUT"])
 def test_a_guest_publishes_nothing_else(site: Site, method: str) -> None:
     atlas, name = site.atlas, f"mixed.{method}"

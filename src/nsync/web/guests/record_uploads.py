@@ -1,7 +1,8 @@
 """Checks a guest's request to make an upload a record (R9.2, ADR 59).
 
 Publishing a dataset publishes all that is in it. So the guest's instance needs `publish` for the
-dataset and for each file, and its users must have made the dataset.
+dataset and for each file, and its users must have made the dataset. A grant alone is not
+enough: it speaks of an instance's curators, and any of its users can be a guest.
 """
 
 from __future__ import annotations
@@ -11,10 +12,13 @@ from rucio.common.types import InternalScope
 from rucio.db.sqla import models
 from sqlalchemy import select
 
+from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.web.guests.rights import Call, DidName, dids_in
 
 FIELDS = ("rse", "dataset", "create", "document", "doi", "paths", "publish", "length")
+ATTRIBUTE = "nsync_publish"
+"""Lets the guests of an account make records, if it is True."""
 
 _CHILD = models.DataIdentifierAssociation
 
@@ -29,6 +33,7 @@ def check(call: Call) -> None:
     call.need("publish", [dataset, *(DidName(dataset.scope, name) for name in call.body.get("paths") or ())])
     if call.body.get("publish"):
         call.need("close", [dataset])
+    _check_attribute(call)
 
     owners = {row.account for row in call.rights.rows([dataset], models.DataIdentifier.account).values()}
     if owners - {call.rights.guest.account}:
@@ -40,3 +45,11 @@ def check(call: Call) -> None:
     if children - call.rights.seen(children, by_grants=False):
         raise AccessDenied(f"{dataset} has private files of others; choose another name for the record")
     call.need("publish", sorted(children))
+
+
+def _check_attribute(call: Call) -> None:
+    attribute = models.AccountAttrAssociation
+    value = select(attribute.value).where(attribute.account == call.rights.guest.account, attribute.key == ATTRIBUTE)
+    if call.rights.session.scalar(value) is not True:
+        command = release.worded(f"rucio account attribute set {call.me} --key {ATTRIBUTE} --value True")
+        raise AccessDenied(f"{call.me} may not make records here; ask for: {command}")
