@@ -43,6 +43,7 @@ from nsync.client.download.results import FileResult
 from nsync.client.download.sources import ReplicaSources, ReplicaWay
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_read, https, xrootd
+from nsync.client.storage.failures import origin
 from nsync.client.storage.outages import Outages
 from nsync.records.pfn import scheme_of
 from nsync.rucio_bridge.host import release
@@ -67,7 +68,8 @@ class AccountSources(ReplicaSources):
         self._client, self._folder = NsyncClient(), folder
         self._lock, self._archive_lock = threading.RLock(), threading.Lock()
         self._token, self._why_not = cache(self._ask_for_token), cache(self._why_no_protocol)
-        super().__init__(StorageClient(self._token_for))
+        super().__init__(storage := StorageClient(self._token_for))
+        self._warn_of_bypass = storage.warn_of_bypass
         self._outages, self._traces = Outages(), TraceSender(self._client)
         self._archives: dict[str, Path] = {}
         self._scratch: Optional[Path] = None
@@ -153,6 +155,8 @@ class AccountSources(ReplicaSources):
 
     def _by_rucio(self, replica: Json, impl: Optional[str], start: int) -> Path:
         rse, pfn, path = replica["rse"], replica["pfn"], self._new_path()
+        if scheme_of(pfn) in xrootd.SCHEMES:
+            self._warn_of_bypass(origin(pfn))
         with self._outages.waiting_for(_door_of(replica)):
             began_s = time.monotonic()
             try:

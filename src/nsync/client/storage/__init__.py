@@ -77,7 +77,8 @@ class StorageClient:
     ) -> None:
         self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
-        self._warn_of_bypass = cache(_warn_of_bypass)
+        self.warn_of_bypass = cache(_warn_of_bypass)
+        """Says once for SCHEME://HOST:PORT that it is called without the proxy of the shell."""
         self._x509 = x509
         self._https = https.Connections(
             x509 or (user_proxy() if token_for else None), self._check_host, is_strict, waits_if_busy=not backs_off
@@ -172,7 +173,7 @@ class StorageClient:
 
     def _login(self, rse: str, pfn: str) -> xrootd.XrootdLogin:
         self._check_host(urlsplit(origin(pfn)).hostname or "")
-        self._warn_of_bypass(origin(pfn))
+        self.warn_of_bypass(origin(pfn))
         ways = ["ztn"] if self._token(rse) else []
         if self._token_for or self._x509:
             ways.append("gsi")
