@@ -19,7 +19,7 @@ from rucio.db.sqla import models
 from rucio.web.rest.flaskapi.v1.common import try_stream
 from sqlalchemy import select
 
-from nsync.web.guests import content, response_filter, taking_back, writes
+from nsync.web.guests import content, record_uploads, response_filter, taking_back, writes
 from nsync.web.guests import storage_requests as storage
 from nsync.web.guests.accounts import reading
 from nsync.web.guests.response_filter import Filter
@@ -202,6 +202,8 @@ ROUTES: Mapping[tuple[str, str], Route] = {
     ("POST", "/nsync/uploads/check"): _writing(writes.check_upload, *_UPLOADED, "bytes_before"),
     ("POST", "/nsync/uploads"): _writing(writes.upload, *_UPLOADED, "is_part"),
     ("PUT", "/nsync/uploads"): _writing(writes.upload, *_UPLOADED, "parts"),
+    ("POST", "/nsync/uploads/record"): _writing(record_uploads.check, *record_uploads.FIELDS),
+    ("PUT", "/nsync/uploads/record"): _writing(record_uploads.check, *record_uploads.FIELDS),
     ("POST", "/rules/"): Route(writes.add_rule, fields=["dids", *writes.RULE], harmless=_DEFAULT_PRIORITY, writes=True),
     ("DELETE", "/rules/<rule_id>"): _writing(_remove_rule),
 }
