@@ -3,6 +3,7 @@ PYTHON ?= python3
 OLDEST_PYTHON ?= python3.9
 BIN := .venv/bin
 OLDEST := .venv/oldest
+PROGRAMS := .venv/cluster
 PYTEST := $(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
 # Folders or files below tests/, as in: make test-long PART="planted bridge/web"
 PART ?=
@@ -11,7 +12,7 @@ TESTS = $(addprefix tests/,$(PART))
 # The tests start hundreds of processes. Each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-system test-oldest test-long test-installation test-random check docs bench bench-quick constraints clean
+.PHONY: demo test test-system test-oldest test-long test-installation test-containers test-random check docs bench bench-quick constraints clean
 
 demo: .venv/testbed.stamp  ## three Rucio instances that share open data, start to end
 	$(BIN)/nsync demo
@@ -31,6 +32,9 @@ test-long: .venv/dev.stamp  ## both tiers with full numbers, and the long tests,
 
 test-installation: .venv/dev.stamp  ## installs from the package index: other Rucios, other Pythons, the oldest dependencies, the images
 	NSYNC_LONG=1 $(PYTEST) --tier=installation $(TESTS)
+
+test-containers: .venv/dev.stamp $(PROGRAMS)/stamp  ## as root: builds the images, and runs compose and the chart in a network of their own
+	PATH="$$PATH:$(CURDIR)/$(PROGRAMS)/bin" $(BIN)/python -m tests.containers $(BIN)/python -m pytest -rfE --tier=containers $(or $(TESTS),tests/containers)
 
 test-random: .venv/dev.stamp  ## new random examples; add each one that fails as a fixed case
 	NSYNC_RANDOM=1 $(PYTEST) -m hypothesis $(TESTS)
@@ -75,4 +79,10 @@ $(OLDEST)/stamp: pyproject.toml constraints.txt
 	$(OLDEST_PYTHON) -m venv --clear $(OLDEST)
 	$(OLDEST)/bin/python -m pip install --quiet --upgrade pip
 	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout pytest-xdist hypothesis matplotlib
+	touch $@
+
+# Compose, and the parts of Kubernetes on which the chart is installed.
+$(PROGRAMS)/stamp:
+	micromamba create --yes --quiet --prefix $(CURDIR)/$(PROGRAMS) --override-channels --channel conda-forge \
+		docker-compose kubernetes-helm kubernetes-server kubernetes-client etcd
 	touch $@

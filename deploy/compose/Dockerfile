@@ -25,3 +25,7 @@ COPY pyproject.toml README.md LICENSE deploy/compose/install.sh deploy/compose/f
 COPY src /nsync/src
 RUN sh /nsync/install.sh
 ENV RUCIO_DAEMON=nsync
+
+# The node's image with what compose.yml needs besides: storage, transfers and the demonstration.
+FROM node AS testbed
+RUN sh /nsync/install.sh '[testbed]'

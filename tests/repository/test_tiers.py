@@ -33,6 +33,7 @@ def test_marked(case): pass
         ("integration", NAMED_BY_A_RULE, ["system"], "quick"),
         ("bridge", NAMED_BY_A_RULE, ["quick", "long"], "long"),
         ("unit", "test_any", ["long", "installation"], "installation"),
+        ("containers", "test_any", ["long"], "containers"),
     ],
 )
 def test_folder_name_and_markers_decide_the_tier(folder, function, markers, tier):
@@ -58,8 +59,8 @@ def test_the_tiers_together_run_each_test_once(tmp_path):
         (tmp_path / folder).mkdir()
         (tmp_path / folder / "test_some.py").write_text(WITH_ANY_MARKERS)
     plugin = ("-p", "tests.support.plugins.tiers")
-    quick, system, long, installation = (passed(tmp_path, *plugin, f"--tier={tier}") for tier in TIERS)
-    assert sorted(quick + system + long + installation) == passed(tmp_path)
+    quick, system, long, installation, containers = (passed(tmp_path, *plugin, f"--tier={tier}") for tier in TIERS)
+    assert sorted(quick + system + long + installation + containers) == passed(tmp_path)
     assert "unit/test_some.py::test_marked[0]" in quick and "integration/test_some.py::test_marked[0]" in system
     assert passed(tmp_path, *plugin, NSYNC_LONG="1") == sorted(quick + system + long)
 
@@ -71,6 +72,7 @@ def test_the_tiers_together_run_each_test_once(tmp_path):
         ("test-system", "--tier=system"),
         ("test-long", "NSYNC_LONG=1"),
         ("test-installation", "--tier=installation"),
+        ("test-containers", "--tier=containers"),
     ],
 )
 def test_a_target_runs_each_tier(target, words):

@@ -17,13 +17,15 @@ from tests.support.plugins import repetitions
 
 ROOT = Path(__file__).parents[3]
 
-TIERS = ("quick", "system", "long", "installation")
+TIERS = ("quick", "system", "long", "installation", "containers")
 """The names of the tiers, and of their markers."""
 SYSTEM_FOLDERS = ("bridge", "compatibility", "deploy", "integration", "sites")
 
 
 def tier_of(folder: str, function: str, markers: Sequence[str]) -> str:
     """Returns the tier of a test in a folder of tests/. Its nearest marker is the first."""
+    if folder == "containers":
+        return "containers"
     if "installation" in markers:
         return "installation"
     if "long" in markers:
