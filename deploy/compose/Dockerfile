@@ -18,12 +18,14 @@ COPY deploy/compose/with-cache-cleaner.sh /nsync/
 RUN install -d -o apache -g apache /var/cache/rucio-httpd && command -v htcacheclean && command -v setpriv
 RUN sed -i "s|^CacheRoot .*|CacheRoot /var/cache/rucio-httpd|" /tmp/rucio.conf.j2
 RUN grep -q "^CacheRoot /var/cache/rucio-httpd" /tmp/rucio.conf.j2
+COPY deploy/compose/with-checkout.sh /nsync/
 ENTRYPOINT ["sh", "/nsync/with-cache-cleaner.sh", "/var/cache/rucio-httpd", "/docker-entrypoint.sh"]
 
 FROM ${DAEMONS_IMAGE} AS node
-COPY pyproject.toml README.md LICENSE deploy/compose/install.sh deploy/compose/federate.sh /nsync/
+COPY pyproject.toml README.md LICENSE deploy/compose/install.sh /nsync/
 COPY src /nsync/src
 RUN sh /nsync/install.sh
+COPY deploy/compose/with-checkout.sh /nsync/
 ENV RUCIO_DAEMON=nsync
 
 # The node's image with what compose.yml needs besides: storage, transfers and the demonstration.

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Optional
 
 import click
+from click.core import ParameterSource
 from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
@@ -19,7 +20,7 @@ from rich.table import Table
 from nsync.cli.options import examples, json_option
 from nsync.cli.testbed import program
 from nsync.errors import NsyncError
-from nsync.testbed import control, layout, preflight
+from nsync.testbed import control, layout, preflight, status
 from nsync.testbed.demo import story as demonstration
 from nsync.testbed.supervisor import Say
 
@@ -52,11 +53,21 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
     agree again. A reader without an account finds and opens a record whose home is down. Finally,
     one instance mirrors a release of another, which loses two files and gets them back.
 
+    If --dir names the testbed of deploy/compose, this happens in its containers, and they keep
+    running.
+
     Exit codes: 0 done, 1 failed (the message says why and what to do), 2 wrong usage.
     """
     preflight.check()
     place = directory or Path(tempfile.mkdtemp(prefix="nsync-demo-"))
     place.mkdir(exist_ok=True, parents=True)
+
+    def say(line: str) -> None:
+        click.echo(line, err=json_)
+
+    if layout.exists(place) and layout.load(place).in_containers:
+        _print(_run_in_containers(layout.load(place), file_count, say), json_)
+        return
     place.chmod(0o711)  # the user of PostgreSQL has a directory below
     if layout.exists(place):
         raise NsyncError(
@@ -64,15 +75,7 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
             " --dir"
         )
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the testbed is always stopped
-
-    def say(line: str) -> None:
-        click.echo(line, err=json_)
-
-    report = _run_demo(place, count, file_count, keep, say)
-    if json_:
-        click.echo(json.dumps(asdict(report), indent=2))
-    else:
-        Console().print(_table(report))
+    _print(_run_demo(place, count, file_count, keep, say), json_)
     if keep:
         nsync, where = program(), shlex.quote(str(place))
         say(
@@ -98,6 +101,32 @@ def _run_demo(place: Path, count: int, file_count: int, keep: bool, say: Say) ->
     if not keep:
         control.down(layout.load(place))
     return report
+
+
+def _run_in_containers(testbed: layout.Layout, file_count: int, say: Say) -> demonstration.Report:
+    """Runs the demonstration in the federation of Compose. It can do so only once."""
+    if click.get_current_context().get_parameter_source("count") is not ParameterSource.DEFAULT:
+        raise click.UsageError(f"the containers have {len(testbed.instances)} instances; leave out --instances")
+    for each in status.instance_statuses(testbed):
+        if each.cut:
+            raise NsyncError(f"{each.name} is cut off; run 'nsync testbed heal --dir {testbed.directory}' first")
+        if not status.healthy(each):
+            raise NsyncError(f"a service of {each.name} does not answer; on the host, run: docker compose up --wait")
+    try:
+        (testbed.directory / "demonstrated").touch(exist_ok=False)
+    except FileExistsError as error:
+        raise NsyncError(
+            "the demonstration has run in these containers already, and needs empty instances; on the host, this"
+            " deletes all their data: docker compose down --volumes && docker compose up --wait"
+        ) from error
+    return demonstration.run(testbed, file_count, say)
+
+
+def _print(report: demonstration.Report, json_: bool) -> None:
+    if json_:
+        click.echo(json.dumps(asdict(report), indent=2))
+    else:
+        Console().print(_table(report))
 
 
 def _table(report: demonstration.Report) -> Table:

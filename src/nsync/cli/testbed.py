@@ -221,7 +221,9 @@ def env(name: str, account: str, server: bool, reader: bool, directory: Path) ->
 @_directory
 def logs(name: str, role: str, count: int, directory: Path) -> None:
     """Print the last lines of an instance's log."""
-    click.echo(last_lines(layout.load(directory).instance(name).log(role), count))
+    found = layout.load(directory)
+    found.refuse_in_containers(f"logs {found.instance(name).host(role)}")
+    click.echo(last_lines(found.instance(name).log(role), count))
 
 
 @testbed.command(epilog=examples("nsync testbed path atlas atlas.open:hello"))

@@ -52,6 +52,7 @@ def start_detached(directory: Path, arguments: Sequence[str], say: Say) -> None:
 def down(layout: Layout) -> bool:
     """Stops the testbed, and waits until nothing of it is running. Returns False if it was not
     running. Raises StopFailed."""
+    layout.refuse_in_containers("stop")
     if layout.run is None or not layout.running:
         return False
     pid = layout.run.supervisor.pid
@@ -84,6 +85,7 @@ def heal(layout: Layout) -> None:
 
 def kill(layout: Layout, name: str, role: str) -> None:
     """Kills a service of the instance `name` with SIGKILL, as a crash would end it."""
+    layout.refuse_in_containers(f"kill {layout.instance(name).host(role)}")
     _check_running(layout)
     process = _process(layout, name, role)
     if process is None or not process.alive():
@@ -108,6 +110,7 @@ def _runs(process: psutil.Process) -> bool:
 def start(layout: Layout, name: str, role: str) -> None:
     """Starts a service of the instance `name` again, and waits until it answers. Raises
     StartFailed."""
+    layout.refuse_in_containers(f"start {layout.instance(name).host(role)}")
     _check_running(layout)
     if role == "daemons" and not layout.instance(name).daemons:
         raise ConfigError(f"{name} has no daemons; stop the testbed, and start it with 'nsync testbed up --daemons'")

@@ -24,6 +24,12 @@ def client_certificate(instance: RucioInstance) -> Path:
     return files(instance).directory / "client.pem"
 
 
+def storage_tls(instance: RucioInstance) -> Path:
+    """Returns the directory with `tls.pem` and `tls.key` of the storage. On loopback they are the
+    node's. In a container the certificate must name its host (nsync.testbed.containers)."""
+    return instance.home / "storage-tls" if instance.in_containers else files(instance).directory
+
+
 def make_certificates(instance: RucioInstance) -> None:
     """Makes the certificate of the node and of the storage, and that of its clients."""
     made = files(instance)

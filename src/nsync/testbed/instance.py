@@ -9,6 +9,7 @@ a `[database]` section.
 from __future__ import annotations
 
 import configparser
+import io
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -169,8 +170,8 @@ def _server_sections(instance: RucioInstance) -> Sections:
         "nsync": {
             "instance": instance.name,
             "key": str(files(instance).key),
-            "listen": f"{LOOPBACK}:{instance.node_port}",
-            "source_address": instance.source_address,
+            "listen": f"{instance.listen_address}:{instance.node_port}",
+            **({} if instance.in_containers else {"source_address": instance.source_address}),
             "public": "true",
             "replica_interval": "1",  # people watch a testbed, and its history is short
             "shared_scopes": ", ".join(instance.shared_scopes),
@@ -211,6 +212,6 @@ def _write(path: Path, sections: Sections) -> None:
     """Writes an ini file. Its first line warns that edits are lost."""
     parser = configparser.ConfigParser(interpolation=None)
     parser.read_dict(sections)
-    with path.open("w", encoding="utf-8") as file:
-        file.write("# Written by 'nsync testbed up' at every start.\n")
-        parser.write(file)
+    text = io.StringIO()
+    parser.write(text)
+    write_atomically(path, f"# Written by 'nsync testbed up' at every start.\n{text.getvalue()}")

@@ -30,6 +30,16 @@ machine."""
 
 LOOPBACK = "127.0.0.1"
 
+CONTAINERS = {
+    "server": "{}",
+    "storage": "{}-storage",
+    "node": "{}-nsync",
+    "daemons": "{}-daemons",
+    "database": "{}-db",
+    "network": "testbed",
+}
+"""The service of deploy/compose that plays each role for an instance. It is also the host name."""
+
 DATABASES = ("postgresql", "sqlite")
 """The kinds of databases. The first one is the default if it can run here."""
 
@@ -60,8 +70,8 @@ class RucioInstance:
     """The port in the charter, where peers reach the node. The network behind it can be
     cut."""
     source_address: str
-    """The loopback address from which the node connects, so that the network knows who
-    calls."""
+    """The loopback address or the container from which the node connects, so that the network
+    knows who calls."""
     storage_type: str = "files"
     """How clients reach the files: one of STORAGES."""
     storage_port: int = 0
@@ -80,14 +90,24 @@ class RucioInstance:
     """Tells whether Rucio's daemons run, with the stand-in for FTS."""
     fts_port: int = 0
     """The port of the stand-in for FTS; 0 until the daemons run for the first time."""
+    in_containers: bool = False
+    """Tells whether each service has a container, which Compose starts and stops."""
+
+    def host(self, role: str) -> str:
+        """Returns where others reach one of the roles of CONTAINERS."""
+        return CONTAINERS[role].format(self.name) if self.in_containers else LOOPBACK
+
+    @property
+    def listen_address(self) -> str:
+        return "0.0.0.0" if self.in_containers else LOOPBACK  # noqa: S104 - only within the network of Compose
 
     @property
     def fts_url(self) -> str:
-        return f"http://{LOOPBACK}:{self.fts_port}"
+        return f"http://{self.host('daemons')}:{self.fts_port}"
 
     @property
     def server_url(self) -> str:
-        return f"http://{LOOPBACK}:{self.server_port}"
+        return f"http://{self.host('server')}:{self.server_port}".removesuffix(":80")
 
     @property
     def page_url(self) -> str:
@@ -96,17 +116,17 @@ class RucioInstance:
 
     @property
     def node_url(self) -> str:
-        return f"https://{LOOPBACK}:{self.node_port}"
+        return f"https://{self.host('node')}:{self.node_port}"
 
     @property
     def charter_url(self) -> str:
-        return f"https://{LOOPBACK}:{self.proxy_port}"
+        return f"https://{self.host('network')}:{self.proxy_port}"
 
     @property
     def urls(self) -> dict[str, str]:
         """Returns where each service of the instance listens."""
         scheme = {"https": "https", "xrootd": "root"}.get(self.storage_type)
-        storage = {"storage": f"{scheme}://{LOOPBACK}:{self.storage_port}"} if scheme else {}
+        storage = {"storage": f"{scheme}://{self.host('storage')}:{self.storage_port}"} if scheme else {}
         daemons = {"daemons": self.fts_url} if self.daemons else {}
         return {"server": self.server_url, **storage, "node": self.node_url, **daemons}
 
@@ -172,6 +192,10 @@ class Layout:
         return "sqlite" if self.instances[0].database is None else "postgresql"
 
     @property
+    def in_containers(self) -> bool:
+        return self.instances[0].in_containers
+
+    @property
     def partition(self) -> Path:
         return self.directory / "partition.json"
 
@@ -186,6 +210,11 @@ class Layout:
                 return instance
         names = ", ".join(i.name for i in self.instances)
         raise ConfigError(f"the testbed in {self.directory} has no instance {name!r}; it has {names}")
+
+    def refuse_in_containers(self, compose_command: str) -> None:
+        """Raises ConfigError if the services are containers, for which only Compose can do this."""
+        if self.in_containers:
+            raise ConfigError(f"this testbed runs in containers; on their host, run: docker compose {compose_command}")
 
     def sharing(self, shares: Mapping[str, tuple[str, ...]]) -> Layout:
         """Returns the same testbed with other shared scopes for the instances in `shares`."""

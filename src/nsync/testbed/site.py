@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nsync.testbed.layout import LOOPBACK, RucioInstance
+from nsync.testbed.layout import RucioInstance
 
 ACCOUNTS = {"prod": "SERVICE", "alice": "USER"}
 """The accounts beside root, with their types. `prod` is an admin, since Rucio lets nobody
@@ -62,7 +62,7 @@ def disk_protocol(prefix: str) -> dict[str, Any]:
 
 
 def _protocol(instance: RucioInstance, name: str) -> dict[str, Any]:
-    at, plugins = (LOOPBACK, instance.storage_port), "rucio.rse.protocols"
+    at, plugins = (instance.host("storage"), instance.storage_port), "rucio.rse.protocols"
     if instance.storage_type == "https":
         return _with_domains(f"{plugins}.webdav.Default", "https", *at, f"/{name}/")
     if instance.storage_type == "xrootd":

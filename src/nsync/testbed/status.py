@@ -81,9 +81,12 @@ def instance_statuses(layout: Layout) -> list[InstanceStatus]:
 
 def _look(layout: Layout, instance: RucioInstance, cut: bool) -> InstanceStatus:
     roles = layout.run.children[instance.name] if layout.run and layout.running else {}
+    services = {}
+    for role, url in instance.urls.items():
+        services[role] = _container(url) if layout.in_containers else _service(roles.get(role), url)
     return InstanceStatus(
         name=instance.name,
-        services={role: _service(roles.get(role), url) for role, url in instance.urls.items()},
+        services=services,
         cut=cut,
         client_config=str(instance.client_config),
         page=instance.page_url,
@@ -98,9 +101,15 @@ def _service(process: Optional[ProcessId], url: str) -> Service:
     return Service("up" if answers(url) else "silent", url, process.pid)
 
 
+def _container(url: str) -> Service:
+    """Only Compose knows whether a container that does not answer is running."""
+    return Service("up" if answers(url) else "silent", url, None)
+
+
 def lacks_database(layout: Layout) -> bool:
-    """Tells whether the testbed runs, and its PostgreSQL does not answer."""
-    return layout.running and layout.db != "sqlite" and not postgresql.answers(layout.postgresql)
+    """Tells whether the testbed runs, and the PostgreSQL that it has started does not answer."""
+    has_started_one = layout.db != "sqlite" and not layout.in_containers
+    return layout.running and has_started_one and not postgresql.answers(layout.postgresql)
 
 
 def healthy(status: InstanceStatus) -> bool:

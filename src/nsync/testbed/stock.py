@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -18,8 +19,9 @@ from nsync.testbed.site import lent_rse
 
 COMMAND_TIMEOUT_S = 120
 
-RUCIO = str(Path(sys.executable).with_name("rucio"))
-"""The path of the stock command in the same environment."""
+RUCIO = shutil.which("rucio", path=Path(sys.executable).parent) or "rucio"
+"""The stock command of the same environment. In an image it is not beside Python, but on the
+PATH."""
 
 
 class CommandFailed(NsyncError):

@@ -84,11 +84,11 @@ def run(
     """Starts the testbed in `directory`, and runs it until SIGINT or SIGTERM. Creates it first if
     there is none. If `daemons` is None, they run as at the last start. Raises StartFailed."""
     directory.mkdir(parents=True, exist_ok=True)
-    with _held(directory):
+    with held(directory):
         layout = _open(directory, plan, say).sharing(shares)
         if daemons is not None:
             layout = layout.with_daemons(daemons)
-        asyncio.run(_until_signalled(Supervisor(layout, with_nodes, say)))
+        asyncio.run(until_signalled(Supervisor(layout, with_nodes, say)))
 
 
 class Supervisor:
@@ -146,11 +146,7 @@ class Supervisor:
     async def _make_databases(self) -> None:
         missing = [i for i in self._layout.instances if not i.initialised]
         for instance in missing:
-            if self._layout.db == "sqlite":
-                for remnant in instance.home.glob("rucio.db*"):
-                    remnant.unlink()
-            else:
-                await asyncio.to_thread(postgresql.make_database, self._layout.postgresql, instance.name)
+            await asyncio.to_thread(self._make_empty_database, instance)
         await self._step(
             "database", missing, lambda i: ["-m", "nsync.testbed.programs.initdb", json.dumps(site.describe(i))]
         )
@@ -158,6 +154,14 @@ class Supervisor:
             self._layout, instances=tuple(replace(i, initialised=True) for i in self._layout.instances)
         )
         self._record()
+
+    def _make_empty_database(self, instance: RucioInstance) -> None:
+        """Also removes what an interrupted start has left."""
+        if self._layout.db == "sqlite":
+            for remnant in instance.home.glob("rucio.db*"):
+                remnant.unlink()
+        else:
+            postgresql.make_database(self._layout.postgresql, instance.name)
 
     async def _found_federation(self) -> None:
         """Lets the first instance found the federation, and the others join it. If they are in it
@@ -335,7 +339,7 @@ def _best_database(directory: Path, say: Say) -> str:
 
 
 @contextmanager
-def _held(directory: Path) -> Iterator[None]:
+def held(directory: Path) -> Iterator[None]:
     """Locks the testbed in `directory`. Only one process can hold the lock, and it ends with the
     process."""
     with (directory / "lock").open("w") as file:
@@ -346,7 +350,7 @@ def _held(directory: Path) -> Iterator[None]:
         yield
 
 
-async def _until_signalled(supervisor: Supervisor) -> None:
+async def until_signalled(supervisor: Supervisor) -> None:
     """Runs `supervisor` until it fails, or until SIGINT or SIGTERM arrives. Further signals change
     nothing."""
     signalled = asyncio.Event()

@@ -91,7 +91,7 @@ class Report:
     healed_s: float
     """The time from the end of the partition until the rows are equal everywhere."""
     streamed_events: int
-    """How many events the reader has read while their home was down."""
+    """How many events the reader has read. Their home was down, unless it is a container."""
     repaired_files: int
     """How many files were lost at their home, and came back from the mirror."""
     repaired_s: float
@@ -229,7 +229,9 @@ class _Demonstration:
 
     def _read_without_account(self, release: Release) -> int:
         """Lets a reader who knows only the second instance find its record and read a file, after
-        its Rucio server was killed. Returns how many events she has read."""
+        its Rucio server was killed. Returns how many events she has read.
+
+        One container cannot kill another, so there the server keeps running."""
         home, directory = self._instances[1], self._layout.directory / "reader"
         directory.mkdir()
         read = partial(stock.reader, home, directory)
@@ -238,17 +240,17 @@ class _Demonstration:
         word, place = TITLE_WORD, "title"
         if home.database is None:
             word, place = release.record, "name (Rucio on SQLite stores no titles)"
-        control.kill(self._layout, home.name, "server")
-        try:
-            self._say(f"the Rucio server of {home.name} is killed; she still knows no other address")
+        with ExitStack() as outage:
+            if not home.in_containers:
+                control.kill(self._layout, home.name, "server")
+                outage.callback(control.start, self._layout, home.name, "server")
+                self._say(f"the Rucio server of {home.name} is killed; she still knows no other address")
             found = json.loads(read("-m", "nsync", "query", "--text", word, "--json"))["dids"]
             titles = {f"{one['scope']}:{one['name']}": one["title"] for one in found}
             if release.did not in titles:
                 raise DemoFailed(f"the reader's search for {word!r} finds {sorted(titles)}, and not {release.did}")
             self._say(f"she finds {release.did} by {word!r} in its {place}: {titles[release.did] or release.doi}")
             url, events = json.loads(read("-c", _STREAM, release.doi))
-        finally:
-            control.start(self._layout, home.name, "server")
         if events != EVENTS_A_FILE:
             raise DemoFailed(f"the reader has read {events} events of {url}, which has {EVENTS_A_FILE}")
         self._say(f'she reads the muons of {events} events with uproot.open("{url}")')

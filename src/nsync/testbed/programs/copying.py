@@ -5,8 +5,8 @@ It keeps the order of FTS (src/url-copy/UrlCopyProcess.cpp). FTS trusts the chec
 has stored, deletes the destination, copies, and only then compares. So a source that has rotted
 costs the file that was there. Between XRootD servers gfal2 copies, as in FTS, if it is installed.
 
-It reaches only the storages of the testbed, which are all on the loopback address. Every other
-address is refused before anything is opened: another host, another port, another directory.
+It reaches only the storages of the testbed. Every other address is refused before anything is
+opened: another host, another port, another directory.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from typing import BinaryIO, NamedTuple, Optional, Protocol
 from urllib.parse import quote, urlsplit
 
 from nsync.errors import NsyncError
-from nsync.testbed.federation import files
-from nsync.testbed.layout import LOOPBACK, RucioInstance
+from nsync.testbed.federation import storage_tls
+from nsync.testbed.layout import RucioInstance
 
 CHUNK_BYTES = 1 << 20
 
@@ -136,7 +136,7 @@ def place(instances: Sequence[RucioInstance], url: str) -> StoredFile:
                 return _OnDisk(Path(parts.path))
         elif f"{parts.scheme}://{parts.netloc}" == instance.urls["storage"]:
             return _ByHttps(instance, parts.path) if parts.scheme == "https" else _ByXrootd(parts.netloc, parts.path)
-    raise CopyFailed(f"{url} is refused: the stand-in for FTS reaches only the storages of its testbed, at {LOOPBACK}")
+    raise CopyFailed(f"{url} is refused: the stand-in for FTS reaches only the storages of its testbed")
 
 
 @contextmanager
@@ -210,10 +210,9 @@ class _ByHttps:
     ) -> Iterator[http.client.HTTPResponse]:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.check_hostname = False  # the certificate names no address
-        tls.load_verify_locations(files(self._instance).directory / "tls.pem")
-        connection = http.client.HTTPSConnection(
-            LOOPBACK, self._instance.storage_port, timeout=SILENCE_S_MAX, context=tls, blocksize=CHUNK_BYTES
-        )
+        tls.load_verify_locations(storage_tls(self._instance) / "tls.pem")
+        host, port = self._instance.host("storage"), self._instance.storage_port
+        connection = http.client.HTTPSConnection(host, port, timeout=SILENCE_S_MAX, context=tls, blocksize=CHUNK_BYTES)
         with closing(connection):
             connection.request(method, self._path, body)
             with connection.getresponse() as answer:

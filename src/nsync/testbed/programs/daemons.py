@@ -161,7 +161,11 @@ def main(directory: str, name: str) -> None:
     end_submissions()
     families = [Family(family, stopping) for family in dict.fromkeys(map(_family, ROUNDS))]
     jobs = fts.Jobs(testbed.instances)
-    with fts.server(instance.fts_port, jobs, lambda: all(family.is_well() for family in families)) as server:
+
+    def are_well() -> bool:
+        return all(family.is_well() for family in families)
+
+    with fts.server(instance.fts_port, jobs, are_well, instance.listen_address) as server:
         for thread in (threading.Thread(target=server.serve_forever), *families):
             thread.start()
         log.info("running %s; the stand-in for FTS is at %s", ", ".join(ROUNDS), instance.fts_url)

@@ -164,8 +164,8 @@ def _now() -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
 
 
-def server(port: int, jobs: Jobs, is_well: Callable[[], bool]) -> ThreadingHTTPServer:
-    """Returns a server for `jobs` at the loopback address. `GET /ping` answers with `is_well`."""
+def server(port: int, jobs: Jobs, is_well: Callable[[], bool], address: str = LOOPBACK) -> ThreadingHTTPServer:
+    """Returns a server for `jobs`. `GET /ping` answers with `is_well`."""
 
     class Handler(BaseHTTPRequestHandler):
         def _answer(self) -> None:
@@ -202,4 +202,4 @@ def server(port: int, jobs: Jobs, is_well: Callable[[], bool]) -> ThreadingHTTPS
         def log_message(self, *_: Any) -> None:
             """Logs no request: the poller asks every second."""
 
-    return ThreadingHTTPServer((LOOPBACK, port), Handler)
+    return ThreadingHTTPServer((address, port), Handler)

@@ -1,7 +1,7 @@
 """Simulates the network between the nodes with TCP forwarders, which can be cut.
 
 The charter's URL of an instance is a port of this network, which forwards to the node's own port.
-Every node connects from a loopback address of its own, so the network knows both ends of a
+Every node connects from an address of its own, so the network knows both ends of a
 connection. While an instance is cut off, connections from it and to it are reset: new ones at once,
 and open ones within `POLL_S`. A file names the instances that are cut off, so any process can cut
 and heal the network without the supervisor.
@@ -14,10 +14,11 @@ import json
 import socket
 import struct
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from nsync.files import write_atomically
-from nsync.testbed.layout import LOOPBACK, RucioInstance
+from nsync.testbed.layout import RucioInstance
 
 POLL_S = 0.1
 BUFFER_BYTES = 1 << 16
@@ -44,12 +45,14 @@ class Network:
 
     def __init__(self, instances: Iterable[RucioInstance], partition: Path) -> None:
         self._instances = tuple(instances)
-        self._names = {i.source_address: i.name for i in self._instances}
+        self._addresses: dict[str, str] = {}
+        """The last known address of each node that was cut off."""
         self._partition = partition
-        self._cut = read_cut(partition)
+        self._cut: frozenset[str] = frozenset()
+        """The names of the instances that are cut off, and the addresses of their nodes."""
         self._links: dict[asyncio.Task[None], frozenset[object]] = {}
-        """The task of each open connection, with the names of its two ends. The name is None
-        for a caller that is no node."""
+        """The task of each open connection, with its two ends: the caller's address, and the
+        name of the instance that is called."""
         self._servers: list[asyncio.Server] = []
 
     @property
@@ -58,13 +61,14 @@ class Network:
 
     async def start(self) -> None:
         """Listens on the charter port of every instance. Raises OSError if a port is taken."""
+        await self._read_cut()
         for instance in self._instances:
             self._servers.append(await self._listen(instance))
 
     async def watch(self) -> None:
         """Follows the partition file. Never returns."""
         while True:
-            self._cut = read_cut(self._partition)
+            await self._read_cut()
             for task, ends in self._links.items():
                 if ends & self._cut:
                     task.cancel()
@@ -79,10 +83,20 @@ class Network:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
+    async def _read_cut(self) -> None:
+        """Looks the addresses up each time, because a container gets a new one when it restarts."""
+        names = read_cut(self._partition)
+        for instance in self._instances:
+            if instance.name in names:
+                with suppress(OSError):  # a container that is stopped has no address
+                    address = await asyncio.to_thread(socket.gethostbyname, instance.source_address)
+                    self._addresses[instance.name] = address
+        self._cut = names | {self._addresses[name] for name in names if name in self._addresses}
+
     async def _listen(self, instance: RucioInstance) -> asyncio.Server:
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             address = writer.get_extra_info("peername") or ("gone already",)
-            ends = frozenset((self._names.get(address[0]), instance.name))
+            ends = frozenset((address[0], instance.name))
             if ends & self._cut:
                 _reset(writer)
                 return
@@ -91,18 +105,18 @@ class Network:
                 del self._links[task]
                 _reset(writer)
 
-            task = asyncio.get_running_loop().create_task(_carry(instance.node_port, reader, writer))
+            task = asyncio.get_running_loop().create_task(_carry(instance, reader, writer))
             self._links[task] = ends
             task.add_done_callback(finished)
 
-        return await asyncio.start_server(accept, LOOPBACK, instance.proxy_port, limit=BUFFER_BYTES)
+        return await asyncio.start_server(accept, instance.listen_address, instance.proxy_port, limit=BUFFER_BYTES)
 
 
-async def _carry(port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Forwards data between the caller and `port` until both have ended. Resets the node's
-    connection after an error."""
+async def _carry(called: RucioInstance, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Forwards data between the caller and the node of `called` until both have ended. Resets the
+    node's connection after an error."""
     try:
-        far_reader, far_writer = await asyncio.open_connection(LOOPBACK, port, limit=BUFFER_BYTES)
+        far_reader, far_writer = await asyncio.open_connection(called.host("node"), called.node_port, limit=BUFFER_BYTES)
     except OSError:
         return  # the node is down, and the caller is reset
     try:

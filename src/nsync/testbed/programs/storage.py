@@ -1,8 +1,8 @@
-"""Serves the files of one instance over HTTPS: `storage PORT DIRECTORY CERTIFICATE KEY`.
+"""Serves the files of one instance over HTTPS: `storage PORT DIRECTORY CERTIFICATE KEY [ADDRESS]`.
 
 It answers the requests that Rucio's WebDAV plugin sends, and `Want-Digest` with a checksum of the
-bytes as they are now. Everybody on this machine can read and write: it listens on the loopback
-address only.
+bytes as they are now. Everybody who reaches it can read and write, so it listens on the loopback
+address unless it is given another.
 """
 
 from __future__ import annotations
@@ -126,13 +126,13 @@ def _rename(source: Path, target: Path) -> None:
     source.replace(target)
 
 
-def main(port: str, directory: str, certificate: str, key: str) -> None:
+def main(port: str, directory: str, certificate: str, key: str, address: str = LOOPBACK) -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")  # each request, for 'nsync testbed logs'
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(certificate, key)
     web.run_app(
         Storage(Path(directory)).application(),
-        host=LOOPBACK,
+        host=address,
         port=int(port),
         ssl_context=tls,
         print=None,
