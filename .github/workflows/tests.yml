@@ -63,6 +63,19 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global safe.directory "$PWD" && .ci/run
 
+  containers:  # the only run on Rucio's real images
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with: {fetch-depth: 0}  # a member is upgraded from an older commit
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.11"}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make .venv/dev.stamp .venv/cluster/stamp
+      - run: sudo --preserve-env env "PATH=$PATH" make test-containers
+        env: {NSYNC_ENGINE: docker, NSYNC_IMAGES: rucio}
+
   readers:
     strategy:
       fail-fast: false

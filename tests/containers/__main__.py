@@ -4,7 +4,7 @@ This process starts itself twice, each time in new namespaces:
 
 | step | namespaces of its own | what it does |
 |---|---|---|
-| `build` | processes, mounts | builds the images, and reaches the package indexes as the machine does |
+| `build` | processes, mounts | builds the images, in the network of the machine |
 | `run` | also the network | runs the command, which reaches only what it starts |
 
 So no port, bridge or firewall rule appears on the machine, and no process outlives the command.
@@ -26,7 +26,7 @@ from tests.containers.engine import run
 STEP_VARIABLE = "NSYNC_CONTAINERS_STEP"
 
 SOURCES = ("stand-ins", "rucio")
-"""The values of NSYNC_IMAGES. It is never guessed, so a run on Rucio's images cannot pass on others."""
+"""The values of NSYNC_IMAGES. Nothing is guessed, so no job passes on the wrong images."""
 
 _PROGRAMS = {
     "podman": {"podman": "podman netavark aardvark-dns", "runc": "runc"},

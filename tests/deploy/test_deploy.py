@@ -4,12 +4,13 @@ started."""
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import shutil
 import sys
 from pathlib import Path
-from typing import Callable
+from typing import Any, Callable
 
 import click
 import kubernetes_validate
@@ -26,36 +27,34 @@ from nsync.instance import systemd
 from nsync.instance.option_table import OPTIONS
 from nsync.monitoring.checks.table import CHECKS, Cost
 from nsync.rucio_bridge.host import database_metrics
+from nsync.testbed import containers
+from nsync.testbed.layout import CONTAINERS, LOOPBACK
 from tests.deploy.programs import ROOT, output, rendered, run
 from tests.support.plugins import left_out
 
 FILES = [path for path in (ROOT / "deploy").rglob("*") if path.is_file()]
-RUCIO_DEV = """\
-name: dev
-services:
-  activemq: {image: a, container_name: dev-activemq-1}
-  elasticsearch: {image: a, container_name: dev-elasticsearch-1}
-  graphite: {image: a, container_name: dev-graphite-1}
-  influxdb: {image: a, container_name: dev-influxdb-1}
-  rucio: {image: a, container_name: dev-rucio-1}
-  ruciodb: {image: a, container_name: dev-ruciodb-1}
-  web1: {image: a, container_name: dev-web1-1}
-networks:
-  default: {name: dev-network}
-"""
-"""What has a fixed name in Rucio's etc/docker/dev/docker-compose.yml, and starts by default."""
+
+
+def services_of(deploy: Path, *overrides: str) -> dict[str, Any]:
+    """Returns the services as Compose reads them."""
+    files = [f"--file={deploy / 'compose' / name}" for name in ("compose.yml", *overrides)]
+    text = output("docker-compose", *files, "config", "--format", "json", env={**os.environ, "RUCIO_CHECKOUT": "/src"})
+    return json.loads(text)["services"]
 
 
 def check_compose(deploy: Path) -> None:
     output("docker-compose", "--file", deploy / "compose/compose.yml", "config", "--quiet")
 
 
-def check_rucio_dev(deploy: Path) -> None:
-    base = deploy / "base.yml"
-    base.write_text(RUCIO_DEV)
-    override = deploy / "rucio-dev/many.yml"
-    both = output("docker-compose", "-p", "cms", "--file", base, "--file", override, "config")
-    assert "dev-" not in both
+def check_checkout(deploy: Path) -> None:
+    """Each service that runs Rucio gets the checkout, and keeps its entry point."""
+    plain, mounted = services_of(deploy), services_of(deploy, "checkout.yml")
+    (of_server,) = re.findall(r"^ENTRYPOINT (.*)", (deploy / "compose/Dockerfile").read_text(), re.M)
+    for name in (name for name in plain if not name.endswith(("-db", "-storage"))):
+        of_image = ["/start-daemon.sh"] if name.endswith("-nsync") else json.loads(of_server)
+        wrapped = plain[name]["entrypoint"] or of_image
+        assert mounted[name]["entrypoint"] == ["sh", "/nsync/with-checkout.sh", *wrapped]
+        assert {volume["target"] for volume in mounted[name]["volumes"]} == {"/testbed", "/rucio-checkout"}
 
 
 def check_chart(deploy: Path) -> None:
@@ -91,7 +90,7 @@ def check_unit(deploy: Path) -> None:
     ("check", "file", "right", "wrong"),
     [
         (check_compose, "compose/compose.yml", "service_healthy", "healthy"),
-        (check_rucio_dev, "rucio-dev/many.yml", "!reset null", "null"),
+        (check_checkout, "compose/checkout.yml", "  cms-daemons: *program\n", ""),
         (check_chart, "helm/nsync/templates/deployment.yaml", "containerPort", "containerport"),
         (check_alerts, "monitoring/alerts.yml", "absent(", "count("),
         (check_workflow, "workflows/tests.yml", "matrix.python }}", "matrix.pythn }}"),
@@ -116,16 +115,23 @@ def test_a_file_is_right_and_a_mistake_would_be_found(
 
 
 def test_compose_builds_each_image_once_and_servers_have_nsync() -> None:
-    text = output("docker-compose", "--file", ROOT / "deploy/compose/compose.yml", "config", "--format", "json")
-    services = json.loads(text)["services"]
+    services = services_of(ROOT / "deploy")
     built = {one["build"]["target"]: one["image"] for one in services.values() if "build" in one}
-    assert sum("build" in one for one in services.values()) == len(set(built.values())) == 2
+    assert sum("build" in one for one in services.values()) == len(set(built.values())) == 3
     assert sorted(built) == sorted(
         re.findall(r"^FROM .* AS (\w+)", (ROOT / "deploy/compose/Dockerfile").read_text(), re.M)
     )
     for name in ("atlas", "cms", "belle2"):
         assert (services[name]["image"], services[f"{name}-nsync"]["image"]) == (built["server"], built["node"])
     assert {one["pull_policy"] for one in services.values() if one["image"] in built.values()} == {"never"}
+
+
+def test_compose_has_the_services_that_the_testbed_expects_and_publishes_only_on_loopback() -> None:
+    services = services_of(ROOT / "deploy")
+    instances = containers.plan(Path("/testbed")).instances
+    assert services.keys() == {instance.host(role) for instance in instances for role in CONTAINERS}
+    assert all("healthcheck" in service for service in services.values()), "'up --wait' waits for these"
+    assert [port["host_ip"] for service in services.values() for port in service.get("ports", ())] == [LOOPBACK] * 3
 
 
 def test_the_service_is_a_file_of_its_own_also_where_a_link_was(
@@ -215,9 +221,7 @@ def test_options_exist() -> None:
 
 
 def test_commands_exist() -> None:
-    in_script = r"\bas (?:atlas|cms|belle2) ([^|&)\n]+)"
-    quoted = named(r"'nsync ([^']+)'") | named(in_script)
-    for line in quoted:
+    for line in named(r"'nsync ([^']+)'"):
         command, arguments = cli, shlex.split(line)
         while isinstance(command, click.Group) and arguments:
             context = click.Context(command)

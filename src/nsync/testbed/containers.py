@@ -62,7 +62,7 @@ def plan(directory: Path) -> Layout:
 
 
 class ContainerSupervisor(Supervisor):
-    """Prepares the instances for their containers, which Compose starts once the network listens."""
+    """Prepares the instances. Compose starts their containers once the network listens."""
 
     async def _start(self) -> None:
         self._record()

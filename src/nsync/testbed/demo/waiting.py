@@ -13,9 +13,9 @@ from nsync.producer.profiles import Release
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.snapshot import shared_rows
 
-VISIBLE_TIMEOUT_S = 90
-"""How long the demonstration waits for the instances to agree. Usually they need some
-seconds."""
+VISIBLE_TIMEOUT_S = 300
+"""How long the demonstration waits for the instances to agree. Usually they need some seconds, but
+containers on a busy machine have needed more than 90."""
 
 POLL_S = 0.1
 

@@ -116,7 +116,9 @@ async def _carry(called: RucioInstance, reader: asyncio.StreamReader, writer: as
     """Forwards data between the caller and the node of `called` until both have ended. Resets the
     node's connection after an error."""
     try:
-        far_reader, far_writer = await asyncio.open_connection(called.host("node"), called.node_port, limit=BUFFER_BYTES)
+        far_reader, far_writer = await asyncio.open_connection(
+            called.host("node"), called.node_port, limit=BUFFER_BYTES
+        )
     except OSError:
         return  # the node is down, and the caller is reset
     try:
