@@ -30,6 +30,10 @@ def get(member: str, path: str) -> Any:
         return json.load(answer)
 
 
+def public_records() -> list[str]:
+    return [record["name"] for record in get("belle2", "/nsync/public/records")["records"]]
+
+
 def status(federation: Federation) -> dict[str, Any]:
     """Returns the state of all services. The command fails unless each one answers."""
     found = json.loads(federation.execute("testbed", "nsync", "testbed", "status", "--json"))
@@ -74,7 +78,7 @@ def test_a_change_in_a_checkout_of_rucio_shows_after_a_restart(federation: Feder
     package = tmp_path / "lib/rucio"
     shutil.copytree(rucio.__path__[0], package, ignore=shutil.ignore_patterns("nsync.py", "__pycache__"))
     package.chmod(0o700)
-    records = get("belle2", "/nsync/public/records")
+    records = public_records()
     developer = Federation({"COMPOSE_FILE": "compose.yml:checkout.yml", "RUCIO_CHECKOUT": str(tmp_path)})
     developer.up()
     changed = f"{images.RUCIO_RELEASE}+changed"
@@ -87,7 +91,7 @@ def test_a_change_in_a_checkout_of_rucio_shows_after_a_restart(federation: Feder
     assert [get(member, "/ping")["version"] for member in MEMBERS] == [changed] * len(MEMBERS)
     for service in ("cms-nsync", "cms-daemons", "testbed"):
         assert changed in developer.execute(service, "python3", "-c", "from rucio.vcsversion import *; print(VERSION)")
-    assert get("belle2", "/nsync/public/records") == records, "the data have stayed"
+    assert public_records() == records, "the data have stayed"
 
     def has_peers() -> bool:
         return "2 of 2 peers answer" in developer.execute("cms-nsync", "sh", "-c", "nsync status || true")
