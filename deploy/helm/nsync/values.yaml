@@ -1,8 +1,8 @@
-# As in Rucio's charts. 'config' has the sections of rucio.cfg, and becomes a Secret.
+# ../README.md is the manual. values.schema.json refuses each value that this file does not have.
 replicaCount: 1
 
 image:
-  repository: rucio-nsync  # built from deploy/compose/Dockerfile, with the release of your Rucio
+  repository: rucio-nsync  # built from deploy/compose/Dockerfile, in the same checkout as this chart
   tag: latest
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -12,7 +12,7 @@ imagePullSecrets: []
 # 'kubectl get secrets | grep config.common'. With "", write these sections below.
 serverConfigSecret: rucio-server.config.common
 
-# These options override those of the server.
+# The sections of rucio.cfg, which become a Secret. These options override those of the server.
 config:
   # database: {default: "postgresql+psycopg://rucio:secret@rucio-db/rucio", schema: rucio}
   # policy: {package: ska_rucio_policy, lfn2pfn_algorithm_default: hash}
@@ -24,6 +24,8 @@ config:
     key: /opt/nsync/nsync.key
     listen: 0.0.0.0:8440
     metrics: 0.0.0.0:9440
+    publish_max: 1000000  # a change that would share more new files is held back; 0 turns this off
+    # mirrors: all  # who may offer copies of your PUBLIC data: all, none, or names of members
     # For readers without an account, set config.nsync.public in the values of rucio-server. The node
     # gets it by serverConfigSecret, for 'nsync doctor'. Without that Secret, repeat it here:
     # public: true
@@ -31,11 +33,33 @@ config:
     # tls_cert: /opt/nsync/tls.pem
     # tls_key: /opt/nsync/tls.key
 
-# The directory that 'nsync init' has made. Only the owner may read the keys.
+# The Secret with the key of the node. It must not have the root key.
 secretMounts:
   - secretFullName: nsync-keys
     mountPath: /opt/nsync
     defaultMode: 0400
+
+# Each entry runs one command of nsync as a Job, with the node's configuration, until it ends with 0.
+# With rootSecret, the Job alone mounts root.key of that Secret, and the command signs without asking.
+jobs: {}
+  # join:
+  #   args: [join, INVITATION, --url, "https://nsync.ska.example.org", --scope, ska.]
+  #   rootSecret: nsync-root
+
+# Each new pod of the node first runs 'nsync bridge install', which upgrades the tables and triggers.
+upgradeTables: true
+
+service:
+  type: ClusterIP  # with another type, the metrics get a Service of their own, which stays inside the cluster
+  annotations: {}
+
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  host: ""  # the host in --url
+  readersHost: ""  # only for a sidecar: the host in --readers
+  tls: []  # as in an Ingress: [{hosts: [nsync.ska.example.org], secretName: nsync-tls}]
 
 # Copy this block from the values of rucio-server. Each new pod installs the packages into a volume of its own.
 policyPackages:
@@ -45,7 +69,28 @@ policyPackages:
     # - {moduleName: ska_rucio_policy, requirement: ska-rucio-policy==1.4.0, version: 1.4.0}
 
 additionalEnvs: []  # also those by which the server gets options, such as RUCIO_CFG_DATABASE_DEFAULT
+
+# These are passed to all pods as they are. The two contexts meet the Pod Security level 'restricted'.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65534  # nobody; some libraries need a user that the image knows
+  runAsGroup: 65534
+  fsGroup: 65534  # lets that user read the Secrets
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+volumes: []
+volumeMounts: []
+nodeSelector: {}
+tolerations: []
+affinity: {}
+topologySpreadConstraints: []
+priorityClassName: ""
+serviceAccountName: ""
+podLabels: {}
 podAnnotations: {}
+deploymentAnnotations: {}
 
 # The node uses a whole core while it publishes or catches up, and Rucio's writers wait for the rows
 # that it writes. A limit on the CPU would make them wait longer. For memory, see docs/operator/capacity.md.
@@ -54,14 +99,14 @@ resources:
   limits: {memory: 1Gi}
 
 # A second pod runs 'nsync verify --continuous' with the same configuration, mounts and resources. Give it
-# the credentials for your storage by secretMounts and additionalEnvs: docs/operator/verifying.md.
+# the credentials for your storage by volumes and additionalEnvs: docs/operator/verifying.md.
 verify:
   enabled: false
   replicas: 1  # they share the work; the rate is that of each
   args: --read --rate 50MB
 
 # One more pod for each source runs 'nsync import rucio' with --follow and these arguments, which a shell reads.
-# Give it the credentials by secretMounts: docs/operator/importing_rucio.md.
+# Give it the credentials by volumes: docs/operator/importing_rucio.md.
 imports: {}
   # atlas: https://rucio.example.org --cert /opt/source/proxy.pem
 

@@ -1,141 +1,79 @@
-{{- $scheme := empty .Values.config.nsync.tls_cert | ternary "HTTP" "HTTPS" }}
-{{- $image := printf "%s:%s" .Values.image.repository (toString .Values.image.tag) }}
-{{- $policy := .Values.policyPackages }}
-{{- if not (or .Values.serverConfigSecret .Values.config.policy) }}
-{{- fail "the node would sign wrong paths without the server's [policy]: set serverConfigSecret, or copy it to config.policy" }}
-{{- end }}
-{{- if hasKey .Values.config.nsync "sidecar" }}
-{{- if not (and .Values.config.nsync.sidecar .Values.config.nsync.instance) }}
-{{- fail "a sidecar needs config.nsync.sidecar and config.nsync.instance: copy them from its rucio.cfg" }}
-{{- end }}
-{{- if .Values.serverConfigSecret }}
-{{- fail "a sidecar must not use the configuration of a Rucio server: begin with values-sidecar.yaml" }}
-{{- end }}
-{{- end }}
-{{- $pods := list (dict "end" "") }}
+{{- $nsync := .Values.config.nsync }}
+{{- $pods := list (dict "end" "" "daemon" "nsync" "replicas" .Values.replicaCount) }}
 {{- if .Values.verify.enabled }}
 {{- $pods = append $pods (dict "end" "-verify" "daemon" "nsync-verify" "args" .Values.verify.args "replicas" .Values.verify.replicas) }}
 {{- end }}
 {{- range $name, $args := .Values.imports }}
-{{- $pods = append $pods (dict "end" (print "-import-" $name) "daemon" "nsync-import" "args" (print "--name " $name " " $args)) }}
+{{- if $args }}
+{{- $pods = append $pods (dict "end" (print "-import-" $name) "daemon" "nsync-import" "args" (print "--name " $name " " $args) "replicas" 1) }}
+{{- end }}
 {{- end }}
 {{- range $pod := $pods }}
 {{- with $ }}
 {{- $isNode := empty $pod.end }}
+{{- $name := print .Release.Name $pod.end }}
 {{- /* The service of the node must not select the other pods. */}}
-{{- $labels := printf "app: %s%s\nrelease: %s" .Chart.Name $pod.end .Release.Name }}
+{{- $labels := dict "app" (print .Chart.Name $pod.end) "release" .Release.Name }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}{{ $pod.end }}
-  labels: {{- $labels | nindent 4 }}
+  name: {{ $name }}
+  labels: {{- toYaml $labels | nindent 4 }}
+  {{- with .Values.deploymentAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
-  replicas: {{ ternary .Values.replicaCount (default 1 $pod.replicas) $isNode }}
-  {{- if not $isNode }}
+  replicas: {{ $pod.replicas }}
+  {{- /*
+  The old pods must end before a new one upgrades the tables. Charts up to 0.4.0 left the strategy to the API server,
+  which refuses Recreate beside its own defaults. So one upgrade takes these over, and the next can remove them.
+  */}}
+  {{- $surge := lookup "apps/v1" "Deployment" .Release.Namespace $name | dig "spec" "strategy" "rollingUpdate" "maxSurge" 0 }}
+  {{- if $surge }}
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 0, maxUnavailable: 100%}}
+  {{- else }}
   strategy: {type: Recreate}
   {{- end }}
   selector:
-    matchLabels: {{- $labels | nindent 6 }}
+    matchLabels: {{- toYaml $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
-      annotations:
-        checksum/config: {{ toJson .Values.config | sha256sum }}
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+      labels: {{- merge dict $labels (.Values.podLabels | default dict) | toYaml | nindent 8 }}
+      annotations: {{- include "nsync.podAnnotations" . | nindent 8 }}
     spec:
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- if $policy.enabled }}
+      {{- include "nsync.pod" . | nindent 6 }}
+      {{- $upgrades := and $isNode .Values.upgradeTables }}
+      {{- if or $upgrades .Values.policyPackages.enabled }}
       initContainers:
-        - name: install-policy-packages
-          image: {{ $image | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command:
-            - sh
-            - -ec
-            - |
-              case "$*" in *git+*) command -v git || dnf install --assumeyes git ;; esac
-              # Only what the image lacks. With --target, pip would bring other versions of Rucio's libraries.
-              prefix=$(mktemp -d)
-              python3 -m pip install --no-cache-dir --constraint /nsync/constraints.txt --prefix "$prefix" rucio "$@"
-              mkdir -p "$0"
-              find "$prefix" -name site-packages -prune -exec cp -r {}/. "$0" ';'
-              rm -rf "$prefix" "$0/rucio"  # the files of rucio-clients would hide those of the server
-            - {{ $policy.mountPath | quote }}
-            {{- range $policy.packages | default (list dict) }}
-            - {{ required "each of policyPackages.packages needs a requirement, and there must be one" .requirement | quote }}
-            {{- end }}
-          {{- with .Values.additionalEnvs }}
-          env: {{- toYaml . | nindent 12 }}
-          {{- end }}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          volumeMounts:
-            - {name: policy-packages, mountPath: {{ $policy.mountPath | quote }}}
+        {{- include "nsync.installPolicy" . | nindent 8 }}
+        {{- if $upgrades }}
+        {{- include "nsync.configure" . | nindent 8 }}
+        - name: upgrade-tables
+          {{- /* A node whose own tables are usable starts in any case: it exchanges logs, and reports what is wrong. */}}
+          {{- $script := "nsync bridge install || nsync charter show > /dev/null 2>&1" }}
+          {{- include "nsync.container" (dict "chart" . "command" (list "sh" "-c" $script)) | nindent 10 }}
+        {{- end }}
       {{- end }}
       containers:
         - name: nsync
-          image: {{ $image | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          env:
-            {{- if $isNode }}
-            - {name: RUCIO_DAEMON, value: nsync}
-            {{- else }}
-            - {name: RUCIO_DAEMON, value: {{ $pod.daemon }}}
-            - {name: RUCIO_DAEMON_ARGS, value: {{ $pod.args | quote }}}
-            {{- end }}
-            - {name: RUCIO_OVERRIDE_CONFIGS, value: /opt/rucio/etc/conf.d/}
-            {{- if $policy.enabled }}
-            - {name: PYTHONPATH, value: {{ $policy.mountPath | quote }}}
-            {{- end }}
-            {{- with .Values.additionalEnvs }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- include "nsync.container" (dict "chart" . "daemon" $pod.daemon "args" $pod.args) | nindent 10 }}
           {{- if $isNode }}
           ports:
-            - {name: peers, containerPort: {{ include "nsync.port" .Values.config.nsync.listen }}}
-            - {name: metrics, containerPort: {{ include "nsync.port" .Values.config.nsync.metrics }}}
-            {{- with .Values.config.nsync.readers_listen }}
+            - {name: peers, containerPort: {{ include "nsync.port" $nsync.listen }}}
+            - {name: metrics, containerPort: {{ include "nsync.port" $nsync.metrics }}}
+            {{- with $nsync.readers_listen }}
             - {name: readers, containerPort: {{ include "nsync.port" . }}}
             {{- end }}
           # No probe uses /health/ready. A node that cannot write into Rucio still exchanges logs, so peers
           # must reach it. The alert NsyncNodeNotReady notifies the operator.
           startupProbe:
-            httpGet: &live {path: /health/live, port: peers, scheme: {{ $scheme }}}
+            httpGet: &live {path: /health/live, port: peers, scheme: {{ empty $nsync.tls_cert | ternary "HTTP" "HTTPS" }}}
             periodSeconds: 5
             timeoutSeconds: 10
             failureThreshold: 60
           readinessProbe: {httpGet: *live, timeoutSeconds: 10}
           livenessProbe: {httpGet: *live, timeoutSeconds: 10, failureThreshold: 6}
           {{- end }}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          volumeMounts:
-            {{- if .Values.serverConfigSecret }}
-            - {name: server-config, mountPath: /opt/rucio/etc/conf.d/10_server.json, subPath: common.json}
-            {{- end }}
-            - {name: config, mountPath: /opt/rucio/etc/conf.d/20_nsync.json, subPath: nsync.json}
-            {{- if $policy.enabled }}
-            - {name: policy-packages, mountPath: {{ $policy.mountPath | quote }}}
-            {{- end }}
-            {{- range .Values.secretMounts }}
-            - name: {{ .secretFullName }}
-              mountPath: {{ .mountPath }}
-              {{- with .subPath }}
-              subPath: {{ . }}
-              {{- end }}
-            {{- end }}
-      volumes:
-        {{- with .Values.serverConfigSecret }}
-        - name: server-config
-          secret: {secretName: {{ . | quote }}}
-        {{- end }}
-        {{- if $policy.enabled }}
-        - {name: policy-packages, emptyDir: {}}
-        {{- end }}
-        - name: config
-          secret: {secretName: {{ .Release.Name }}-config}
-        {{- range .Values.secretMounts }}
-        - name: {{ .secretFullName }}
-          secret: {secretName: {{ .secretFullName }}, defaultMode: {{ .defaultMode | default 0400 }}}
-        {{- end }}
 {{- end }}
 {{- end }}

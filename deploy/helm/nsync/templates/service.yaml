@@ -1,16 +1,38 @@
+{{- $nsync := .Values.config.nsync }}
+{{- $metrics := dict "name" "metrics" "port" (include "nsync.port" $nsync.metrics | int) "targetPort" "metrics" }}
+{{- $isInternal := eq .Values.service.type "ClusterIP" }}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "nsync.labels" . | nindent 4 }}
+  {{- with .Values.service.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {{- include "nsync.labels" . | nindent 4 }}
+  ports:
+    - {name: peers, port: {{ include "nsync.port" $nsync.listen }}, targetPort: peers}
+    {{- if $isInternal }}
+    - {{ toJson $metrics }}
+    {{- end }}
+    {{- with $nsync.readers_listen }}
+    - {name: readers, port: {{ include "nsync.port" . }}, targetPort: readers}
+    {{- end }}
+{{- if not $isInternal }}
+---
+# The metrics have no authentication, so they stay inside the cluster.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-metrics
+  labels: {{- include "nsync.labels" . | nindent 4 }}
 spec:
   selector: {{- include "nsync.labels" . | nindent 4 }}
   ports:
-    - {name: peers, port: {{ include "nsync.port" .Values.config.nsync.listen }}, targetPort: peers}
-    - {name: metrics, port: {{ include "nsync.port" .Values.config.nsync.metrics }}, targetPort: metrics}
-    {{- with .Values.config.nsync.readers_listen }}
-    - {name: readers, port: {{ include "nsync.port" . }}, targetPort: readers}
-    {{- end }}
+    - {{ toJson $metrics }}
+{{- end }}
 {{- with .Values.monitoring }}
 {{- if .serviceMonitorEnabled }}
 ---
