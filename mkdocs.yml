@@ -75,6 +75,7 @@ nav:
           - operator/guests.md
           - operator/sidecar.md
           - repository/deploy/README.md
+          - repository/deploy/helm/README.md
       - Run:
           - operator/running.md
           - operator/monitoring.md

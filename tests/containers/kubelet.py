@@ -116,7 +116,7 @@ class Pod(threading.Thread):
     def _run(self, container: dict[str, Any], is_main: bool) -> int:
         """Runs a container to its end, and returns its exit code."""
         options = [*self._mounts(container), *self._rights(container), *self._names()]
-        options += [f"--env={variable['name']}={variable['value']}" for variable in container.get("env", ())]
+        options += [f"--env={variable['name']}={self._value(variable)}" for variable in container.get("env", ())]
         program, *arguments = container.get("command", [None])
         if program is not None:
             options.append(f"--entrypoint={program}")
@@ -136,6 +136,13 @@ class Pod(threading.Thread):
                 is_probed = False
         self._report(is_ready=False)
         return process.returncode
+
+    def _value(self, variable: dict[str, Any]) -> str:
+        if "value" in variable:
+            return str(variable["value"])
+        source = variable["valueFrom"]["secretKeyRef"]
+        data = self._cluster.get(f"{self._namespace}/secrets/{source['name']}")["data"]
+        return base64.b64decode(data[source["key"]]).decode()
 
     def _rights(self, container: dict[str, Any]) -> Iterator[str]:
         context = {**self._context, **container.get("securityContext", {})}

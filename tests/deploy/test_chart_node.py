@@ -55,6 +55,13 @@ def start_pod(manifests: dict[str, Any], secrets: dict[str, dict[str, str]], roo
     return Process([f"rucio-{own['RUCIO_DAEMON']}"], root / "node.log", environment, url, starts_warm=False)
 
 
+def upgrade_tables(manifests: dict[str, Any], root: Path) -> str:
+    """Runs the init container that upgrades the tables, with the rucio.cfg of `start_pod`."""
+    last = manifests["Deployment"]["spec"]["template"]["spec"]["initContainers"][-1]
+    own = {"RUCIO_CONFIG": str(root / "rucio.cfg"), "PYTHONPATH": str(root / "opt/policy_packages")}
+    return run(*last["command"], env={"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", **own})
+
+
 def test_the_node_has_the_servers_policy_and_stays_reachable(template_database: Path, tmp_path: Path) -> None:
     bed = Federation(template_database, tmp_path)
     atlas, root = bed.site("atlas"), tmp_path / "pod"
@@ -89,9 +96,11 @@ def test_the_node_has_the_servers_policy_and_stays_reachable(template_database: 
         said = run(sys.executable, "-m", "nsync", "log", "atlas.open:one.f0", env=environment)
         assert "flat/one.f0" in said, "the path is that of the server's algorithm"
         node.stop()
+        assert "nsync is installed" in upgrade_tables(manifests, root)
 
         with atlas.engine.begin() as connection:
             connection.exec_driver_sql("ALTER TABLE dids RENAME COLUMN campaign TO unknown")
+        assert "nsync is installed" not in upgrade_tables(manifests, root), "it fails, and lets the node start"
         node = start_pod(
             manifests, {"rucio-server.config.common": {"common.json": json.dumps(server)}}, root, atlas.url
         )
@@ -100,6 +109,12 @@ def test_the_node_has_the_servers_policy_and_stays_reachable(template_database: 
         assert status_of(f"{atlas.url}/health/ready") == 503
         for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
             assert status_of(atlas.url + container[probe]["httpGet"]["path"]) == 200
+        node.stop()
+
+        with atlas.engine.begin() as connection:
+            connection.exec_driver_sql("UPDATE nsync_alembic_version SET version_num = '0012'")
+        with pytest.raises(AssertionError, match="Error"):  # so the kubelet tries it again
+            upgrade_tables(manifests, root)
     finally:
         bed.close()
 
@@ -142,7 +157,7 @@ def test_a_sidecar_answers_readers_at_the_port_of_its_service(postgres_server: A
 
 
 def test_the_chart_refuses_a_sidecar_that_is_half_configured() -> None:
-    with pytest.raises(AssertionError, match="copy them from its rucio"):
+    with pytest.raises(AssertionError, match="fill them in as values-sidecar"):
         rendered(sidecar_values())
     with pytest.raises(AssertionError, match="begin with values-sidecar"):
         rendered({"config": {"nsync": {"sidecar": "0a1b"}}})

@@ -1,5 +1,5 @@
 # A sidecar: a node with a database of its own, and no Rucio server (docs/operator/sidecar.md).
-# Copy this file, and fill in three values exactly as 'nsync init' wrote them into its rucio.cfg.
+# Copy this file, and fill in three values as ../README.md says, or from the rucio.cfg of an existing sidecar.
 serverConfigSecret: ""
 
 config:
@@ -7,7 +7,7 @@ config:
     default: ""  # [database] default, with each %% unchanged
   nsync:
     instance: ""  # [nsync] instance
-    sidecar: ""  # [nsync] sidecar, in quotes
+    sidecar: ""  # [nsync] sidecar, in quotes; for a new one, the output of 'openssl rand -hex 8'
     # To answer readers without an account, at the port 'readers' of the service:
     # public: true
     # readers_listen: 0.0.0.0:8441
