@@ -84,5 +84,5 @@ $(OLDEST)/stamp: pyproject.toml constraints.txt
 # Compose, and the parts of Kubernetes on which the chart is installed.
 $(PROGRAMS)/stamp:
 	micromamba create --yes --quiet --prefix $(CURDIR)/$(PROGRAMS) --override-channels --channel conda-forge \
-		docker-compose kubernetes-helm kubernetes-server kubernetes-client etcd
+		docker-compose kubernetes-helm kubernetes-server kubernetes-client etcd traefik
 	touch $@

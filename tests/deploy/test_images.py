@@ -81,7 +81,7 @@ def test_the_images_keep_their_rucio_and_have_nsync(release: str, tmp_path: Path
         "enabled": True,
         "packages": [{"requirement": "atlas-rucio-policy-package"}, {"requirement": "rucio-clients"}],
     }
-    (first,) = rendered({"policyPackages": policy})["Deployment"]["spec"]["template"]["spec"]["initContainers"]
+    first = rendered({"policyPackages": policy})["Deployment"]["spec"]["template"]["spec"]["initContainers"][0]
     image.run(*first["command"])
     packages = tmp_path / "opt/policy_packages"
     assert (packages / "atlas_rucio_policy_package").is_dir() and not (packages / "dogpile").exists()
