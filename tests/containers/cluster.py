@@ -113,7 +113,7 @@ def running(directory: Path) -> Iterator[Cluster]:
             f"--advertise-client-urls={etcd}",
             f"--listen-peer-urls=http://127.0.0.1:{etcd_peer_port}",
         )
-        # It listens on all addresses of the tests' own network, since the Ingress controller is a container.
+        # The Ingress controller is a container, so this listens on all of the tests' own network.
         start(
             "kube-apiserver",
             f"--etcd-servers={etcd}",

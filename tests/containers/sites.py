@@ -1,7 +1,7 @@
 """Provides sites on Kubernetes, whose operators follow the manual of the chart.
 
-A site has what the manual takes for granted: a namespace, a database with Rucio's tables, the Secret
-of Rucio's chart, and a certificate. All sites share one cluster and its Ingress controller.
+A site has what the manual takes for granted: a namespace, a database with Rucio's tables, the
+Secret of Rucio's chart, and a certificate. All sites share one cluster and its Ingress controller.
 """
 
 from __future__ import annotations
@@ -107,7 +107,9 @@ class Site:
     def publish(self, dataset: str) -> None:
         """Makes a PUBLIC dataset with Rucio's own functions, in an image without nsync."""
         config = f"--volume={self.write_rucio_cfg()}:/opt/rucio/etc/rucio.cfg:ro"
-        self.run_once(config, "--entrypoint=python3", images.RUCIO_DAEMONS, "-c", _PUBLISH, f"{self.name}.open", dataset)
+        self.run_once(
+            config, "--entrypoint=python3", images.RUCIO_DAEMONS, "-c", _PUBLISH, f"{self.name}.open", dataset
+        )
 
     # ---- what the operator does
 

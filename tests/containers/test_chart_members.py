@@ -96,7 +96,7 @@ def test_a_member_joins_rotates_and_is_restored(site_of: dict[str, Site], federa
 
 
 def join_with_the_last_release(site: Site, federation: Federation) -> None:
-    """Makes a member as the manual of 0.4.0 says. Its chart has no Job and no Ingress, and needs root."""
+    """Makes a member as the manual of 0.4.0 says. That chart has no Job, and needs root."""
     host, (repository, _, tag) = f"nsync.{site.name}.example.org", images.RELEASED_NODE.rpartition(":")
     site.write_rucio_cfg()
     container = (f"--volume={site.directory}:/home", "--env=RUCIO_CONFIG=/home/rucio.cfg", "--entrypoint=nsync")

@@ -177,6 +177,14 @@ def test_the_values_of_a_release_mean_the_same(commit: str) -> None:
     assert chart_manual.merged(new_config, old_config) == new_config
 
 
+def test_the_chart_needs_no_default_that_the_last_release_lacks(tmp_path: Path) -> None:
+    """`helm upgrade --reuse-values` takes the defaults of the installed chart."""
+    chart = shutil.copytree(CHART, tmp_path / "nsync")
+    shutil.copy(released_chart(list(RELEASES)[-1]) / "values.yaml", chart)
+    (pod,) = pods(rendered({}, chart))
+    assert "upgrade-tables" in containers(pod)
+
+
 def test_the_chart_can_be_a_subchart(tmp_path: Path) -> None:
     shutil.copytree(CHART, tmp_path / "charts/nsync")
     dependency = {"name": "nsync", "version": ">=0.0.0-0", "condition": "nsync.enabled"}

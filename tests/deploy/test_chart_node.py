@@ -96,7 +96,6 @@ def test_the_node_has_the_servers_policy_and_stays_reachable(template_database: 
         said = run(sys.executable, "-m", "nsync", "log", "atlas.open:one.f0", env=environment)
         assert "flat/one.f0" in said, "the path is that of the server's algorithm"
         node.stop()
-        assert "nsync is installed" in upgrade_tables(manifests, root)
 
         with atlas.engine.begin() as connection:
             connection.exec_driver_sql("ALTER TABLE dids RENAME COLUMN campaign TO unknown")

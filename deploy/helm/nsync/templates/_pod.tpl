@@ -25,7 +25,7 @@ volumes:
   {{- end }}
   - name: config
     secret: {secretName: {{ .Release.Name }}-config}
-  {{- if .Values.policyPackages.enabled }}
+  {{- if (.Values.policyPackages).enabled }}
   - {name: policy-packages, emptyDir: {}}
   {{- end }}
   {{- range $number, $entry := .Values.secretMounts }}
@@ -57,7 +57,7 @@ A container with the configuration and all mounts. A caller may append mounts. T
 {{- define "nsync.container" -}}
 {{- $chart := .chart }}
 {{- $values := .chart.Values }}
-{{- $policy := $values.policyPackages }}
+{{- $policy := $values.policyPackages | default dict }}
 {{- /* The entry point applies the files in /patch to the installed Rucio. */}}
 {{- include "nsync.image" (list $chart (and .daemon (include "nsync.mountsIn" (list $chart "/patch")))) }}
 {{- with .command }}
@@ -116,7 +116,7 @@ volumeMounts:
 
 {{- /* An init container that installs the policy packages, if there are any. */}}
 {{- define "nsync.installPolicy" -}}
-{{- $policy := .Values.policyPackages }}
+{{- $policy := .Values.policyPackages | default dict }}
 {{- if $policy.enabled -}}
 - name: install-policy-packages
   {{- /* Rucio's image has no git, and only root can install it. */}}

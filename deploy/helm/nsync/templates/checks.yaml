@@ -14,7 +14,7 @@
 {{- end }}
 {{- end }}
 
-{{- if and .Values.ingress.readersHost (not $nsync.readers_listen) }}
+{{- if and (.Values.ingress).readersHost (not $nsync.readers_listen) }}
 {{- fail "ingress.readersHost needs a sidecar with config.nsync.readers_listen; elsewhere Rucio's server answers readers" }}
 {{- end }}
 

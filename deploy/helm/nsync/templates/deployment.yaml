@@ -1,6 +1,6 @@
 {{- $nsync := .Values.config.nsync }}
 {{- $pods := list (dict "end" "" "daemon" "nsync" "replicas" .Values.replicaCount) }}
-{{- if .Values.verify.enabled }}
+{{- if (.Values.verify).enabled }}
 {{- $pods = append $pods (dict "end" "-verify" "daemon" "nsync-verify" "args" .Values.verify.args "replicas" .Values.verify.replicas) }}
 {{- end }}
 {{- range $name, $args := .Values.imports }}
@@ -43,8 +43,9 @@ spec:
       annotations: {{- include "nsync.podAnnotations" . | nindent 8 }}
     spec:
       {{- include "nsync.pod" . | nindent 6 }}
-      {{- $upgrades := and $isNode .Values.upgradeTables }}
-      {{- if or $upgrades .Values.policyPackages.enabled }}
+      {{- /* With --reuse-values, the values that an older chart lacked have no default. */}}
+      {{- $upgrades := and $isNode (ne (toString .Values.upgradeTables) "false") }}
+      {{- if or $upgrades (.Values.policyPackages).enabled }}
       initContainers:
         {{- include "nsync.installPolicy" . | nindent 8 }}
         {{- if $upgrades }}

@@ -1,16 +1,17 @@
 {{- $nsync := .Values.config.nsync }}
 {{- $metrics := dict "name" "metrics" "port" (include "nsync.port" $nsync.metrics | int) "targetPort" "metrics" }}
-{{- $isInternal := eq .Values.service.type "ClusterIP" }}
+{{- $type := (.Values.service).type | default "ClusterIP" }}
+{{- $isInternal := eq $type "ClusterIP" }}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "nsync.labels" . | nindent 4 }}
-  {{- with .Values.service.annotations }}
+  {{- with (.Values.service).annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ .Values.service.type }}
+  type: {{ $type }}
   selector: {{- include "nsync.labels" . | nindent 4 }}
   ports:
     - {name: peers, port: {{ include "nsync.port" $nsync.listen }}, targetPort: peers}
