@@ -203,6 +203,9 @@ def _serving_logs(cluster: Cluster) -> Iterator[None]:
             self.end_headers()
             self.wfile.write(text)
 
+        def log_request(self, *_: object) -> None:
+            pass
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(cluster.certificate, cluster.key)
     with HTTPServer(("127.0.0.1", 0), Logs) as server:

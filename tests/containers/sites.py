@@ -27,7 +27,6 @@ from tests.support.waiting import wait_until
 
 NAMES = ("ska", "dune")
 """The sites that the Ingress controller answers for."""
-INGRESS = "ingress-controller"
 WAIT_S_MAX = 600
 
 _PUBLISH = """
@@ -54,13 +53,12 @@ class Site:
     """Holds one organisation. `words` replaces the manual's words by those of this site."""
 
     def __init__(self, name: str, cluster: Cluster, network: str, cleanup: ExitStack) -> None:
-        self.name, self.network, self.database = name, network, f"{name}-database"
+        self.name, self.network, self.database = name, network, f"{network}-{name}-database"
         self.namespace = Namespace(cluster, name)
         self.values: dict[str, Any] = {}
         repository, _, tag = images.NODE.rpartition(":")
         self.words = {"ska": name, "REGISTRY/rucio-nsync": repository, "TAG": json.dumps(tag)}
         self._cleanup = cleanup
-        self._steps: list[tuple[str, int, int, float]] = []
 
         self.directory = cluster.directory / name
         self.directory.mkdir()
@@ -135,7 +133,8 @@ class Site:
             for command in text.splitlines():
                 printed = self.shell(command)
                 commands += 1
-        self._steps.append((heading, commands, edits, time.monotonic() - began_s))
+        took_s = time.monotonic() - began_s
+        print(f"{self.name}: {heading}: {commands} commands, {edits} changes of the values, {took_s:.0f} s", flush=True)
         return printed
 
     def pin_the_ingress(self) -> None:
@@ -161,10 +160,6 @@ class Site:
         container = f"{self.name}-{pod['metadata']['name']}"
         return subprocess.run([engine.name(), "exec", container, *command], capture_output=True, text=True)
 
-    def print_steps(self) -> None:
-        for heading, commands, edits, seconds in self._steps:
-            print(f"{self.name}: {heading}: {commands} commands, {edits} changes of the values, {seconds:.0f} s")
-
 
 def remove(container: str) -> None:
     docker("kill", container)
@@ -178,7 +173,7 @@ def _ingress_controller(cluster: Cluster, network: str) -> Iterator[None]:
     subnet = described["subnets"][0] if engine.name() == "podman" else described["IPAM"]["Config"][0]
     kubeconfig = cluster.kubeconfig("default", subnet.get("gateway") or subnet["Gateway"])
     docker(
-        *("run", "--detach", f"--name={INGRESS}", f"--network={network}", "--entrypoint=/traefik"),
+        *("run", "--detach", f"--name={network}-ingress", f"--network={network}", "--entrypoint=/traefik"),
         *(f"--network-alias={host}.{name}.example.org" for name in NAMES for host in ("nsync", "data")),
         *(f"--volume={shutil.which('traefik')}:/traefik:ro", f"--volume={kubeconfig}:/kubeconfig:ro"),
         *("--env=KUBECONFIG=/kubeconfig", images.RUCIO_DAEMONS),
@@ -188,7 +183,7 @@ def _ingress_controller(cluster: Cluster, network: str) -> Iterator[None]:
     try:
         yield
     finally:
-        remove(INGRESS)
+        remove(f"{network}-ingress")
 
 
 @contextmanager
@@ -198,5 +193,3 @@ def running(directory: Path, network: str) -> Iterator[dict[str, Site]]:
         sites = {name: Site(name, cluster, network, databases) for name in NAMES}
         with kubelet.running(cluster, network):
             yield sites
-        for site in sites.values():
-            site.print_steps()

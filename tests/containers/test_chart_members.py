@@ -65,36 +65,6 @@ def rotates(site: Site, federation: Federation) -> None:
     assert is_valid.pop(old["key"]) is False and list(is_valid.values()) == [True]
 
 
-def test_a_member_joins_rotates_and_is_restored(site_of: dict[str, Site], federation: Federation) -> None:
-    ska = site_of["ska"]
-    ska.install_rucio()
-    ska.follow("Keys")
-    ska.follow("The instance")
-    ska.pin_the_ingress()
-    ska.words["INVITATION"] = invitation(federation)
-    ska.follow("Joining")
-    wait_until(lambda: "has asked to join" in ska.log("job=join"), "the request", WAIT_S_MAX, 3)
-    ska.namespace.kubectl("delete", "pod", "--selector=job=join")  # as a machine is drained within some days
-    approve(federation, "ska")
-    ska.follow("After the approval")
-    publishes_from_a_new_pod(ska, federation, "joined")
-
-    assert "replica" in ska.in_pod("nsync", "grant", "list").stdout, "mirrors: all has reached the node"
-    assert ska.in_pod("find", "/opt", "-name", "root.key").stdout == ""
-    assert "cannot work here" not in ska.in_pod("nsync", "doctor").stdout
-    backup = docker("exec", ska.database, "pg_dump", "--username=rucio", "--clean", "--create")
-
-    rotates(ska, federation)
-
-    ska.follow("Restoring")
-    docker("exec", "--interactive", ska.database, "psql", "--username=rucio", "postgres", input=backup)
-    assert "ska-rotated" not in docker("exec", ska.database, *PUBLIC_DIDS)
-    ska.words["INVITATION"] = invitation(federation)
-    ska.follow("After the database is restored")
-    wait_until(lambda: "ska-rotated" in docker("exec", ska.database, *PUBLIC_DIDS), "the lost data", WAIT_S_MAX, 2)
-    publishes_from_a_new_pod(ska, federation, "restored")
-
-
 def join_with_the_last_release(site: Site, federation: Federation) -> None:
     """Makes a member as the manual of 0.4.0 says. That chart has no Job, and needs root."""
     host, (repository, _, tag) = f"nsync.{site.name}.example.org", images.RELEASED_NODE.rpartition(":")
@@ -133,3 +103,33 @@ def test_a_member_of_the_last_release_is_upgraded_and_rotates(site_of: dict[str,
     publishes_from_a_new_pod(dune, federation, "upgraded")
 
     rotates(dune, federation)
+
+
+def test_a_member_joins_rotates_and_is_restored(site_of: dict[str, Site], federation: Federation) -> None:
+    ska = site_of["ska"]
+    ska.install_rucio()
+    ska.follow("Keys")
+    ska.follow("The instance")
+    ska.pin_the_ingress()
+    ska.words["INVITATION"] = invitation(federation)
+    ska.follow("Joining")
+    wait_until(lambda: "has asked to join" in ska.log("job=join"), "the request", WAIT_S_MAX, 3)
+    ska.namespace.kubectl("delete", "pod", "--selector=job=join")  # as a machine is drained within some days
+    approve(federation, "ska")
+    ska.follow("After the approval")
+    publishes_from_a_new_pod(ska, federation, "joined")
+
+    assert "replica" in ska.in_pod("nsync", "grant", "list").stdout, "mirrors: all has reached the node"
+    assert ska.in_pod("find", "/opt", "-name", "root.key").stdout == ""
+    assert "cannot work here" not in ska.in_pod("nsync", "doctor").stdout
+    backup = docker("exec", ska.database, "pg_dump", "--username=rucio", "--clean", "--create")
+
+    rotates(ska, federation)
+
+    ska.follow("Restoring")
+    docker("exec", "--interactive", ska.database, "psql", "--username=rucio", "postgres", input=backup)
+    assert "ska-rotated" not in docker("exec", ska.database, *PUBLIC_DIDS)
+    ska.words["INVITATION"] = invitation(federation)
+    ska.follow("After the database is restored")
+    wait_until(lambda: "ska-rotated" in docker("exec", ska.database, *PUBLIC_DIDS), "the lost data", WAIT_S_MAX, 2)
+    publishes_from_a_new_pod(ska, federation, "restored")

@@ -43,7 +43,7 @@ secretMounts:
 # With rootSecret, the Job alone mounts root.key of that Secret, and the command signs without asking.
 jobs: {}
   # join:
-  #   args: [join, INVITATION, --url, "https://nsync.ska.example.org", --scope, ska.]
+  #   args: [join, "INVITATION", --url, "https://nsync.ska.example.org", --scope, ska.]
   #   rootSecret: nsync-root
 
 # Each new pod of the node first runs 'nsync bridge install', which upgrades the tables and triggers.

@@ -130,7 +130,7 @@ volumeMounts:
       prefix=$(mktemp -d)
       python3 -m pip install --no-cache-dir --constraint /nsync/constraints.txt --prefix "$prefix" rucio "$@"
       mkdir -p "$0"
-      find "$prefix" -name site-packages -prune -exec cp -r {}/. "$0" ';'
+      find "$prefix" -name '*-packages' -prune -exec cp -r {}/. "$0" ';'  # Debian's pip writes dist-packages
       rm -rf "$prefix" "$0/rucio"  # the files of rucio-clients would hide those of the server
     - {{ $policy.mountPath | quote }}
     {{- range $policy.packages | default (list dict) }}
