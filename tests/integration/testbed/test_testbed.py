@@ -70,7 +70,7 @@ def test_env_is_all_that_a_shell_needs(bed: Layout, options: tuple[str, ...], co
     done = subprocess.run(["sh", "-c", f"{exports}\n{command}"], capture_output=True, text=True, timeout=60, env=shell)
     if options:  # exit code 4, because this testbed has no nodes
         assert (
-            json.loads(done.stdout)[0] == {"check": "database", "problem": None, "is_note": False}
+            json.loads(done.stdout)[0] == {"check": "database", "problem": None, "is_note": False, "codes": []}
             and done.returncode == 4
         ), done.stderr
     else:
