@@ -125,7 +125,7 @@ class Pod(threading.Thread):
             process = subprocess.Popen([*command, *options, container["image"], *arguments], stdout=log, stderr=log)
         is_probed = is_main and "readinessProbe" in container
         if is_main:
-            self._report(phase="Running")
+            self._report(is_ready=not is_probed, phase="Running")
         address = None
         while not _ends(process, POLL_S):
             if self.deleted.is_set():
