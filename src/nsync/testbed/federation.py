@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 import re
+from datetime import datetime, timezone
 from pathlib import Path
 
 from nsync.federation.instance_files import InstanceFiles
 from nsync.files import write_atomically
 from nsync.producer.profiles import PROFILES, doi_prefix
-from nsync.testbed.layout import RucioInstance
+from nsync.testbed.layout import LOOPBACK, RucioInstance
+from nsync.transport.http import tls
 
 NSYNC = ["-m", "nsync"]
 
@@ -33,7 +35,9 @@ def storage_tls(instance: RucioInstance) -> Path:
 def make_certificates(instance: RucioInstance) -> None:
     """Makes the certificate of the node and of the storage, and that of its clients."""
     made = files(instance)
-    made.make_certificate()
+    if not (made.directory / "tls.pem").exists():
+        (made.directory / "tls.key").unlink(missing_ok=True)
+        tls.new_certificate(datetime.now(timezone.utc), LOOPBACK).save(made.directory)
     both = [(made.directory / name).read_text(encoding="utf-8") for name in ("tls.key", "tls.pem")]
     write_atomically(client_certificate(instance), "".join(both))
     client_certificate(instance).chmod(0o600)

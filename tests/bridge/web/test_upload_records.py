@@ -17,6 +17,7 @@ from rucio.common.types import InternalAccount
 from rucio.core.account import add_account_attribute
 from rucio.core.account_limit import set_local_account_limit
 from rucio.core.rse import get_rse_id
+from rucio.db.sqla.constants import DIDType
 
 from nsync.cli.download import download
 from nsync.cli.output import Terminal
@@ -25,7 +26,9 @@ from nsync.client import NsyncClient, Reader
 from nsync.client.upload_files import FileToUpload
 from nsync.client.upload_requests import UploadRequests
 from nsync.core.charter.verbs import VERB_SETS
+from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant
+from tests.support.bridge.taking_back import publish, withdraw
 from tests.support.databases.instances import everything
 from tests.support.web.guest_server import application, ask, guest_token
 from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site, running
@@ -198,6 +201,17 @@ def test_what_is_public_is_not_changed_in_passing(site: Site, tmp_path: Path) ->
     assert state_of("fixed") == ("SUSPENDED", False)
 
 
+def test_a_withdrawn_record_is_not_called_published(site: Site, tmp_path: Path) -> None:
+    folder, did, client = planted(tmp_path, {"a": "1"}), f"{SCOPE}:retracted", Client()
+    assert run("--publish", "--yes", did, folder).exit_code == 0
+    site.atlas.work()
+    client.update_opendata_did(scope=SCOPE, name="retracted", state="suspended")
+    site.atlas.work()
+    withdraw(site.atlas, Did(SCOPE, "retracted"))
+    client.update_opendata_did(scope=SCOPE, name="retracted", state="public")
+    assert f"nsync did withdraw --undo {did}" in str(run("--publish", "--yes", did, folder).exception)
+
+
 def test_a_file_that_somebody_attaches_meanwhile_is_not_published(site: Site, tmp_path: Path) -> None:
     def attach(step: str, done: int, total: int) -> None:
         if (step, done) == ("registering", 1):
@@ -272,3 +286,27 @@ def test_a_guest_publishes_nothing_else(site: Site, method: str) -> None:
     refused = as_guest(method, name)
     assert "private files of others" in refused and "paper" not in refused
     assert not atlas.query(f"SELECT 1 FROM dids_opendata WHERE name IN ('new', 'paper', 'd', '{name}')")
+
+
+@pytest.mark.usefixtures("first_answer")
+def test_a_guest_who_may_not_publish_cannot_reopen_published_data(site: Site) -> None:
+    atlas, scope = site.atlas, "atlas.written"
+    atlas.add_scope(scope)
+    grant = Grant("cms", scope, "", tuple(sorted(VERB_SETS["write"])), None)
+    atlas.bridge.publish_ops([encode_grant(grant)], atlas.now_ms)
+    for name in ("inner", "draft"):
+        atlas.add_did(scope, name)
+        atlas.set_open(scope, name, False)
+    atlas.add_open_data(scope, "draft")
+    publish(atlas, Did(scope, "outer"), [Did(scope, "inner")], DIDType.CONTAINER)
+    atlas.work()
+
+    def set_open(name: str, is_open: bool) -> int:
+        path, token = f"/dids/{scope}/{name}/status", guest_token("cms", "atlas")
+        return ask(application().test_client(), token, "PUT", path, {"open": is_open}).status_code
+
+    assert [set_open(name, True) for name in ("outer", "inner")] == [403, 403]
+    atlas.edit("UPDATE dids SET is_open = true WHERE name = 'outer'")  # a curator is at work
+    assert set_open("outer", False) == 403
+    assert not atlas.query("SELECT 1 FROM dids WHERE name = 'inner' AND is_open")
+    assert set_open("draft", True) != 403

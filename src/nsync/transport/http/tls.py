@@ -98,11 +98,12 @@ class NewCertificate(NamedTuple):
         _write(directory / "tls.pem", self.certificate, 0o644)
 
 
-def new_certificate(now: datetime.datetime) -> NewCertificate:
-    """Returns a new key with a certificate, without writing a file."""
+def new_certificate(now: datetime.datetime, ip: Optional[str] = None) -> NewCertificate:
+    """Returns a new key with a certificate, without writing a file. Peers need only its pin; other
+    clients need it to name the address `ip`."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "nsync")])
-    certificate = (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -110,8 +111,10 @@ def new_certificate(now: datetime.datetime) -> NewCertificate:
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - datetime.timedelta(days=1))
         .not_valid_after(now + datetime.timedelta(days=CERTIFICATE_DAYS))
-        .sign(key, hashes.SHA256())
     )
+    if ip is not None:
+        builder = builder.add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address(ip))]), critical=False)
+    certificate = builder.sign(key, hashes.SHA256())
     private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return NewCertificate(private, certificate.public_bytes(Encoding.PEM), _pin(certificate))
 

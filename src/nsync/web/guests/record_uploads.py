@@ -10,17 +10,21 @@ from __future__ import annotations
 from rucio.common.exception import AccessDenied
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
-from sqlalchemy import select
+from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import exists, select
 
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
+from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.web.guests.rights import Call, DidName, dids_in
+from nsync.web.guests.taking_back import with_ancestors
 
 FIELDS = ("rse", "dataset", "create", "document", "doi", "paths", "publish", "length")
 ATTRIBUTE = "nsync_publish"
 """Lets the guests of an account make records, if it is True."""
 
-_CHILD = models.DataIdentifierAssociation
+_DID, _CHILD = models.DataIdentifier, models.DataIdentifierAssociation
+_DRAFT = OpenDataDIDState.DRAFT
 
 
 def check(call: Call) -> None:
@@ -35,7 +39,7 @@ def check(call: Call) -> None:
         call.need("close", [dataset])
     _check_attribute(call)
 
-    owners = {row.account for row in call.rights.rows([dataset], models.DataIdentifier.account).values()}
+    owners = {row.account for row in call.rights.rows([dataset], _DID.account).values()}
     if owners - {call.rights.guest.account}:
         raise AccessDenied(f"users of your instance have not made {dataset}; choose another name for the record")
     in_dataset = select(_CHILD.child_scope, _CHILD.child_name).where(
@@ -45,6 +49,21 @@ def check(call: Call) -> None:
     if children - call.rights.seen(children, by_grants=False):
         raise AccessDenied(f"{dataset} has private files of others; choose another name for the record")
     call.need("publish", sorted(children))
+
+
+def check_reopening(call: Call, closes: bool) -> None:
+    """Raises AccessDenied if the DID is published, unless the guest may publish. This instance
+    would sign the change as its own, so readers would get whatever she then attaches.
+
+    A collection within a published one can be closed, since that adds nothing.
+    """
+    dids = {call.did} if closes else with_ancestors(call.rights, {call.did})
+    is_published = exists().where(OPEN.c.scope == _DID.scope, OPEN.c.name == _DID.name, OPEN.c.state != _DRAFT)
+    if not any(row.is_published for row in call.rights.rows(dids, is_published.label("is_published")).values()):
+        return
+    if not call.rights.may("publish", call.did):
+        raise call.no_grant("publish", call.did, f"{call.did} is published, and ")
+    _check_attribute(call)
 
 
 def _check_attribute(call: Call) -> None:

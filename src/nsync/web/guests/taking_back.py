@@ -87,7 +87,7 @@ def _owns(rights: Rights, dids: Collection[DidName]) -> bool:
 def _kept_by_rules_above(rights: Rights, collection: DidName) -> set[DidName]:
     """Returns the files that only the guests' rules on a collection or above it keep."""
     found = set()
-    for _, part in conditions_for(_with_ancestors(rights, {collection}), _RULE.scope, _RULE.name):
+    for _, part in conditions_for(with_ancestors(rights, {collection}), _RULE.scope, _RULE.name):
         found |= _kept_only_by(rights, part & (_RULE.account == rights.guest.account))
     return found
 
@@ -125,11 +125,12 @@ def _others_rely_on(rights: Rights, dids: set[DidName]) -> bool:
         exists().where(_RULE.scope == _DID.scope, _RULE.name == _DID.name, _RULE.account != me),
         exists().where(OPEN.c.scope == _DID.scope, OPEN.c.name == _DID.name),
     )
-    rows = rights.rows(_with_ancestors(rights, dids), is_used.label("is_used"))
+    rows = rights.rows(with_ancestors(rights, dids), is_used.label("is_used"))
     return any(row.is_used for row in rows.values())
 
 
-def _with_ancestors(rights: Rights, dids: set[DidName]) -> set[DidName]:
+def with_ancestors(rights: Rights, dids: set[DidName]) -> set[DidName]:
+    """Returns the DIDs and all collections above them."""
     found = set(dids)
     while dids:
         parents = set()

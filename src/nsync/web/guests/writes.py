@@ -18,7 +18,7 @@ from sqlalchemy import exists, select
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.host.naming_rules import name_problem
 from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
-from nsync.web.guests import taking_back
+from nsync.web.guests import record_uploads, taking_back
 from nsync.web.guests.rights import Call, DidName, dids_in, objects_in
 from nsync.web.malformed import is_plain
 from nsync.web.uploads import missing, places
@@ -70,6 +70,7 @@ def set_status(call: Call) -> None:
     call.need("close", [call.did])
     if "open" not in call.body:
         raise InvalidObject("the request should say whether the DID is open")
+    record_uploads.check_reopening(call, closes=not call.body["open"])
 
 
 def set_metadata(call: Call) -> None:

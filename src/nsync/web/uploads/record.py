@@ -29,6 +29,8 @@ from nsync.rucio_bridge.tables import opendata, private_values
 from nsync.rucio_bridge.tables.metadata import holds_json
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store import documents, schema
+from nsync.store.catalogue import withdrawals
+from nsync.store.transaction import Transaction
 from nsync.web.guests.rights import DidName
 from nsync.web.uploads import request
 from nsync.web.uploads.registration import UploadRegistration, require_grants
@@ -212,6 +214,12 @@ class RecordWriter:
             raise UnsupportedOperation(
                 f"the scope {upload.scope} belongs to no member, so no reader would find {self._did}; choose a scope"
                 " that begins with a prefix of your organisation"
+            )
+        did = Did(stored_swaps(connection).get(upload.scope, upload.scope), upload.dataset)
+        if withdrawal := withdrawals.covering(Transaction(connection, charter).catalogue, [did]).get(did):
+            raise UnsupportedOperation(
+                f"{withdrawal}, so no reader would find {self._did}; choose another name for the dataset, or ask the"
+                f" operator for 'nsync did withdraw --undo {withdrawal.did}'"
             )
         if not _is_guest():
             files = [(DidName(upload.scope, name), "publish") for name in self._record.paths]

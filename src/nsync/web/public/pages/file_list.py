@@ -41,7 +41,7 @@ PROGRAMS = {
         pfn.WEB_SCHEMES,
         "wget -nv -O",
         # wget leaves an empty file if it fails.
-        'mkdir -p "${1%/*}" && wget -nv -O "$1.$$" "$0" && mv "$1.$$" "$1"',
+        'mkdir -p "${1%/*}" && wget -nv -O "$1.$$" "$0" && mv "$1.$$" "$1" || { rm -f "$1.$$"; false; }',
         "which does not verify them",
     ),
     "xrdcp": Program(
