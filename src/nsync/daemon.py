@@ -109,7 +109,7 @@ if not TYPE_CHECKING:  # a type checker would take any name for valid
 
 _RUNNING: set[_Daemon] = set()
 _READING = threading.Lock()
-"""Lets one thread at a time read the settings of a running node."""
+"""Lets one thread at a time read and replace the settings of a running node."""
 
 
 @contextmanager
@@ -223,15 +223,15 @@ class _Daemon:
         """Reads the settings again, now with the charter that is in effect."""
         LOG.info("%s", error)
         key_before = self.settings.key.public
-        self.settings = await asyncio.get_running_loop().run_in_executor(None, self._read)
+        await asyncio.get_running_loop().run_in_executor(None, self._read)
         if self.settings.key.public != key_before and self._engine is not None:
             self._begin_reload()  # it was refused if the file came before the manifest
 
-    def _read(self) -> Settings:
+    def _read(self) -> None:
         from nsync.instance import config
 
         with _READING:
-            return _with_given(config.read_for_new_charter(self.settings), self.given)
+            self.settings = _with_given(config.read_for_new_charter(self.settings), self.given)
 
     # ---- new settings
 
@@ -240,15 +240,15 @@ class _Daemon:
         self._reloads.add(task)  # the loop keeps only a weak reference
         task.add_done_callback(self._reloads.discard)
 
-    def _read_again(self) -> Settings:
+    def _read_again(self) -> None:
         from nsync.instance import options
 
         with _READING, options.read_again():
-            return settings(**self.given)
+            self.settings = settings(**self.given)
 
     async def _reload(self) -> None:
         try:
-            new_settings = await asyncio.get_running_loop().run_in_executor(None, self._read_again)
+            await asyncio.get_running_loop().run_in_executor(None, self._read_again)
         except Exception as error:
             LOG.error(
                 "the new settings cannot be read, so the node continues with the old ones: %s",
@@ -258,7 +258,6 @@ class _Daemon:
             await self._tell_status(str(error))
             return
         LOG.info("the node restarts with new settings")
-        self.settings = new_settings
         self._stop_node.set()
         await self._tell_status(None)
 

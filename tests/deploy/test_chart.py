@@ -85,6 +85,11 @@ def test_a_secret_can_be_mounted_file_by_file(everything: dict[str, Any]) -> Non
     assert mounted["/opt/proxy"] == "ska-proxy"
 
 
+def test_a_tag_of_digits_stays_as_it_is() -> None:
+    (pod,) = pods(rendered({"image": {"tag": 20261229}}))
+    assert all(container["image"].endswith(":20261229") for container in containers(pod).values())
+
+
 def test_only_a_job_has_the_root_key(everything: dict[str, Any]) -> None:
     assert [name for name, manifest in everything.items() if "nsync-root" in json.dumps(manifest)] == ["Job"]
     pod = everything["Job"]["spec"]["template"]

@@ -397,10 +397,21 @@ class InstanceSetup:
             self.dialogue.note(
                 f"Without pins, peers accept any certificate for {wanted.url} that a trusted CA has signed."
             )
+        elif wanted.removed_pins and wanted.by_proxy and not needed:
+            self.dialogue.warn(
+                "peers refuse your proxy if it still serves a certificate with a removed pin; 'nsync init"
+                " --certificate FILE' pins the one that it serves"
+            )
         if set(needed) <= set(pins):
             return pins
-        # Peers may still meet the certificate before.
-        return [*(pin for pin in pins if pin not in needed), *needed][-2:]
+        # Peers may still meet the newest other certificate. This host's copy may be an older one.
+        others = [pin for pin in pins if pin not in needed]
+        for pin in others[:-1]:
+            self.dialogue.warn(
+                f"the old pin {pin} is removed. If its certificate is still served, pin that again with 'nsync init"
+                " --certificate FILE'"
+            )
+        return [*others[-1:], *needed]
 
     def _own_pin(self) -> bytes:
         """Returns the pin of the node's certificate. Makes one if it is missing beside the key."""
@@ -490,7 +501,9 @@ class InstanceSetup:
             for option in instance_files.add_options(self.files.config, self.options, replaced):
                 self.dialogue.note(f"{self.files.config} has another value; if it is old, write {option}")
         except ConfigError as error:
-            self.dialogue.note(f"{error}. Add this section to it, or set these variables in its container:")
+            self.dialogue.note(
+                f"{error}. Put these options into its section [nsync], or set these variables in its container:"
+            )
             self.dialogue.hand_over(instance_files.as_text({"nsync": answers}))
             return
         if is_sidecar() and "instance" in changed:

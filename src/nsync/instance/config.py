@@ -145,7 +145,10 @@ def read(charter: Optional[Charter] = None) -> Settings:
     key = SigningKey.load(key_path)
     charter, newest = (charter, charter) if charter is not None else _charters(key_path)
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
-    found = {**_options(charter, me), **_certificate(me), "readers": read_readers_port()}
+    # A node that was stopped puts the manifest with the pin of its new certificate in effect only
+    # after it has started.
+    certificate = _certificate(newest.by_name(name) or me)
+    found = {**_options(charter, me), **certificate, "readers": read_readers_port()}
     return Settings(me=me, charter=charter, key=key, key_file=key_path, **found)
 
 
@@ -164,8 +167,9 @@ def read_for_new_charter(running: Settings) -> Settings:
             key = in_file
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
     certificate: dict[str, Any] = {"tls": running.tls, "tls_pin": running.tls_pin}
-    if running.tls_pin is None or not tls.is_accepted(me, running.tls_pin):
-        certificate = _certificate(me)
+    latest = newest.by_name(name) or me
+    if running.tls_pin is None or not tls.is_accepted(latest, running.tls_pin):
+        certificate = _certificate(latest)
     found = {**_options(charter, me), **certificate, "readers": read_readers_port()}
     return Settings(me=me, charter=charter, key=key, key_file=running.key_file, **found)
 

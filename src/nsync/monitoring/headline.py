@@ -48,8 +48,9 @@ def sentence(here: InstanceSummary) -> str:
         others = [problem for problem in problems if problem is not stalled]
         return " · ".join([f"the node cannot work: {stalled.text}", *_to_do(others)])
     if not here.runs:
-        first = f"{problems[0].text}: start it with '{problems[0].command}'"
-        return " · ".join([first, *_to_do(problems[1:])])
+        down = next((problem for problem in problems if problem.code == "node-down"), problems[0])
+        others = [problem for problem in problems if problem is not down]
+        return " · ".join([f"{down.text}: start it with '{down.command}'", *_to_do(others)])
     rest = [problem for problem in problems if problem.code not in _SAID_OF_PEERS]
     if here.is_cut_off:
         longest_s = max(peer.failing_s or 0 for peer in here.peers)

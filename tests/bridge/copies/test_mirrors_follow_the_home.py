@@ -153,7 +153,7 @@ def test_the_advice_for_a_withdrawn_file_costs_neither_the_rule_nor_a_lost_file(
     settle_and_compare(pair)
     cms.bridge.retry_parked(cms.now_ms)
     text = lines(cms, pair)[2]
-    assert "rucio rule" not in text
+    assert "rucio rule update" not in text
     release(cms, *re.findall(r"'nsync did release --last-copies (\S+)'", text), last_too=True)
     assert deleted(cms) == {F0.name} and set(kept(cms)) == {str(F1)}
     release(cms, str(D), last_too=True)

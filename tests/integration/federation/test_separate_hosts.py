@@ -236,6 +236,27 @@ def test_a_renewed_certificate_is_pinned_before_the_node_shows_it(member: Member
     assert not (ska.home / "nsync/tls.pem").exists()
 
 
+def test_a_stopped_node_starts_with_a_renewed_certificate_and_no_served_pin_goes(
+    member: Members, tmp_path: Path
+) -> None:
+    ska, pins = member("ska"), {}
+    for name in ("host", "second", "third"):
+        (tmp_path / name).mkdir()
+        pins[name] = tls.make_certificate(tmp_path / name, datetime.now(timezone.utc)).hex()
+    with ska.config.open("a") as file:
+        file.write(f"tls_cert = {tmp_path}/host/tls.pem\ntls_key = {tmp_path}/host/tls.key\n")
+    ska.says("init", *ska.described)
+    serve(ska).stop()
+    for name in ("second", "third"):
+        ska.says("init", "--yes", "--certificate", str(tmp_path / name / "tls.pem"))
+    assert set(listed(ska)["tls"]) == set(pins.values()), "a node on another host may serve the second"
+
+    shutil.move(tmp_path / "host", tmp_path / "expired")
+    shutil.move(tmp_path / "third", tmp_path / "host")
+    serve(ska)
+    assert served_pin(ska) == pins["third"]
+
+
 def test_a_node_moves_behind_a_proxy_whose_certificate_a_ca_has_signed(member: Members) -> None:
     ska, dune = pair(member)
     (port,) = free_ports(1)

@@ -174,7 +174,6 @@ def renewed_certificate_with_a_new_key(bed):
     assert bed.advice(bed.atlas, "key-file").commands == advice.commands
     bed.published()  # the old certificate still serves
     advice.paste("nsync init")
-    bed.wait(lambda: not bed.atlas.status()["documents_wait"], bed.said)
     bed.atlas.node.send(signal.SIGHUP)
     bed.publish()
 
@@ -188,7 +187,7 @@ def node_on_another_port(bed):
     advice = bed.advice(bed.atlas, "address")
     assert "nsync serve" not in advice
     bed.atlas.url = f"https://{LOOPBACK}:{port}"
-    advice.paste("nsync init", URL=bed.atlas.url)
+    advice.paste("nsync init --url", URL=bed.atlas.url)
 
 
 @cures("no-guests", "no-readers", is_alone=True, is_slow=True)

@@ -38,7 +38,8 @@ volumes:
 {{- /* The image of a container, and its rights. Takes the chart's context, and whether the container needs root. */}}
 {{- define "nsync.image" -}}
 {{- $values := (first .).Values -}}
-image: {{ printf "%s:%s" $values.image.repository (toString $values.image.tag) | quote }}
+{{- /* Helm reads a tag of digits as a float, and would write a long one with an exponent. */}}
+image: {{ printf "%s:%s" $values.image.repository (toJson $values.image.tag | trimAll "\"") | quote }}
 imagePullPolicy: {{ $values.image.pullPolicy }}
 resources: {{- toYaml ($values.resources | default dict) | nindent 2 }}
 {{- if last . }}

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple, Optional
 
 from sqlalchemy import URL, NullPool, make_url
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import ArgumentError, DBAPIError
 
 from nsync import files
 from nsync.errors import ConfigError, some_of
@@ -103,6 +103,14 @@ class OfferedDatabase(NamedTuple):
     sidecar_id: Optional[str]
 
 
+def _is_same(configured: str, url: str) -> bool:
+    """Tells whether two URLs differ only in what they escape."""
+    try:
+        return make_url(configured) == make_url(url)
+    except (ArgumentError, ValueError):
+        return False
+
+
 def make(url: str, dialogue: Dialogue) -> None:
     """Makes a sidecar in the database at `url`, as far as it is missing, and lets this process use
     it. If the sidecar has moved there, or has a new password, stores that. Raises ConfigError."""
@@ -110,7 +118,7 @@ def make(url: str, dialogue: Dialogue) -> None:
     before = configparser.ConfigParser()
     before.read(path, encoding="utf-8")
     own_id, found = before.get("nsync", "sidecar", fallback=None), _look_at(url)
-    is_moved = before.get("database", "default", fallback=url) != url
+    is_moved = not _is_same(before.get("database", "default", fallback=url), url)
     if own_id is None or found.sidecar_id != own_id:
         _require_empty(found)
         if is_moved and before.has_option("nsync", "instance"):

@@ -135,7 +135,8 @@ def silent_address(subject: Subject) -> Iterator[Fault]:
         else:
             yield Fault(
                 f"{error}. The node runs, so check [nsync] listen, and the firewall or proxy in front of it. If peers"
-                " should call another address: 'nsync init --url URL'"
+                " should call another address: 'nsync init --url URL'. If the proxy has another certificate: 'nsync init"
+                " --certificate FILE'"
             )
 
 

@@ -39,7 +39,7 @@ def unrepaired(subject: Subject) -> Iterator[Fault]:
     failed."""
     waiting, is_cut = _read(subject, FOUND, UNREPAIRED)
     listed = [pair for pair in waiting if not pair[1].is_being_repaired]
-    stuck = "Rucio could not fetch it, so its rule is STUCK; 'nsync verify' says what to do"
+    stuck = "Rucio could not fetch it, so there is a STUCK rule; 'nsync verify' says what to do"
     listed += [(bad._replace(why=stuck), row) for bad, row in _read(subject, DECLARED)[0] if row.state == "U"]
     return _faults(subject, listed, is_cut, "are bad")
 
