@@ -133,5 +133,12 @@ def _text(change: OpContent) -> str:
 def _assertion(key: Key, value: Any) -> str:
     if not isinstance(key, Attribute):
         return f"added {key}"
+    if _has_bytes(value):
+        return f"changed {key}"
     text = shown(value)
     return f"set {key} to {text if len(text) <= VALUE_CHARS_MAX else text[:VALUE_CHARS_MAX] + '…'}"
+
+
+def _has_bytes(value: Any) -> bool:
+    """Tells whether a value is packed, or is a key, so that it would tell a person nothing."""
+    return isinstance(value, bytes) or (isinstance(value, tuple) and any(map(_has_bytes, value)))

@@ -81,7 +81,7 @@ class Subject:
         self.corrected: Sequence[str] = ()
         """What 'nsync doctor --segments' has just corrected in the stored logs."""
         self.reads_config = False
-        """Whether the rucio.cfg of this process may be examined, as 'nsync doctor' does."""
+        """Whether the rucio.cfg of this process is examined, as by 'nsync status' and 'doctor'."""
         self._settings = settings
         self._cached: dict[object, Any] = {}
 

@@ -75,12 +75,16 @@ def report() -> CheckedInstance:
     ConfigError."""
     settings = config.read_public()
     with get_engine().connect() as connection:
-        return report_of(connection, settings, wall_ms())
+        return report_of(connection, settings, wall_ms(), reads_config=True)
 
 
-def report_of(connection: Connection, settings: PublicSettings, now_ms: int) -> CheckedInstance:
-    """Checks the instance whose database `connection` leads to."""
+def report_of(
+    connection: Connection, settings: PublicSettings, now_ms: int, reads_config: bool = False
+) -> CheckedInstance:
+    """Checks the instance whose database `connection` leads to. `reads_config` says that the
+    rucio.cfg of this process is its own."""
     subject = Subject(connection, now_ms, settings)
+    subject.reads_config = reads_config
     return CheckedInstance(settings, checked_report(subject), subject.cached(sources))
 
 

@@ -23,7 +23,7 @@ from nsync import metrics
 from nsync.curation import withdrawn_data
 from nsync.curation.exposed_data import ExposureSearch
 from nsync.errors import ConfigError, NsyncError
-from nsync.instance import jobs
+from nsync.instance import jobs, options
 from nsync.instance.config import Settings
 from nsync.instance.jobs import Job, JobThreads
 from nsync.instance.open import bridge_of, check_installed, clone_check_of, prepare_documents
@@ -270,6 +270,8 @@ class Node:
             await self._threads.run(queues.empty_some, self.bridge.engine)
 
     async def _prepare(self) -> None:
+        if unknown := options.unknown():  # a mistyped private_metadata would share what should stay here
+            LOG.warning("[nsync] has unknown options, which have no effect: %s", ", ".join(unknown))
         await self._threads.write(lambda: check_installed(self.bridge, triggered=self.settings.polling is None))
         await self._threads.write(lambda: prepare_documents(self.bridge, self.settings.key_file))
         await self._threads.write(lambda: self.bridge.map_scopes(self.settings.scope_map))

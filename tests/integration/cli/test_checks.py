@@ -58,14 +58,17 @@ def test_doctor_shows_all_that_status_does_and_keeps_its_names(atlas: Site) -> N
     assert nsync(atlas, "charter", "put-out", "belle2", "--yes").returncode == 0
     atlas.options["sleeptime"] = "1"
     status, findings = said(atlas, "status"), said(atlas, "doctor")
-    assert [one["code"] for one in status["problems"]] == ["node-down", "not-captured", "clock", "documents-wait"]
+    assert [one["code"] for one in status["problems"]] == [
+        *("wrong-option", "node-down", "not-captured", "clock", "documents-wait")
+    ]
     doctor = {one["check"]: one for one in findings}
     assert len(doctor) == len(findings) and doctor.keys() >= RELEASED_NAMES
     for is_note, key in ((False, "problems"), (True, "notes")):
         for one in status[key]:
             finding = doctor[CHECKS[one["code"]].doctor or one["code"]]
             assert one["text"] in finding["problem"] and finding["is_note"] is is_note
-    assert "unknown options: sleeptime" in doctor["configuration"]["problem"], "and it shows more"
+    assert "unknown options: sleeptime" in doctor["configuration"]["problem"]
+    assert doctor["triggers"]["codes"] == ["not-captured"] and doctor["address"]["problem"], "and it shows more"
     assert "note, unsigned: version 2 of the charter" in nsync(atlas, "status").stdout
 
 

@@ -86,6 +86,13 @@ def node_with_a_fast_clock(bed):
     bed.atlas.restart()
 
 
+@cures("stalled", is_slow=True)
+def status_with_a_fast_clock(bed):
+    said = wrong_clock.nsync(bed.atlas.environment(), 7200, "status").stdout
+    assert "the clock of this host is" in said and "its log says why" not in said, said
+    bed.seen.append((bed.atlas, "stalled"))
+
+
 @cures("stamp-ahead")
 def command_a_year_ahead(bed):
     grant = ("grant", "add", "cms", bed.atlas.scope, "write")

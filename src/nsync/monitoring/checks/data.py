@@ -202,7 +202,7 @@ def unreadable_files(subject: Subject) -> Iterator[Fault]:
     for unshared in found:
         yield Fault(
             f"others cannot read {unshared.files} of the public files, which are only at {unshared.rse}:"
-            f" '{settings.rse_expression}' does not select it",
+            f" '{settings.rse_expression}' does not select it. Correct that expression, or share the RSE",
             shared_rses.how_to_share(unshared.rse, settings.rse_expression),
             unshared.files,
         )

@@ -15,6 +15,7 @@ from nsync.instance import names
 from nsync.instance.checks import Fault, Subject
 from nsync.instance.state import PeerSummary
 from nsync.store import documents, join_requests
+from nsync.store.logs import stamps
 from nsync.store.logs.revoked_keys import not_in_effect
 from nsync.store.peers import running_nodes
 from nsync.wording import age
@@ -28,7 +29,15 @@ def node_down(subject: Subject) -> Iterator[Fault]:
     if not here.runs and not here.is_stalled and not here.has_left:
         seen = "it has never run here" if here.seen_s is None else f"last seen {age(here.seen_s)} ago"
         doubt = ", or cannot write to the database" if here.may_run_elsewhere else ""
-        yield Fault(f"the node is not running{doubt} ({seen})")
+        yield Fault(f"the node is not running{doubt} ({seen}{_unless_ahead(subject) if here.seen_s else ''})")
+
+
+def _unless_ahead(subject: Subject) -> str:
+    """Says so if the clock of this host makes the node's record look old."""
+    ahead_ms = subject.now_ms - (stamps.database_ms(subject.connection) or subject.now_ms)
+    if ahead_ms < running_nodes.STALLED_MS:
+        return ""
+    return f"; but the clock of this host is {age(ahead_ms // 1000)} ahead of the database's, so correct that first"
 
 
 def stalled(subject: Subject) -> Iterator[Fault]:
@@ -41,7 +50,8 @@ def stalled(subject: Subject) -> Iterator[Fault]:
     else:
         silent_s = subject.summary.seen_s if subject.summary.is_stalled else None
     if silent_s is not None:
-        yield Fault(f"it runs, but has written nothing to the database for {age(silent_s)}; its log says why")
+        why = (_unless_ahead(subject) if subject.live is None else "") or "; its log says why"
+        yield Fault(f"it runs, but has written nothing to the database for {age(silent_s)}{why}")
 
 
 def rolled_back(subject: Subject) -> Iterator[Fault]:

@@ -96,7 +96,8 @@ def wrong_options(subject: Subject) -> Iterator[Fault]:
         yield Fault(subject.settings_problem)
     elif unknown := options.unknown():
         yield Fault(
-            f"[nsync] has unknown options: {', '.join(unknown)}; docs/operator/configuration.md lists those that exist"
+            f"[nsync] has unknown options: {', '.join(unknown)}. They have no effect; docs/operator/configuration.md"
+            " lists those that exist"
         )
 
 
@@ -135,8 +136,8 @@ def silent_address(subject: Subject) -> Iterator[Fault]:
         else:
             yield Fault(
                 f"{error}. The node runs, so check [nsync] listen, and the firewall or proxy in front of it. If peers"
-                " should call another address: 'nsync init --url URL'. If the proxy has another certificate: 'nsync init"
-                " --certificate FILE'"
+                " should call another address: 'nsync init --url URL'. If the proxy has another certificate:"
+                " 'nsync init --certificate FILE'"
             )
 
 

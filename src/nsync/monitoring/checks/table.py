@@ -92,8 +92,8 @@ _ROWS = (
     HealthCheck("wrong-option", QUICK, installation.wrong_options,
                 "an option of [nsync] is wrong",
                 needs=Needs.TABLES, doctor="configuration",
-                advice="The node has refused new settings, and runs with the old ones. `nsync doctor` also finds an"
-                       " [option](configuration.md) that is unknown, or has a wrong value."),
+                advice="An [option](configuration.md) is unknown, or has a wrong value. Or the node has refused new"
+                       " settings, and runs with the old ones."),
     HealthCheck("key-file", SLOW, installation.unusable_key_files,
                 "a key file cannot be used",
                 doctor="configuration",
