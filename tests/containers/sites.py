@@ -169,13 +169,15 @@ def remove(container: str) -> None:
 @contextmanager
 def _ingress_controller(cluster: Cluster, network: str) -> Iterator[None]:
     """Runs Traefik as a container, which has the host names of all sites."""
+    traefik = shutil.which("traefik")
+    assert traefik is not None, "traefik is missing; remove .venv/cluster, so that make installs it again"
     (described,) = json.loads(docker("network", "inspect", network))
     subnet = described["subnets"][0] if engine.name() == "podman" else described["IPAM"]["Config"][0]
     kubeconfig = cluster.kubeconfig("default", subnet.get("gateway") or subnet["Gateway"])
     docker(
         *("run", "--detach", f"--name={network}-ingress", f"--network={network}", "--entrypoint=/traefik"),
         *(f"--network-alias={host}.{name}.example.org" for name in NAMES for host in ("nsync", "data")),
-        *(f"--volume={shutil.which('traefik')}:/traefik:ro", f"--volume={kubeconfig}:/kubeconfig:ro"),
+        *(f"--volume={traefik}:/traefik:ro", f"--volume={kubeconfig}:/kubeconfig:ro"),
         *("--env=KUBECONFIG=/kubeconfig", images.RUCIO_DAEMONS),
         *("--entrypoints.websecure.address=:443", "--entrypoints.websecure.http.tls", "--providers.kubernetesingress"),
         *("--global.checknewversion=false", "--global.sendanonymoususage=false"),

@@ -159,8 +159,10 @@ def test_no_file_is_absent_while_the_database_stalls(fs, monkeypatch):
         with pytest.raises((ConnectionError, RucioException), match="fails with 503" if fs.url else "too long"):
             fs.exists(file)
     assert fs.exists(file)
-    for absent in (f"{OPEN}:no/.zarray", "no such:n!ame", f"{OPEN}:{'x' * 600}", "no such:n!*"):
+    for absent in (f"{OPEN}:no/.zarray", "nosuch:n!ame", f"{OPEN}:{'x' * 600}", "nosuch:n!*"):
         assert not fs.exists(absent) and fs.glob(absent) == []
+    with pytest.raises(OSError, match="cannot be a scope"):
+        fs.exists("no such:name")
 
 
 @pytest.mark.parametrize("reader", ["anonymous", "guest", "user"], indirect=True)

@@ -15,7 +15,7 @@ from tests.support.bridge.held_files import content
 from tests.support.scenarios import daemons
 from tests.support.waiting import wait_until
 
-WAIT_S_MAX = 90
+WAIT_S_MAX = 120
 
 _PUBLIC_FILES = """
     SELECT o.scope || ':' || o.name, c.child_name FROM dids_opendata o

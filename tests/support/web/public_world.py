@@ -22,7 +22,7 @@ OPEN, SHARED, FAR = "atlas.open", "atlas.shared", "zz-atlas.open"
 """Names the scopes. SHARED is shared as a whole. cms calls OPEN FAR, which is sorted last."""
 SECRET = "secret"
 """Stands in each value that no reader may get."""
-WORDS = ("muon", "electron", "higgs", "jet", "quark", "photon", "boson")
+WORDS = ("muon", "electron", "higgs", "jet", "quark", "photon", "meson")  # no two of them have a synonym together
 STATES = (None, "DRAFT", "PUBLIC", "PUBLIC", "PUBLIC", "SUSPENDED", "WITHDRAWN")
 RSES = {"SE": None, "OTHER": None, "DOWN": "storage-down", "TAPE": "tape", "BAD": "damaged", "SECRET": "no-replica"}
 """Holds the problem of a file at each RSE, in the order in which they are named."""

@@ -29,7 +29,8 @@ def node_down(subject: Subject) -> Iterator[Fault]:
     if not here.runs and not here.is_stalled and not here.has_left:
         seen = "it has never run here" if here.seen_s is None else f"last seen {age(here.seen_s)} ago"
         doubt = ", or cannot write to the database" if here.may_run_elsewhere else ""
-        yield Fault(f"the node is not running{doubt} ({seen}{_unless_ahead(subject) if here.seen_s else ''})")
+        clock = _unless_ahead(subject) if here.may_run_elsewhere else ""
+        yield Fault(f"the node is not running{doubt} ({seen}{clock})")
 
 
 def _unless_ahead(subject: Subject) -> str:
