@@ -34,7 +34,7 @@ test-installation: .venv/dev.stamp  ## installs from the package index: other Ru
 	NSYNC_LONG=1 $(PYTEST) --tier=installation $(TESTS)
 
 test-containers: .venv/dev.stamp $(PROGRAMS)/stamp  ## as root: builds the images, and runs compose and the chart in a network of their own
-	PATH="$$PATH:$(CURDIR)/$(PROGRAMS)/bin" $(BIN)/python -m tests.containers $(BIN)/python -m pytest -rfE --tier=containers $(or $(TESTS),tests/containers)
+	PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/$(PROGRAMS)/bin" $(BIN)/python -m tests.containers $(BIN)/python -m pytest -rfE --tier=containers $(or $(TESTS),tests/containers)
 
 test-random: .venv/dev.stamp  ## new random examples; add each one that fails as a fixed case
 	NSYNC_RANDOM=1 $(PYTEST) -m hypothesis $(TESTS)
