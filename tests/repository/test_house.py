@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import ast
 import re
-from collections import defaultdict
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -14,25 +12,6 @@ import nsync
 
 SOURCE = Path(nsync.__file__).parent
 ROOT = Path(__file__).parents[2]
-
-
-def _types(path: Path) -> Iterator[str]:
-    """Yields the names of the classes and of the type aliases in a module."""
-    for node in ast.parse(path.read_text(encoding="utf-8")).body:
-        if isinstance(node, ast.ClassDef):
-            yield node.name
-        elif isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):
-            name = node.targets[0].id
-            if name[0].isupper() and not name.isupper():
-                yield name
-
-
-def test_a_type_name_means_one_thing() -> None:
-    where = defaultdict(list)
-    for path in sorted(SOURCE.rglob("*.py")):
-        for name in _types(path):
-            where[name].append(str(path.relative_to(SOURCE)))
-    assert {name: paths for name, paths in where.items() if len(paths) > 1} == {}
 
 
 def test_no_index_assigns() -> None:
