@@ -2,88 +2,21 @@
 
 Rucio reads its configuration at import, and `--help` must work without one. So a command writes
 `library.membership.found(...)`, and imports those modules only for its type annotations.
+
+To add a module, add its import below. That is the only list: mypy follows it for the types, and at
+run time `_module_paths` reads it from this file without executing it.
 """
+
+# mypy: implicit-reexport
+# ruff: noqa: F401
 
 from __future__ import annotations
 
+import ast
+from functools import cache
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING
-
-_MODULES = {
-    "approval": "nsync.federation.approval",
-    "conflicts": "nsync.curation.conflicts",
-    "copy_list": "nsync.preservation.copies.report",
-    "decisions": "nsync.curation.decisions",
-    "did_report": "nsync.curation.did_report",
-    "did_search": "nsync.curation.did_search",
-    "doctor": "nsync.monitoring.doctor",
-    "drift": "nsync.curation.drift",
-    "grants": "nsync.federation.grants",
-    "guests": "nsync.web.guests.manage",
-    "installation": "nsync.federation.installation",
-    "instance_setup": "nsync.federation.instance_setup",
-    "holdings": "nsync.monitoring.holdings",
-    "instances": "nsync.monitoring.instances",
-    "key_rotation": "nsync.federation.key_rotation",
-    "leaving": "nsync.federation.leaving",
-    "letting_go": "nsync.preservation.letting_go.commands",
-    "listings": "nsync.curation.listings",
-    "mapping": "nsync.importing.records.mapping",
-    "membership": "nsync.federation.membership",
-    "mirrors": "nsync.preservation.mirrors.manage",
-    "overview": "nsync.monitoring.overview",
-    "peers": "nsync.monitoring.peers",
-    "readers_setup": "nsync.federation.readers_setup",
-    "record_import": "nsync.importing.records.record_import",
-    "record_target": "nsync.importing.records.target",
-    "remotes": "nsync.importing.remote.remotes",
-    "retirement": "nsync.federation.retirement",
-    "revocations": "nsync.federation.revocations",
-    "root_keys": "nsync.federation.root_keys",
-    "status": "nsync.monitoring.status",
-    "stored": "nsync.federation.stored",
-    "stranded": "nsync.preservation.copies.stranded",
-    "unconfirmed": "nsync.preservation.unconfirmed",
-    "verifying": "nsync.preservation.verify.run",
-}
-
-__all__ = [
-    "approval",
-    "conflicts",
-    "copy_list",
-    "decisions",
-    "did_report",
-    "did_search",
-    "doctor",
-    "drift",
-    "grants",
-    "guests",
-    "holdings",
-    "installation",
-    "instance_setup",
-    "instances",
-    "key_rotation",
-    "leaving",
-    "letting_go",
-    "listings",
-    "mapping",
-    "membership",
-    "mirrors",
-    "overview",
-    "peers",
-    "readers_setup",
-    "record_import",
-    "record_target",
-    "remotes",
-    "retirement",
-    "revocations",
-    "root_keys",
-    "status",
-    "stored",
-    "stranded",
-    "unconfirmed",
-    "verifying",
-]
 
 if TYPE_CHECKING:
     from nsync.curation import conflicts, decisions, did_report, did_search, drift, listings
@@ -115,9 +48,23 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        if name not in __all__:
+        if name not in _module_paths():
             raise AttributeError(name)
         return _imported(name)
+
+
+@cache
+def _module_paths() -> dict[str, str]:
+    """Returns the full name of each module that is imported under TYPE_CHECKING, by the name under
+    which commands use it."""
+    source = ast.parse(Path(__file__).read_bytes())
+    (type_checking_block,) = (node for node in source.body if isinstance(node, ast.If))
+    paths = {}
+    for statement in type_checking_block.body:
+        assert isinstance(statement, ast.ImportFrom), "the block has only 'from PACKAGE import MODULE'"
+        for module in statement.names:
+            paths[module.asname or module.name] = f"{statement.module}.{module.name}"
+    return paths
 
 
 def load(*names: str) -> None:
@@ -130,7 +77,7 @@ def load(*names: str) -> None:
 def _imported(name: str) -> object:
     _serve_no_metrics()
     try:
-        return import_module(_MODULES[name])
+        return import_module(_module_paths()[name])
     except Exception:
         _require_database()
         raise
