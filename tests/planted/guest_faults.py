@@ -146,7 +146,7 @@ GUEST_FAULTS = [
     ),
     Fault(
         "a stream is not counted",
-        function(turns.hold_while_sent, lambda response: None),
+        function(turns.occupy_while_sent, lambda response: None),
         f"{LIMITS}::test_a_thread_is_held_until_the_answer_is_sent_however_it_ends",
     ),
     Fault(

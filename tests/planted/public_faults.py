@@ -17,7 +17,7 @@ BEHIND = "bridge.test_catching_up::"
 
 PUBLIC_FAULTS = [
     Fault("each link passes PUBLIC on", method(Inheritance, "passing", lambda _, links: set(links)), f"{COMPARED}[0]"),
-    Fault("no state waits for a lagging log", function(waiting_states.hold_back, lambda *_: None), f"{HISTORIES}[0]"),
+    Fault("no state waits for a lagging log", function(waiting_states.postpone, lambda *_: None), f"{HISTORIES}[0]"),
     Fault(
         "readers get the new links of a lagging log",
         method(StoredBacklog, "new_links", lambda *_: set()),

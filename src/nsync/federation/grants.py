@@ -189,7 +189,11 @@ def _listed(tx: Transaction, organisation: str) -> Iterator[ListedGrant]:
     of_mirrors = {grant.recorded.name: grant for grant in mirror_grants.of(tx, organisation)}
     for recorded in tx.grants_of(organisation):
         mirror_grant = of_mirrors.get(recorded.name)
-        kept_by = mirror_grant.kept_by.name if mirror_grant is not None and mirror_grant.kept_by is not None else None
+        kept_by = (
+            mirror_grant.maintained_by.name
+            if mirror_grant is not None and mirror_grant.maintained_by is not None
+            else None
+        )
         yield ListedGrant(organisation, recorded, kept_by, mirror_grant is not None and mirror_grant.is_revoked_by_hand)
 
 

@@ -28,7 +28,7 @@ from nsync.rucio_bridge.storage import readable
 from nsync.rucio_bridge.sums import table as sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.tables import opendata, scope_names
-from nsync.rucio_bridge.tables.holders import PublicHolders, holders_of
+from nsync.rucio_bridge.tables.parents import PublicAncestors, parents_of
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.due import COMPARISONS, COUNTS, add_to_counts, recount_all
@@ -49,7 +49,7 @@ def mark_changes(tx: RucioTransaction) -> None:
     for run in changes.runs:
         names, *_ = run.columns()
         marks.ranges.add_files(run.topic.scope, names)
-        marks.holders.add(holders_of(tx.connection, run.topic.scope, names, with_content=run.topic.rse is not None))
+        marks.holders.add(parents_of(tx.connection, run.topic.scope, names, with_content=run.topic.rse is not None))
     for kind in _KINDS:
         for part in changes.parts(kind):
             marks.add_entries(part)
@@ -81,7 +81,7 @@ class _Marks:
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
         self.ranges = ChangedRanges(tx)
-        self.holders = PublicHolders(tx.session)
+        self.holders = PublicAncestors(tx.session)
         self._with_new_inventory: set[Did] = set()
         self.public: dict[Did, str] = {}
         """The types of the PUBLIC DIDs, which may have no comparison and no count yet."""
@@ -146,7 +146,7 @@ def mark_hidden(tx: RucioTransaction, did: Did) -> None:
 
 def mark_comparisons(tx: RucioTransaction, dids: Iterable[Did]) -> None:
     """Marks only the comparisons of these DIDs and of the collections above them."""
-    above = PublicHolders(tx.session, counted_too=False)
+    above = PublicAncestors(tx.session, counted_too=False)
     above.add(dids)
     COMPARISONS.mark(tx.connection, above.compared)
 
@@ -169,7 +169,7 @@ def note_rses(tx: RucioTransaction) -> None:
     # The sums of those that are due may not name the RSE yet, and may be being compared.
     COMPARISONS.mark_all(tx.connection, schema.comparison.c.due > 0)
     with scope_names.in_effect(tx.connection):
-        mark_comparisons(tx, sums.holders_at(tx.connection, changed))
+        mark_comparisons(tx, sums.parents_at(tx.connection, changed))
     readable.note(tx.connection, now)
 
 
@@ -177,7 +177,7 @@ def mark_counts_at(tx: RucioTransaction, rse_ids: Collection[str]) -> None:
     """Marks the counts of what may have a replica at these RSEs."""
     # A single file has no sums, and those of a dataset that is due may not name the RSE yet.
     COUNTS.mark_all(tx.connection, (schema.dataset.c.type == fields.FILE) | (schema.dataset.c.due > 0))
-    COUNTS.mark(tx.connection, sums.holders_at(tx.connection, rse_ids))
+    COUNTS.mark(tx.connection, sums.parents_at(tx.connection, rse_ids))
 
 
 # ---- causes that can concern anything

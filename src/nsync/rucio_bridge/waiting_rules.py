@@ -24,7 +24,7 @@ _NAME = "unjudged collections"
 _ATTACH = DIDReEvaluation.ATTACH.value
 
 
-def hold_back(tx: RucioTransaction, stage: Stage) -> None:
+def postpone(tx: RucioTransaction, stage: Stage) -> None:
     """Takes the evaluations that must wait out of `stage`."""
     attached = {(scope, name) for scope, name, action in stage.reevaluated if action == _ATTACH}
     filled = {Did(external(scope), name) for scope, name in attached - stage.new_collections}
@@ -47,7 +47,7 @@ def release(connection: Connection, scopes: set[str]) -> set[Did]:
 
 
 def _under_rules(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
-    held = tx.rows.held_by(dids)
+    held = tx.rows.ancestors_of(dids)
     wanted = list(map(names_of, dids.union(held)))
     rules = look_up(tx.session, "r.scope, r.name", "rules r", ("r.scope", "r.name"), wanted)
     return dids & reached_from({Did(external(scope), name) for scope, name in rules}, held)

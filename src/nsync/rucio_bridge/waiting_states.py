@@ -30,7 +30,7 @@ _ROW = schema.unwritten.c
 _WAITS = (_ROW.field == fields.OPENDATA) & (_ROW.reason == REASON)
 
 
-def hold_back(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> None:
+def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> None:
     """Changes the `targets` that must not become PUBLIC yet, so that their state stays."""
     new = {
         did: row

@@ -91,7 +91,10 @@ def with_instances(*instances: tuple[str, SigningKey, bool]) -> str:
 def test_what_is_made_or_revoked_by_hand_stays_so_with_any_option_and_key(cms: Instance) -> None:
     cms.bridge.publish_ops([encode_grant(grant_for("belle2", "cms"))], cms.now_ms)
     update_grants(cms)
-    assert [(one.pair[0], one.kept_by is not None) for one in grants_at(cms)] == [("belle2", False), ("atlas", True)]
+    assert [(one.pair[0], one.maintained_by is not None) for one in grants_at(cms)] == [
+        ("belle2", False),
+        ("atlas", True),
+    ]
     adopt([cms], amended(*(head for head in cms.bridge.peer_log.heads() if head.author == cms.bridge.me.author)))
     for option, granted in ((None, BOTH), ((), BOTH[1:]), (None, BOTH[1:]), (("atlas",), BOTH)):
         cms.bridge.grants.option = option

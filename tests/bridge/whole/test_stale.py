@@ -14,7 +14,7 @@ from nsync.rucio_bridge.drain import new_files
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.sums.table import ChangedRanges
-from nsync.rucio_bridge.tables.holders import PublicHolders
+from nsync.rucio_bridge.tables.parents import PublicAncestors
 from nsync.store import schema
 from tests.support.databases.instances import settle
 from tests.support.plugins.repetitions import times
@@ -34,7 +34,7 @@ def marks(tx):
 
 def concerned(tx, facts):
     """Returns the keys of the results that `facts` concern, found fact by fact."""
-    ranges, above = ChangedRanges(tx), PublicHolders(tx.session)
+    ranges, above = ChangedRanges(tx), PublicAncestors(tx.session)
     ranges.add(facts)
     above.add(facts)
     return {

@@ -133,7 +133,7 @@ class Pruner:
         """Returns those of the DIDs that stay whole, each with what holds it."""
         found = {
             did: holders - _OWN_ROWS
-            for did, holders in self._writer.removal.holders([case.did for case in cases]).items()
+            for did, holders in self._writer.removal.local_uses([case.did for case in cases]).items()
         }
         for case in cases:
             if fields.OPENDATA in case.values and not any(
@@ -156,7 +156,7 @@ class Pruner:
         and takes the others out of the containers of their source."""
         writer = self._writer
         ours = [(report, case) for report, case in suspend(writer, reports) if fields.CLOSED in case.values]
-        holders = writer.removal.holders([case.did for _, case in ours])
+        holders = writer.removal.local_uses([case.did for _, case in ours])
         links: dict[tuple[Did, int], Attachment] = {}
         for report, case in ours:
             held = holders.get(case.did, set()) - _OWN_ROWS - {"attachments"}

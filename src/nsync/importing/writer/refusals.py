@@ -119,7 +119,7 @@ class Refusals:
         types = {*(row.identity.type for row in found.values()), *(row[0] for row in added)}
         if len(types) > 1 or fields.FILE in types:
             report.refuse("child", "a container holds only datasets or only containers, also with what users attached")
-        if cycle := {item.did, *self._tx.rows.held_by([item.did])}.intersection(item.children):
+        if cycle := {item.did, *self._tx.rows.ancestors_of([item.did])}.intersection(item.children):
             report.refuse("child", f"it would contain itself through {min(cycle)}; detach that first")
 
 

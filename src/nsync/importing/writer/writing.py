@@ -186,7 +186,7 @@ class ImportWriter:
                 continue
             actual[case.did] = case.row
             if "events" in values:
-                self._collections.changed(self.tx.rows.held_by([case.did]))
+                self._collections.changed(self.tx.rows.ancestors_of([case.did]))
             for item in stated if changed else ():
                 _count_values(self.reports[item], case, changed)
         self._add_dids(new)
@@ -244,7 +244,7 @@ class ImportWriter:
                     increase(rse_id, 0, size - was, session=session)
             for statement in _CORRECT:
                 session.execute(statement, values)
-        self._collections.changed(self.tx.rows.held_by(files))
+        self._collections.changed(self.tx.rows.ancestors_of(files))
 
     def _attach(self, links: Collection[Attachment]) -> None:
         self.keeper.note_attached(links)

@@ -105,7 +105,7 @@ def _worded(found: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[P
     """Returns the problems with the commands of the installed Rucio."""
     return {
         check: [
-            problem._replace(text=release.worded(problem.text), command=release.worded(problem.command))
+            problem._replace(text=release.adapt_commands(problem.text), command=release.adapt_commands(problem.command))
             for problem in problems
         ]
         for check, problems in found.items()

@@ -24,7 +24,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import offers, transfers
 from nsync.rucio_bridge.sums.summing import shared_types
-from nsync.rucio_bridge.sums.table import due_holders, holders_at
+from nsync.rucio_bridge.sums.table import due_parents, parents_at
 from nsync.rucio_bridge.sums.values import PRIVATE, files_in
 from nsync.rucio_bridge.tables import opendata, rse_rows, scope_names
 from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
@@ -160,9 +160,9 @@ def _shared_paths(subject: Subject, rows: Rows, rses: Collection[LocalRse]) -> d
     with scope_names.in_effect(tx.connection):
         sums, public = current_sums(tx), opendata.public_dids(tx.connection)
         singles = sums.of_files([did for did in public if public[did] == fields.FILE])
-        unsummed = due_holders(tx.connection, SAMPLES_MAX)
+        unsummed = due_parents(tx.connection, SAMPLES_MAX)
         for rse in rses:
-            holders = shared_types(tx, sorted(holders_at(tx.connection, [rse.id]))[:SAMPLES_MAX] or unsummed)
+            holders = shared_types(tx, sorted(parents_at(tx.connection, [rse.id]))[:SAMPLES_MAX] or unsummed)
             files = [*files_in(chain.from_iterable(sums.of(holders).values())), *singles.values()]
             examples = [
                 names_of(Did(spread.scope, amount.example))

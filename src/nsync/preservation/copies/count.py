@@ -20,13 +20,13 @@ from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Ho
 from nsync.rucio_bridge.completeness.verdicts import current_sums
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums, shared_types
-from nsync.rucio_bridge.sums.values import SHOWN, FileSum, Spread, by_spread, files_in
+from nsync.rucio_bridge.sums.values import SHOWN, FileSum, Placement, by_placement, files_in
 from nsync.rucio_bridge.tables.visibility import Audience, Located
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.peers.freshness import LEFT, SILENT
 from nsync.store.transaction import Transaction
 
-Spreads = dict[Spread, FileSum]
+Spreads = dict[Placement, FileSum]
 
 
 class JudgedFile(NamedTuple):
@@ -80,7 +80,7 @@ class Counting:
         """Judges the replicas of single files, also of suspended ones."""
         read = self._sums.of_files(files)
         # The files in datasets that have one spread share all that is signed about them.
-        firsts: dict[Spread, Did] = {}
+        firsts: dict[Placement, Did] = {}
         like = {did: firsts.setdefault(spread, did) if spread.datasets else did for did, (spread, _) in read.items()}
         spreads = {did: dict([read[did]]) for did in set(like.values())}
         datasets_of = {did: spread.datasets for did in spreads for spread in spreads[did]}
@@ -141,7 +141,7 @@ class Counting:
             spoilt=sum(group.files for group in groups if group.is_spoilt),
         )
 
-    def _group(self, spread: Spread, amount: FileSum, words: Words, bad: Collection[Rse]) -> FileGroup:
+    def _group(self, spread: Placement, amount: FileSum, words: Words, bad: Collection[Rse]) -> FileGroup:
         definition = self.definition
         reasons = definition.reasons(spread, amount.example, words, bad)
         available = definition.at(spread.available_at([SHOWN]))
@@ -159,12 +159,14 @@ class Counting:
         )
 
 
-def _shown(files: Iterable[tuple[Spread, FileSum]]) -> Spreads:
+def _shown(files: Iterable[tuple[Placement, FileSum]]) -> Spreads:
     """Adds up the files that readers get, in whatever other datasets they are."""
-    return by_spread((spread._replace(datasets=()), amount) for spread, amount in files if spread.visibility == SHOWN)
+    return by_placement(
+        (spread._replace(datasets=()), amount) for spread, amount in files if spread.visibility == SHOWN
+    )
 
 
-def _take_out(spreads: Spreads, spread: Spread, file: FileSum) -> bool:
+def _take_out(spreads: Spreads, spread: Placement, file: FileSum) -> bool:
     """Takes one file out of the sums, unless they have none. If its replicas have changed since it
     was summed, another one goes in its place: a bad file must not count as a right one."""
     if not spreads:

@@ -18,7 +18,7 @@ from nsync.core.namespace.keys import Did, Replica, Rse
 from nsync.preservation.copies.reasons import CACHE, NO_GRANT, SAME_ADDRESS
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage import own_storage, readable
-from nsync.rucio_bridge.sums.values import AVAILABLE, SHOWN, SUSPENDED, Spread
+from nsync.rucio_bridge.sums.values import AVAILABLE, SHOWN, SUSPENDED, Placement
 from nsync.rucio_bridge.tables.rse_rows import LocalRse, own_entry, protocol_of, protocol_rows
 
 _OF_A_CACHE = {("volatile", "True"), ("staging_area", "True")}
@@ -75,7 +75,7 @@ class CopyDefinition:
 
     # ---- held
 
-    def own_words(self, spreads: Collection[Spread]) -> dict[str, str]:
+    def own_words(self, spreads: Collection[Placement]) -> dict[str, str]:
         """Returns what each own RSE with any of these files has to say of them, by its id.
 
         A file that waits for the reaper does not matter if another own RSE holds it. Rucio leaves
@@ -105,7 +105,7 @@ class CopyDefinition:
         return {pair: holds.word_in(slot.value) for pair, slot in stated.items() if slot is not None}
 
     def words(
-        self, spreads: Mapping[Did, Collection[Spread]], datasets_of: Mapping[Did, Collection[Did]]
+        self, spreads: Mapping[Did, Collection[Placement]], datasets_of: Mapping[Did, Collection[Did]]
     ) -> dict[Did, Words]:
         """Returns the words for datasets and files: the own ones by the rows, and the others as
         signed. A file is held if one of its datasets is; if none is given, its own word holds."""
@@ -121,13 +121,15 @@ class CopyDefinition:
                 found[did][rse] = signed[rse, dataset]
         return dict(found)
 
-    def _own_by_name(self, spreads: Collection[Spread]) -> dict[Rse, str]:
+    def _own_by_name(self, spreads: Collection[Placement]) -> dict[Rse, str]:
         words = self.own_words(spreads)
         return {place.rse: words[place.id] for place in self.at(words)}
 
     # ---- all conditions
 
-    def reasons(self, spread: Spread, example: str, words: Words, bad: Collection[Rse] = ()) -> dict[CountedRse, str]:
+    def reasons(
+        self, spread: Placement, example: str, words: Words, bad: Collection[Rse] = ()
+    ) -> dict[CountedRse, str]:
         """Returns each RSE at which some files are available and not `bad`, with the reason why
         they do not count there; empty where they do. The addresses of the file `example` stand for
         those of all."""
@@ -139,7 +141,7 @@ class CopyDefinition:
         found.update(dict.fromkeys(self._repeated(Did(spread.scope, example), counting), SAME_ADDRESS))
         return found
 
-    def _reason(self, place: CountedRse, spread: Spread, words: Words) -> str:
+    def _reason(self, place: CountedRse, spread: Placement, words: Words) -> str:
         if place.excluded:
             return place.excluded
         if place.rse.instance != self._tx.me.name and not self.has_grant(place, spread):
@@ -147,7 +149,7 @@ class CopyDefinition:
         word = words.get(place.rse, holds.HELD)  # an earlier release states none
         return "" if word == holds.HELD else word
 
-    def has_grant(self, place: CountedRse, spread: Spread) -> bool:
+    def has_grant(self, place: CountedRse, spread: Placement) -> bool:
         """Tells whether the instance of an RSE may state these replicas, and so also their end."""
         asked = (place.rse.instance, spread.scope, spread.prefix)
         if asked not in self._grants:

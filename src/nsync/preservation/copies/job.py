@@ -24,7 +24,7 @@ from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums, replica_grants
-from nsync.rucio_bridge.tables.holders import PublicHolders
+from nsync.rucio_bridge.tables.parents import PublicAncestors
 from nsync.store import comparisons, due
 from nsync.store.due import DueRow
 from nsync.store.inheritance import PUBLISH
@@ -95,7 +95,7 @@ def record(tx: RucioTransaction, found: Recount, now_ms: int) -> None:
 def _link(tx: RucioTransaction, container: Did, datasets: Collection[Did]) -> None:
     """Stores the datasets of a container. Containers of other homes may show those too that have
     changed, but only while this one does (R5.9)."""
-    above, inheritance = PublicHolders(tx.session), tx.inheritance
+    above, inheritance = PublicAncestors(tx.session), tx.inheritance
     changed = copies.link(tx.connection, tx.charter, container, datasets)
     above.add(changed)
     scopes = {did.scope for did in changed}

@@ -17,7 +17,7 @@ from nsync.preservation.copies.definition import CopyDefinition
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums import table
 from nsync.rucio_bridge.sums.summing import Sums, shared_types
-from nsync.rucio_bridge.sums.values import PRIVATE, Spread, files_in
+from nsync.rucio_bridge.sums.values import PRIVATE, Placement, files_in
 
 
 class HoldChange(NamedTuple):
@@ -53,7 +53,7 @@ def changes(sums: Sums, dids: Collection[Did], public: Collection[Did] = ()) -> 
     return _without_repeats(tx, found)
 
 
-def _spreads(sums: Sums, dids: Collection[Did], public: Collection[Did]) -> dict[Did, list[Spread]]:
+def _spreads(sums: Sums, dids: Collection[Did], public: Collection[Did]) -> dict[Did, list[Placement]]:
     """Returns the shared files of datasets, and the files that are PUBLIC themselves."""
     types = shared_types(sums.tx, dids)
     files = sums.of_files([did for did in public if types.get(did) == fields.FILE])

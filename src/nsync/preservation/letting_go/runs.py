@@ -111,7 +111,7 @@ class MarkedRun:
     def announce(self) -> None:
         """Lets the node sign that these replicas are not held."""
         with self._database.writing() as tx, using_indexes(tx.connection):
-            replica_marks.set_word(tx.connection, ENDING, f"t.run = :run AND {_LOSES_PROTECTION}", run=self._id)
+            replica_marks.set_hold_state(tx.connection, ENDING, f"t.run = :run AND {_LOSES_PROTECTION}", run=self._id)
             gathering.request_publication(tx.connection)
 
     def keep_alive(self) -> None:

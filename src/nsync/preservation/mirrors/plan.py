@@ -43,7 +43,7 @@ from nsync.preservation.mirrors.tables import (
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables import scope_names
 from nsync.rucio_bridge.tables.lookup import external, internal
-from nsync.rucio_bridge.tables.metadata import DIDS, holds_json
+from nsync.rucio_bridge.tables.metadata import DIDS, supports_json
 from nsync.store import schema
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.queries import using_indexes
@@ -130,7 +130,7 @@ def _matching(tx: RucioTransaction, text: str) -> list[Did]:
     local = type_coerce(DIDS.c.scope, String)
     common = case(swaps, value=local, else_=local) if swaps else local
     try:
-        wanted = sql.where(sql.parse(text), "all", common, holds_json(tx.session))
+        wanted = sql.where(sql.parse(text), "all", common, supports_json(tx.session))
     except (DIDFilterSyntaxError, UnsupportedOperation) as error:
         raise ConfigError(f"the filter {text!r} is wrong: {' '.join(map(str, error.args))}") from error
     return [Did(*row) for row in tx.connection.execute(query.where(wanted))]

@@ -98,7 +98,7 @@ def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> BadInD
 
 def datasets_of(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[Did]]:
     """Returns for each file the datasets that hold it and that `verify` checks."""
-    held = tx.rows.held_by(files)
+    held = tx.rows.ancestors_of(files)
     public = progress.known(tx.connection, {*files, *held})
     found = {did: {did} & public for did in files}
     for parent in public & held.keys():

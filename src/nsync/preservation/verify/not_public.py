@@ -46,7 +46,7 @@ def named(tx: RucioTransaction, typed: str, not_public: dict[Did, str]) -> dict[
     if not (name and not_public):
         return {}
     did = Did(selection.common_scope(tx, scope), name)
-    related = {*_datasets_in(tx, [did]), *tx.rows.held_by([did])}
+    related = {*_datasets_in(tx, [did]), *tx.rows.ancestors_of([did])}
     for keeping in containers.keepings(tx.connection):
         if Did(external(keeping.scope), keeping.name) == did:
             related.add(Did(containers.KEPT_SCOPE, keeping.dataset))

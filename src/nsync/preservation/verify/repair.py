@@ -58,7 +58,7 @@ class _Other(NamedTuple):
 
 def report_of(bad: BadCopy, rse: str) -> BadReplicaReport:
     """Returns what the operator is told of a bad replica."""
-    text, why = bad.text.removeprefix(f"{rse}: "), release.worded(bad.why)
+    text, why = bad.text.removeprefix(f"{rse}: "), release.adapt_commands(bad.why)
     return BadReplicaReport(bad.did, rse, bad.finding, text, bad.standing == DECLARED, why, bad.also_bad)
 
 

@@ -43,7 +43,7 @@ def withdraw(tx: RucioTransaction, replaced: FileRecords, now_ms: int) -> None:
 def still_in_use(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[Did]]:
     """Returns those of `files` that are in own shared collections or open data, each with these. A
     withdrawal would take the file from them too."""
-    holders = {**tx.rows.held_by(files), **{file: {file} for file in files}}
+    holders = {**tx.rows.ancestors_of(files), **{file: {file} for file in files}}
     own = {did for did in holders if tx.charter.is_home(tx.me, did.scope)}
     in_use = {did for did, row in tx.rows.read_states(own).items() if row.opendata is not None}
     shown = tx.catalogue.entries(own.difference(files))

@@ -18,7 +18,7 @@ from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did, Fact, key_of
 from nsync.core.namespace.sheets import Holder, Sheet
 from nsync.rucio_bridge.tables import opendata
-from nsync.rucio_bridge.tables.holders import holders_of
+from nsync.rucio_bridge.tables.parents import parents_of
 
 
 class DrainedNames:
@@ -59,7 +59,7 @@ class DrainedNames:
         """Adds packed files of which the columns were read, or the replicas at one RSE."""
         self._runs.append((scope, _compressed(names)))
         holders = self.with_changed_replicas if of_replicas else self.with_changed_files
-        holders.update(holders_of(self._connection, scope, names, with_content=of_replicas))
+        holders.update(parents_of(self._connection, scope, names, with_content=of_replicas))
 
     def facts(self) -> Iterator[list[Any]]:
         """Yields the single facts in parts."""

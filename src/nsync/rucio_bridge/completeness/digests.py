@@ -19,8 +19,8 @@ from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, anchor_of, key_of
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.sums.content import HeldDid
-from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Spread
+from nsync.rucio_bridge.sums.content import ChildDid
+from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import schema
 from nsync.store.sql.query_cache import is_known_empty
@@ -66,9 +66,9 @@ class RowDigester:
             found.update(anchor_of(key_of(codec.load(row.whole or row.key))) for row in rows)
         return found
 
-    def usual_way(self, holder: Did) -> str:
-        """Returns the way in which the content of a holder is most likely to be compared."""
-        return AS_KEEPER if self.is_own(holder) else AS_PEER
+    def usual_way(self, parent: Did) -> str:
+        """Returns the way in which the content of a parent is most likely to be compared."""
+        return AS_KEEPER if self.is_own(parent) else AS_PEER
 
     def is_own(self, did: Did) -> bool:
         """Tells whether this organisation is the home of a DID."""
@@ -76,20 +76,20 @@ class RowDigester:
             self._is_home[did.scope] = self._tx.charter.is_home(self._tx.me, did.scope)
         return self._is_home[did.scope]
 
-    def stays_here(self, spread: Spread) -> bool:
+    def stays_here(self, placement: Placement) -> bool:
         """Tells whether DIDs are own and private. Another member's collection may hold their
         dataset, and its inventory does not have them (R5.9)."""
-        return spread.visibility == PRIVATE and self.is_own(Did(spread.scope, ""))
+        return placement.visibility == PRIVATE and self.is_own(Did(placement.scope, ""))
 
-    def digest(self, way: str, holder: Did, holder_type: str, children: Sequence[HeldDid]) -> Digest:
+    def digest(self, way: str, parent: Did, parent_type: str, children: Sequence[ChildDid]) -> Digest:
         """Sums up DIDs that were read with their entries."""
-        link: type[Union[Attachment, Constituent]] = Constituent if holder_type == fields.FILE else Attachment
+        link: type[Union[Attachment, Constituent]] = Constituent if parent_type == fields.FILE else Attachment
         members = []
         for child in children:
             assert child.entry is not None
-            if way != AS_KEEPER and self.is_own(holder) and self.stays_here(child.spread):
+            if way != AS_KEEPER and self.is_own(parent) and self.stays_here(child.placement):
                 continue
-            members.append(Member(link(holder, child.did), child.did, child.entry))
+            members.append(Member(link(parent, child.did), child.did, child.entry))
         return self.of_members(way, members)
 
     def of_members(self, way: str, members: Sequence[Member]) -> Digest:

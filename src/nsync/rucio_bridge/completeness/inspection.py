@@ -186,11 +186,11 @@ class _Inspection:
         for count in (count for digest in digests for count in digest.causes):
             self.causes.add(count.cause, count.text, count.fix, count.cases)
         self.lost = {}
-        for spread, amount in files_in(ranges):
-            is_compared_here = self.is_keeper or not self.digester.stays_here(spread)
-            if is_compared_here and self.rse_ids.isdisjoint(spread.available_at(self.archives)):
-                example = Did(spread.scope, amount.example)
-                if not spread.replicas and is_lost(self.tx, example):
+        for placement, amount in files_in(ranges):
+            is_compared_here = self.is_keeper or not self.digester.stays_here(placement)
+            if is_compared_here and self.rse_ids.isdisjoint(placement.available_at(self.archives)):
+                example = Did(placement.scope, amount.example)
+                if not placement.replicas and is_lost(self.tx, example):
                     self.lost[example] = self.lost.get(example, 0) + amount.files
                 else:
                     self._add_unreadable(example, amount.files)

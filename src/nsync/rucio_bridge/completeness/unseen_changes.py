@@ -59,7 +59,7 @@ def _doubt_own_rows(tx: RucioTransaction, author: bytes, seqs: range) -> None:
     for part in _statements(tx, positions):
         gone = _replicas(key for key, value in part if value is RETRACT or key[0] == fields.ATTRIBUTE)
         own = [replica for replica in gone if replica.rse.instance == tx.me.name]
-        replica_marks.doubt(tx.connection, replica_marks.by_row(tx.rows, own))
+        replica_marks.mark_unconfirmed(tx.connection, replica_marks.by_row(tx.rows, own))
         stale.mark_facts(tx, own)
         let_go.update(
             digest for key, value in part if (digest := holds.digest_in(key)) and holds.word_in(value) != holds.HELD
@@ -76,7 +76,7 @@ def _doubt_own_rows(tx: RucioTransaction, author: bytes, seqs: range) -> None:
 
 def _doubt_files(tx: RucioTransaction, files: str, **values: str) -> None:
     for rows in tx.connection.execute(text(_OWN_REPLICAS.format(files=files)), values).partitions(KEYS_MAX):
-        replica_marks.doubt(tx.connection, [tuple(row) for row in rows])
+        replica_marks.mark_unconfirmed(tx.connection, [tuple(row) for row in rows])
         stale.mark_facts(tx, [Did(external(scope), name) for scope, name, _ in rows])
 
 

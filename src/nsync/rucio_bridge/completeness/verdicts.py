@@ -25,8 +25,8 @@ from nsync.rucio_bridge.sums.content import ContentReader
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED
-from nsync.rucio_bridge.tables.holders import PublicHolders
 from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
+from nsync.rucio_bridge.tables.parents import PublicAncestors
 from nsync.store import comparisons, schema
 from nsync.store.comparisons import COMPLETE, IS_DUE, Verdict
 
@@ -52,7 +52,7 @@ def concerned_by_outbox(tx: RucioTransaction) -> Optional[Concerned]:
     if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):
         return None
     facts = facts_in(tx, rows)
-    above = PublicHolders(tx.session)
+    above = PublicAncestors(tx.session)
     above.add(facts)
     named = {fact for fact in facts if isinstance(fact, Did)}
     return Concerned(above.compared, above.counted | named)
@@ -104,9 +104,9 @@ class CurrentVerdicts:
                 wrong = [field for field, value in entry.stated().items() if not agree(field, value, values.get(field))]
                 wrong += [] if file.entry.identity.agrees(entry.identity) else ["size or checksum"]
                 troubles.add_fields(causes, did, wrong, isinstance(file.entry, NoJsonEntry))
-            if file is not None and not file.spread.replicas and is_lost(self._tx, did):
+            if file is not None and not file.placement.replicas and is_lost(self._tx, did):
                 causes.add_lost(self._tx, did, did)
-            elif file is not None and file.spread.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable):
+            elif file is not None and file.placement.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable):
                 text = f"{did} has no replica that users here can read"
                 causes.add(comparisons.UNREADABLE, text, fix_of_unreadable(self._tx, did, did))
             found[did] = causes.verdict(did, entry.origin, 0 if file is None else 1) or Verdict(COMPLETE, files=1)

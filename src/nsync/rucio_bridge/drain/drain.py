@@ -49,7 +49,7 @@ from nsync.rucio_bridge.drain.sharing import Sharing, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
 from nsync.rucio_bridge.runs.finding import RunFinder
-from nsync.rucio_bridge.tables.holders import PublicHolders
+from nsync.rucio_bridge.tables.parents import PublicAncestors
 from nsync.store import schema, withheld
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
@@ -92,7 +92,7 @@ class Drain:
         self._leaving = Leaving(tx, self.sharing, plan)
         self._withheld = WithheldList(tx.connection)
         self._names = DrainedNames(tx.connection)
-        self._restated = PublicHolders(tx.session, counted_too=False)
+        self._restated = PublicAncestors(tx.session, counted_too=False)
         """The public collections whose inventory is outdated by this changeset."""
         self._corrected: dict[Did, Did] = {}
         """The files whose withdrawal an import has begun or ended, each with its record."""

@@ -269,7 +269,7 @@ class NewFiles:
     def _public_here(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids`, and of the DIDs above them, that are PUBLIC in Rucio or lie in
         something that is."""
-        held, found = self.rows.held_by(dids), set[Did]()
+        held, found = self.rows.ancestors_of(dids), set[Did]()
         rows = self.rows.read_states(dids.union(held))
         frontier = {did for did, row in rows.items() if row.opendata == fields.PUBLIC}
         while frontier:

@@ -99,7 +99,7 @@ class PublishLimit:
         named = self._held_in_outbox()
         rows, public = self._tx.rows, set()
         for did in named:
-            states = rows.read_states({did, *rows.held_by([did])})
+            states = rows.read_states({did, *rows.ancestors_of([did])})
             if any(state.opendata == fields.PUBLIC for state in states.values()):
                 public.add(did)
         passing = (named - public) | self._without_new_content(public)
@@ -281,7 +281,7 @@ def allow(tx: RucioTransaction, fact: Union[Scope, Did]) -> bool:
             withheld.forget(connection, [fact], held_back=True)
             triggers.share(connection, _shared_scopes(connection) | {fact.scope})
         return fact in held
-    passing = {did for did in held if isinstance(did, Did) and (did == fact or fact in tx.rows.held_by([did]))}
+    passing = {did for did in held if isinstance(did, Did) and (did == fact or fact in tx.rows.ancestors_of([did]))}
     _add_allowed(connection, [[did.scope, did.name] for did in sorted({fact, *passing})])
     _let_go(tx, passing)
     return bool(passing)
@@ -308,7 +308,7 @@ def _let_go(tx: RucioTransaction, dids: Collection[Did]) -> None:
     polling.capture_again(tx.connection, {*dids, *tx.rows.links_of(dids)}, tx.me.name)
     # A drain follows a shared collection only from the PUBLIC ones above it.
     shown = set(dids).intersection(tx.catalogue.entries(dids))
-    roots = sorted(shown.union(tx.rows.held_by(shown)))
+    roots = sorted(shown.union(tx.rows.ancestors_of(shown)))
     polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None) for did in roots])
 
 

@@ -37,7 +37,7 @@ class MirrorGrant(NamedTuple):
     """Holds a mirror grant, and who has made and revoked it."""
 
     recorded: RecordedGrant
-    kept_by: Optional[Instance]
+    maintained_by: Optional[Instance]
     """The instance whose option has made it; None if it was made by hand."""
     is_revoked_by_hand: bool
 
@@ -104,8 +104,8 @@ def to_revoke(grants: Sequence[MirrorGrant], mirrors: Iterable[Instance], me: In
         grant.recorded
         for grant in grants
         if grant.is_in_force
-        and grant.kept_by is not None
-        and (grant.kept_by.name == me.name or grant.kept_by.is_closed)
+        and grant.maintained_by is not None
+        and (grant.maintained_by.name == me.name or grant.maintained_by.is_closed)
         if grant.pair in refused or grant.recorded.grant.to not in names
     ]
 

@@ -144,7 +144,7 @@ class GrantUpkeep:
             return [], []
         grants = mirror_grants.of(tx, tx.me.organisation)
         mirrors = mirror_grants.named(self.option, tx.charter, tx.me)
-        earlier = {grant.recorded.grant.scope for grant in grants if grant.kept_by is not None}
+        earlier = {grant.recorded.grant.scope for grant in grants if grant.maintained_by is not None}
         made = [] if _lacks_own_ops(tx) else mirror_grants.to_make(grants, mirrors, earlier.union(scopes))
         return made, mirror_grants.to_revoke(grants, mirrors, tx.me)
 

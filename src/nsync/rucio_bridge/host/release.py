@@ -264,7 +264,7 @@ def listing_keys(scope: str, name: str) -> list[str]:
     return [f"opendata_did_files_{scope}_{name}{end}" for end in ("", "_dl_False", "_dl_True")]
 
 
-def worded(text: str) -> str:
+def adapt_commands(text: str) -> str:
     """Returns a message with the commands that it names as this release's `rucio` has them.
     Messages are written for 41, which says set and unset in place of add and remove."""
     if _line(installed()) >= 41:

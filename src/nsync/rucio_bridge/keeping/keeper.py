@@ -89,12 +89,12 @@ class Keeper:
         for did in sorted(did for did in self._ruled if did.scope != KEPT_SCOPE or did.name in own):
             for rule in containers.rules_of(self._session, *names_of(did)):
                 self._keep(rule, batch, now_ms)
-        above = {*self._filled, *self._tx.rows.held_by(self._filled)} if known else set()
+        above = {*self._filled, *self._tx.rows.ancestors_of(self._filled)} if known else set()
         for keeping in (keeping for keeping in known if Did(external(keeping.scope), keeping.name) in above):
             self._give_back(keeping)
 
     def _with_rules(self, collections: set[Did]) -> set[Did]:
-        above = list(map(names_of, collections.union(self._tx.rows.held_by(collections))))
+        above = list(map(names_of, collections.union(self._tx.rows.ancestors_of(collections))))
         rows = look_up(self._session, "r.scope, r.name", "rules r", ("r.scope", "r.name"), above)
         return {Did(external(scope), name) for scope, name in rows}
 

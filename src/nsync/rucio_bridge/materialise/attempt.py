@@ -332,7 +332,7 @@ class Attempt:
             self.collections.set_open(opening, True)
             self.collections.set_open(closing, False)
         if not self.parking.reasons:
-            waiting_rules.hold_back(self.tx, self.collections.stage)
+            waiting_rules.postpone(self.tx, self.collections.stage)
             self.collections.recount()
 
     def _closed_by_me(self, dids: Collection[Did]) -> set[Fact]:
@@ -354,7 +354,7 @@ class Attempt:
             rows = self._rows_of(part)
             shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
             self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
-            waiting_states.hold_back(self.tx, shown, rows)
+            waiting_states.postpone(self.tx, shown, rows)
             for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
                 self.changed.note(did, {fields.RECORD: reason.text})  # it costs the number, not the DID
                 shown[did] = shown[did]._replace(record=None)

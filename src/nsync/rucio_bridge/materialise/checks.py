@@ -122,7 +122,7 @@ class EntryChecks:
         hand_over = f"'rucio scope update --account {account} {shlex.quote(local)}'"
         if accounts.read_account(self.session, home.name) is None:
             hand_over = f"first 'rucio account add {account} SERVICE', then {hand_over}"
-        return release.worded(
+        return release.adapt_commands(
             f"scope {local!r} of {home.name} exists here too, and belongs to account {owner.external!r}: a private"
             f" scope of the same name; if it is meant to be {home.name}'s, give it to account {account!r}"
             f" ({hand_over}), else show that of {home.name} under another name: '[nsync] scope_map ="

@@ -242,7 +242,7 @@ class Removal:
         rses = self.rows.rses({rse_id for _, rse_id in found})
         return {Replica(did, rses[id_].fact) for did, id_ in found if rses[id_].fact.instance != self.instance}
 
-    def holders(self, dids: Collection[Did]) -> dict[Did, set[str]]:
+    def local_uses(self, dids: Collection[Did]) -> dict[Did, set[str]]:
         """Returns those of `dids` that something here holds, each with what holds it."""
         return {did: set(holders) for did, holders in self._holders(dids).items()}
 

@@ -219,7 +219,7 @@ def _of_collections(tx: RucioTransaction) -> _Wanted:
         yield _PARENTS, sorted(map(names_of, emptied))
         yield from _resized(tx, {link.parent for link in links})
         # The judge must add no lock after `keeping` has read which copies these rules protect.
-        yield _RULES, sorted(map(names_of, emptied.union(tx.rows.held_by(emptied))))
+        yield _RULES, sorted(map(names_of, emptied.union(tx.rows.ancestors_of(emptied))))
         yield _CONTENTS, edge_rows(detached)
         yield _REFERRED, [names_of(link.child) for link in links if part[link] is not None]
     sheets = (tx.catalogue.packed.read_sheet(files)[0] for files in changes.sheets)

@@ -141,7 +141,7 @@ class BroughtData:
     def _held(self, tx: RucioTransaction, page: set[Did]) -> set[Did]:
         """Returns the collections of `page` that local users need: by a rule, or because they are
         in a local collection, at any depth."""
-        parents = tx.rows.held_by(page)
+        parents = tx.rows.ancestors_of(page)
         everything = list(map(names_of, {*page, *parents}))
         held = {
             Did(external(scope), name)
@@ -159,11 +159,11 @@ class BroughtData:
         """Deletes the DIDs that nothing holds, with their replicas at other instances."""
         inside = [link for link in tx.rows.links_to(page) if isinstance(link, Constituent) and link.archive in page]
         archives.remove(tx.session, inside)
-        free = set(page) - self._count(removal.holders(page), ("replicas", "metadata"))
+        free = set(page) - self._count(removal.local_uses(page), ("replicas", "metadata"))
         removal.replicas(removal.foreign_replicas(free))
-        free -= self._count(removal.holders(free), ("metadata",))
+        free -= self._count(removal.local_uses(free), ("metadata",))
         metadata.delete_json(tx.session, tx.catalogue.about, free)
-        free -= self._count(removal.holders(free))
+        free -= self._count(removal.local_uses(free))
         removal.dids(free)
         return True
 

@@ -37,7 +37,7 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
     removal.attachments(attachments)
     archives.remove(tx.session, [link for link in links if isinstance(link, Constituent)])
     locked = removal.replicas([link for link in links if isinstance(link, Replica)])
-    holders = {"rules or transfers"} if locked else removal.holders([did]).get(did, set()) - {"metadata"}
+    holders = {"rules or transfers"} if locked else removal.local_uses([did]).get(did, set()) - {"metadata"}
     if holders or not removal.removable([did]):
         who = " and ".join(sorted(holders)) or "users"
         raise ConfigError(f"{did} stays in this Rucio, since local {who} hold it: end that, and hide it again")

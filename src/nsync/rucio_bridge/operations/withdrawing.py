@@ -120,7 +120,7 @@ def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
 
 
 def _hide_inherited(tx: RucioTransaction, did: Did) -> None:
-    parents = [parent for parent, children in tx.rows.held_by([did]).items() if did in children]
+    parents = [parent for parent, children in tx.rows.ancestors_of([did]).items() if did in children]
     own = [parent for parent in parents if tx.charter.is_home(tx.me, parent.scope)]
     if shared := sorted(map(str, tx.catalogue.entries(own))):
         raise ConfigError(

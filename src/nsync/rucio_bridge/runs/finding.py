@@ -26,7 +26,7 @@ from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
 from nsync.rucio_bridge.tables import replica_marks
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.metadata import COLUMNS, agree, holds_json, of_json, shared_values
+from nsync.rucio_bridge.tables.metadata import COLUMNS, agree, of_json, shared_values, supports_json
 from nsync.rucio_bridge.tables.paths import PathRule
 from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.catalogue.packed_columns import PackedColumns
@@ -132,7 +132,7 @@ class RunFinder:
                 others.update(different)
             elif different:
                 changed[RunTopic(scope, column=field)] = different
-        if holds_json(self._tx.session):
+        if supports_json(self._tx.session):
             others |= self._compare_json(shown, part, changed)
         names = {name for values in changed.values() for name in values}
         others |= self._not_plain(RunTopic(scope), list(names), shown)

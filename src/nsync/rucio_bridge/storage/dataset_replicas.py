@@ -68,10 +68,10 @@ def _counted(did: Did, ranges: Sequence[RangeSums], rse_ids: set[str]) -> dict[s
     """Returns the values of a row for each of these RSEs that has a file of the dataset."""
     length = size = 0
     files_at, bytes_at = Counter[str](), Counter[str]()
-    for spread, amount in files_in(ranges):
+    for placement, amount in files_in(ranges):
         length += amount.files
         size += amount.bytes
-        for rse_id in spread.available_at() & rse_ids:
+        for rse_id in placement.available_at() & rse_ids:
             files_at[rse_id] += amount.files
             bytes_at[rse_id] += amount.bytes
     # A sum that Rucio's column cannot hold must not stop the sums of all other datasets.

@@ -1,6 +1,6 @@
 """Sums up what each shared dataset, container and archive holds in this Rucio (ADR 37).
 
-These are the *holders*. Their content is cut into ranges of names, and `nsync_sum` has a row for
+These are the *parents*. Their content is cut into ranges of names, and `nsync_sum` has a row for
 each range. A change marks one row (`stale`), and the node reads that range again. Completeness,
 copies, dataset replicas, the answers to readers and `nsync doctor` add these rows up.
 

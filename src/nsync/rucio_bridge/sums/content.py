@@ -17,7 +17,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Attachment, Did, Replica
 from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.sums.values import AVAILABLE, BAD, PRIVATE, SHOWN, SUSPENDED, Spread, StoredAt
+from nsync.rucio_bridge.sums.values import AVAILABLE, BAD, PRIVATE, SHOWN, SUSPENDED, Placement, StoredAt
 from nsync.rucio_bridge.tables.did_rows import DidRows
 from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
 from nsync.rucio_bridge.tables.replica_marks import is_about, is_protected_sql
@@ -26,7 +26,7 @@ from nsync.store.catalogue import acknowledgements
 from nsync.store.sql.bound_rows import BoundQuery, BoundRows, KeyedSql, has_row, same
 
 FIRST: Names = ("", "")
-"""Where the first range of a holder starts."""
+"""Where the first range of a parent starts."""
 
 _SPAN = ("scope", "name", "start_scope", "start_name", "end_scope", "end_name")
 SPANS = BoundRows(*_SPAN)
@@ -41,31 +41,31 @@ _HOLD = f"""
 
 
 class Span(NamedTuple):
-    """A range of names within a holder. Its ends are a scope and a name as Rucio has them."""
+    """A range of names within a parent. Its ends are a scope and a name as Rucio has them."""
 
-    holder: Did
+    parent: Did
     start: Names = FIRST
     end: Optional[Names] = None
     """The first name that is not in it."""
 
     def row(self) -> tuple[Optional[str], ...]:
         """Returns it as a bound row."""
-        return (*names_of(self.holder), *self.start, *(self.end or (None, None)))
+        return (*names_of(self.parent), *self.start, *(self.end or (None, None)))
 
 
-class HeldDid(NamedTuple):
+class ChildDid(NamedTuple):
     """A DID as its rows describe it."""
 
     did: Did
     did_type: str
     bytes: int
-    is_holder: bool
-    spread: Spread
+    is_parent: bool
+    placement: Placement
     """Without the prefix of a grant."""
     entry: Optional[DidEntry]
     """None unless it was asked for."""
     is_signed: bool
-    """True if the rows alone show that its link to the holder came from a log."""
+    """True if the rows alone show that its link to the parent came from a log."""
 
 
 class ContentReader:
@@ -80,22 +80,22 @@ class ContentReader:
         if self._entries is not None:
             self._source = self._entries.source
 
-    def first_in(self, spans: Sequence[Span], holder_type: str, most: int) -> list[list[HeldDid]]:
+    def first_in(self, spans: Sequence[Span], parent_type: str, most: int) -> list[list[ChildDid]]:
         """Returns the first DIDs of each span, in the order of the database."""
-        table = "archive_contents" if holder_type == fields.FILE else "contents"
+        table = "archive_contents" if parent_type == fields.FILE else "contents"
         # Only nsync gives one date to new files and their attachments (`materialise.sheet_rows`).
         is_signed = "c.created_at = d.created_at"
         columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})", is_signed=is_signed)
         bound = [(number, *span.row()) for number, span in enumerate(spans)]
-        found: list[list[HeldDid]] = [[] for _ in spans]
+        found: list[list[ChildDid]] = [[] for _ in spans]
         rows = _first_children(table, columns, self._source, most).rows(self._tx.connection, bound)
         for number, its_rows in groupby(rows, itemgetter(-1)):
             found[number] += self._without_retracted(list(self._children(list(its_rows))))
-        if holder_type == fields.DATASET:
-            return self._with_inheritance([span.holder for span in spans], found)
+        if parent_type == fields.DATASET:
+            return self._with_inheritance([span.parent for span in spans], found)
         return found
 
-    def named(self, dids: Collection[Did]) -> dict[Did, HeldDid]:
+    def named(self, dids: Collection[Did]) -> dict[Did, ChildDid]:
         """Returns those of `dids` that have a row."""
         columns, names = (
             f"{self._columns(is_other='TRUE', is_signed='FALSE')}, 0 AS span",
@@ -104,34 +104,36 @@ class ContentReader:
         rows = list(look_up(self._tx.session, columns, self._source, ("d.scope", "d.name"), names))
         return {child.did: child for child in self._without_retracted(list(self._children(rows)))}
 
-    def _with_inheritance(self, datasets: Sequence[Did], content: list[list[HeldDid]]) -> list[list[HeldDid]]:
-        """Fills `Spread.public_through` for the files of each dataset (R5.9)."""
+    def _with_inheritance(self, datasets: Sequence[Did], content: list[list[ChildDid]]) -> list[list[ChildDid]]:
+        """Fills `Placement.public_through` for the files of each dataset (R5.9)."""
         inheritance, doubtful = self._tx.inheritance, {}
         for dataset, files in zip(datasets, content):
             is_foreign = inheritance.is_foreign(dataset.scope)
             for file in files:
                 if inheritance.crosses(dataset.scope, file.did.scope) or (is_foreign and not file.is_signed):
-                    doubtful[Attachment(dataset, file.did)] = file.spread.datasets
+                    doubtful[Attachment(dataset, file.did)] = file.placement.datasets
         blocked = doubtful.keys() - inheritance.passing(doubtful)
         if not blocked:
             return content
         own_states = self._tx.visibility(Audience.PRESERVATION).state(self._tx.catalogue, {it.child for it in blocked})
         other_ways = inheritance.passing(Attachment(other, link.child) for link in blocked for other in doubtful[link])
 
-        def judged(dataset: Did, file: HeldDid) -> HeldDid:
+        def judged(dataset: Did, file: ChildDid) -> ChildDid:
             is_public = file.did in own_states and own_states[file.did].state == fields.PUBLIC
             if is_public or Attachment(dataset, file.did) not in blocked:
                 return file
-            sources = tuple(other for other in file.spread.datasets if Attachment(other, file.did) in other_ways)
-            return file._replace(spread=file.spread._replace(public_through=sources))
+            sources = tuple(other for other in file.placement.datasets if Attachment(other, file.did) in other_ways)
+            return file._replace(placement=file.placement._replace(public_through=sources))
 
         return [[judged(dataset, file) for file in files] for dataset, files in zip(datasets, content)]
 
-    def _without_retracted(self, children: list[HeldDid]) -> list[HeldDid]:
+    def _without_retracted(self, children: list[ChildDid]) -> list[ChildDid]:
         """Leaves out the replicas whose retraction waits for the home. Their rows are still
         here."""
         places = {
-            (spread.scope, at.rse_id) for spread in {child.spread for child in children} for at in spread.replicas
+            (placement.scope, at.rse_id)
+            for placement in {child.placement for child in children}
+            for at in placement.replicas
         }
         rses = self._tx.rows.rses({rse_id for _, rse_id in places})
         waiting = {(scope, rse_id) for scope, rse_id in places if self._may_wait(scope, rses[rse_id].fact.instance)}
@@ -140,14 +142,14 @@ class ContentReader:
         asked = {
             (child.did, at): Replica(child.did, rses[at.rse_id].fact)
             for child in children
-            for at in child.spread.replicas
+            for at in child.placement.replicas
             if (child.did.scope, at.rse_id) in waiting and not at.archive
         }
         retracted = acknowledgements.retracted_by_holders(self._tx.catalogue, asked.values())
         found = []
         for child in children:
-            replicas = tuple(at for at in child.spread.replicas if asked.get((child.did, at)) not in retracted)
-            found.append(child._replace(spread=child.spread._replace(replicas=replicas)))
+            replicas = tuple(at for at in child.placement.replicas if asked.get((child.did, at)) not in retracted)
+            found.append(child._replace(placement=child.placement._replace(replicas=replicas)))
         return found
 
     def _has_waiting_ops(self, scope: str, holder: str) -> bool:
@@ -156,20 +158,20 @@ class ContentReader:
             tx.catalogue, tx.me, tx.charter.by_name(holder), tx.charter.home(scope)
         )
 
-    def _children(self, rows: Sequence[Any]) -> Iterator[HeldDid]:
+    def _children(self, rows: Sequence[Any]) -> Iterator[ChildDid]:
         read: Iterable[tuple[Any, Did, Optional[DidEntry]]]
         if self._entries is None:
             read = ((row, Did(external(row[0]), row[1]), None) for row in rows)
         else:
             read = self._entries.entries(rows)
-        spreads: dict[tuple[Any, ...], Spread] = {}
+        placements: dict[tuple[Any, ...], Placement] = {}
         for row, did, entry in read:
             did_type, size, is_archive, visibility, replicas, archives, datasets, is_signed, _ = row[-9:]
             listed = (did.scope, visibility, replicas, archives, datasets)
-            if listed not in spreads:
-                spreads[listed] = _spread(*listed)
-            is_holder = bool(is_archive) or did_type != fields.FILE
-            yield HeldDid(did, did_type, size or 0, is_holder, spreads[listed], entry, bool(is_signed))
+            if listed not in placements:
+                placements[listed] = _placement(*listed)
+            is_parent = bool(is_archive) or did_type != fields.FILE
+            yield ChildDid(did, did_type, size or 0, is_parent, placements[listed], entry, bool(is_signed))
 
     def _columns(self, is_other: str, is_signed: str) -> str:
         """Returns the columns about a DID `d`. `is_other` selects among its attachments `h`."""
@@ -199,14 +201,14 @@ class ContentReader:
         return f"CASE WHEN NOT {is_shared} THEN '{PRIVATE}' WHEN {state} = 'S' THEN '{SUSPENDED}' ELSE '{SHOWN}' END"
 
 
-def _spread(
+def _placement(
     scope: str, visibility: str, replicas: Optional[str], archives: Optional[str], datasets: Optional[str]
-) -> Spread:
+) -> Placement:
     listed = f"{replicas or ''},{archives or ''}".replace("-", "").split(",")
     stored = {StoredAt(*replica.split()) for replica in listed if replica}
     summed = sorted(at for at in stored if at.state == AVAILABLE or at.state in BAD)
-    holders = sorted(Did(external(its_scope), name) for its_scope, name in json.loads(datasets or "[]"))
-    return Spread(scope, "", visibility, tuple(summed), tuple(holders))
+    parents = sorted(Did(external(its_scope), name) for its_scope, name in json.loads(datasets or "[]"))
+    return Placement(scope, "", visibility, tuple(summed), tuple(parents))
 
 
 def _child_of(sql: KeyedSql) -> tuple[str, str]:
@@ -244,5 +246,5 @@ def links_sql(sql: KeyedSql) -> str:
         f"s.end_scope <> s.start_scope AND {from_start} AND {scope} < s.end_scope",
         f"{scope} = s.end_scope AND {name} >= {start_name} AND {name} < s.end_name",
     )
-    columns, in_holder = "c.scope, c.name, c.child_scope, c.child_name, c.child_type", same("c", "scope", "name")
-    return " UNION ALL ".join(sql.select(columns, "contents c", f"{in_holder} AND {part}") for part in parts)
+    columns, in_parent = "c.scope, c.name, c.child_scope, c.child_name, c.child_type", same("c", "scope", "name")
+    return " UNION ALL ".join(sql.select(columns, "contents c", f"{in_parent} AND {part}") for part in parts)

@@ -1,4 +1,4 @@
-"""Gives the sums of holders: the stored ones, and for each range that has changed those of its
+"""Gives the sums of parents: the stored ones, and for each range that has changed those of its
 rows now. So its answers are right also before the node has caught up."""
 
 from __future__ import annotations
@@ -17,9 +17,18 @@ from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums import table
-from nsync.rucio_bridge.sums.content import ContentReader, HeldDid
+from nsync.rucio_bridge.sums.content import ChildDid, ContentReader
 from nsync.rucio_bridge.sums.table import SummedRange
-from nsync.rucio_bridge.sums.values import NOT_PUBLIC, PRIVATE, Digest, FileSum, Publishers, RangeSums, Spread, joined
+from nsync.rucio_bridge.sums.values import (
+    NOT_PUBLIC,
+    PRIVATE,
+    Digest,
+    FileSum,
+    Placement,
+    Publishers,
+    RangeSums,
+    joined,
+)
 from nsync.rucio_bridge.tables.lookup import Names, names_of
 from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store import schema
@@ -31,10 +40,10 @@ from nsync.store.sql.queries import chunks
 LINKS_MAX = 1000
 """How many DIDs a range has at most. Two neighbours together have more."""
 SPANS_AT_ONCE = {fields.DATASET: 16, fields.FILE: 16, fields.CONTAINER: 2}
-"""How many ranges one statement reads, by the type of their holders. Collections have documents,
+"""How many ranges one statement reads, by the type of their parents. Collections have documents,
 which take far more memory than a file."""
 DUE_MAX = 500
-"""Of how many marked ranges the node takes the holders in one snapshot."""
+"""Of how many marked ranges the node takes the parents in one snapshot."""
 READ_S_MAX = 2.0
 """After how long it begins no further ones."""
 
@@ -42,10 +51,10 @@ READ_S_MAX = 2.0
 class Digester(Protocol):
     """Computes the shares of ranges in inventories."""
 
-    def usual_way(self, holder: Did) -> str:
-        """Returns the way in which the content of a holder is most likely to be compared."""
+    def usual_way(self, parent: Did) -> str:
+        """Returns the way in which the content of a parent is most likely to be compared."""
 
-    def digest(self, way: str, holder: Did, holder_type: str, children: Sequence[HeldDid]) -> Digest:
+    def digest(self, way: str, parent: Did, parent_type: str, children: Sequence[ChildDid]) -> Digest:
         """Sums up DIDs that were read with their entries."""
 
 
@@ -53,9 +62,9 @@ class Renewed(NamedTuple):
     """What the node has read in one snapshot."""
 
     ranges: Mapping[Did, Sequence[SummedRange]]
-    """All ranges of each holder of which any was read."""
+    """All ranges of each parent of which any was read."""
     unshared: Collection[Did]
-    """The holders that are marked, and were not read since they are not shared."""
+    """The parents that are marked, and were not read since they are not shared."""
 
 
 class Sums:
@@ -79,52 +88,52 @@ class Sums:
         self._ranges: dict[Did, list[SummedRange]] = {}
         self._prefixes_by_scope: dict[str, list[str]] = {}
 
-    def of(self, holders: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
-        """Returns the sums of holders, which are given with their types. With `way`, each has that
+    def of(self, parents: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
+        """Returns the sums of parents, which are given with their types. With `way`, each has that
         digest."""
-        ranges = self.as_stored(holders)
-        for holder_type in SPANS_AT_ONCE:
-            of_type = (summed for did in holders if holders[did] == holder_type for summed in ranges[did])
-            self._renew([summed for summed in of_type if not self._answers(summed, way)], holder_type, way)
-        return {did: [summed.sums for summed in self._ranges[did] if summed.sums is not None] for did in holders}
+        ranges = self.as_stored(parents)
+        for parent_type in SPANS_AT_ONCE:
+            of_type = (summed for did in parents if parents[did] == parent_type for summed in ranges[did])
+            self._renew([summed for summed in of_type if not self._answers(summed, way)], parent_type, way)
+        return {did: [summed.sums for summed in self._ranges[did] if summed.sums is not None] for did in parents}
 
-    def below(self, holders: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
-        """Does the same for these holders and all holders in them, at any depth."""
+    def below(self, parents: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
+        """Does the same for these parents and all parents in them, at any depth."""
         found: dict[Did, list[RangeSums]] = {}
-        while holders:
-            found.update(self.of(holders, way))
-            inner = (item for did in holders for sums in found[did] for item in sums.inner.items())
-            holders = {did: did_type for did, did_type in inner if did not in found}
+        while parents:
+            found.update(self.of(parents, way))
+            inner = (item for did in parents for sums in found[did] for item in sums.inner.items())
+            parents = {did: did_type for did, did_type in inner if did not in found}
         return found
 
-    def as_stored(self, holders: Collection[Did]) -> dict[Did, list[SummedRange]]:
-        """Returns the ranges of holders, valid or not. It reads no row of Rucio."""
-        unknown = [did for did in holders if did not in self._ranges]
+    def as_stored(self, parents: Collection[Did]) -> dict[Did, list[SummedRange]]:
+        """Returns the ranges of parents, valid or not. It reads no row of Rucio."""
+        unknown = [did for did in parents if did not in self._ranges]
         self._ranges.update(table.load(self.tx.connection, unknown, self._changed, renews=self._digester is not None))
-        return {did: self._ranges[did] for did in holders}
+        return {did: self._ranges[did] for did in parents}
 
-    def of_files(self, files: Collection[Did]) -> dict[Did, tuple[Spread, FileSum]]:
-        """Reads single files now. Their spreads name all their shared datasets."""
+    def of_files(self, files: Collection[Did]) -> dict[Did, tuple[Placement, FileSum]]:
+        """Reads single files now. Their placements name all their shared datasets."""
         children = ContentReader(self.tx, with_entries=False).named(files) if files else {}
-        return {did: item for did, child in children.items() for item in self._spreads([child]).items()}
+        return {did: item for did, child in children.items() for item in self._placements([child]).items()}
 
-    def as_readers_see(self, files: Iterable[tuple[Spread, FileSum]]) -> list[tuple[Spread, FileSum]]:
+    def as_readers_see(self, files: Iterable[tuple[Placement, FileSum]]) -> list[tuple[Placement, FileSum]]:
         """Marks the files of public datasets as NOT_PUBLIC that are public in no way."""
         listed = list(files)
-        sources = {dataset for spread, _ in listed for dataset in spread.public_through or ()}
+        sources = {dataset for placement, _ in listed for dataset in placement.public_through or ()}
         public = self.tx.visibility(Audience.PRESERVATION).public_among(sources)
         judged = []
-        for spread, amount in listed:
-            is_hidden = spread.public_through is not None and public.isdisjoint(spread.public_through)
-            visibility = NOT_PUBLIC if is_hidden and spread.visibility != PRIVATE else spread.visibility
-            judged.append((spread._replace(visibility=visibility, public_through=None), amount))
+        for placement, amount in listed:
+            is_hidden = placement.public_through is not None and public.isdisjoint(placement.public_through)
+            visibility = NOT_PUBLIC if is_hidden and placement.visibility != PRIVATE else placement.visibility
+            judged.append((placement._replace(visibility=visibility, public_through=None), amount))
         return judged
 
     def renew_due(self) -> Renewed:
         """Reads the marked ranges that have waited longest. Returns them with all that was read
         before."""
         began_s = time.monotonic()
-        due = [did for did in table.due_holders(self.tx.connection, DUE_MAX) if did not in self._ranges]
+        due = [did for did in table.due_parents(self.tx.connection, DUE_MAX) if did not in self._ranges]
         types = shared_types(self.tx, due)
         for some in chunks([did for did in due if did in types], SPANS_AT_ONCE[fields.DATASET]):
             self.of({did: types[did] for did in some})
@@ -141,75 +150,77 @@ class Sums:
             return False
         if way is not None and way not in sums.digests:
             return False
-        grants = self._prefixes_for(sums.spreads), self._publishers_for(summed.span.holder, sums.spreads)
+        grants = self._prefixes_for(sums.placements), self._publishers_for(summed.span.parent, sums.placements)
         return (sums.prefixes, sums.publishers) == grants
 
-    def _renew(self, outdated: Sequence[SummedRange], holder_type: str, way: Optional[str]) -> None:
+    def _renew(self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str]) -> None:
         """Replaces ranges by those that their rows make now. Then it joins small neighbours."""
         pieces: dict[tuple[Did, Optional[Names]], list[SummedRange]] = {}
         unread = list(outdated)
         while unread:
             if time.monotonic() > self._ends_s:
                 raise ConfigError(
-                    f"the node has not computed the digest of {unread[0].span.holder} yet; see 'nsync status'"
+                    f"the node has not computed the digest of {unread[0].span.parent} yet; see 'nsync status'"
                 )
-            count = SPANS_AT_ONCE[holder_type]
+            count = SPANS_AT_ONCE[parent_type]
             some, unread = unread[:count], unread[count:]
-            for summed, piece in zip(some, self._read(some, holder_type, way)):
+            for summed, piece in zip(some, self._read(some, parent_type, way)):
                 # What is left of a range has the same end, so that names it.
-                pieces.setdefault((summed.span.holder, summed.span.end), []).append(piece)
+                pieces.setdefault((summed.span.parent, summed.span.end), []).append(piece)
                 if piece.span.end is not None and piece.span.end != summed.span.end:
                     unread.append(summed._replace(span=summed.span._replace(start=piece.span.end)))
-        for holder in {summed.span.holder for summed in outdated}:
-            ranges = [piece for old in self._ranges[holder] for piece in pieces.get((holder, old.span.end), [old])]
-            self._ranges[holder] = list(_joining_small(ranges))
+        for parent in {summed.span.parent for summed in outdated}:
+            ranges = [piece for old in self._ranges[parent] for piece in pieces.get((parent, old.span.end), [old])]
+            self._ranges[parent] = list(_joining_small(ranges))
 
     @collector_paused()
-    def _read(self, outdated: Sequence[SummedRange], holder_type: str, way: Optional[str]) -> list[SummedRange]:
+    def _read(self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str]) -> list[SummedRange]:
         """Reads the first LINKS_MAX DIDs of each range."""
         reader = ContentReader(self.tx, with_entries=self._digester is not None)
-        read = reader.first_in([summed.span for summed in outdated], holder_type, LINKS_MAX + 1)
+        read = reader.first_in([summed.span for summed in outdated], parent_type, LINKS_MAX + 1)
         pieces = []
         for summed, children in zip(outdated, read):
             span = summed.span
             if len(children) > LINKS_MAX:
                 span = span._replace(end=names_of(children.pop().did))
-            dids, spreads = [child.did for child in children], self._spreads(children)
+            dids, placements = [child.did for child in children], self._placements(children)
             sums = RangeSums(
                 links=len(children),
                 bounds=(min(dids), max(dids)) if dids else None,
-                spreads=spreads,
-                inner={child.did: child.did_type for child in children if child.is_holder},
-                digests=self._digests(summed, holder_type, children, way),
-                prefixes=self._prefixes_for(spreads),
-                publishers=self._publishers_for(span.holder, spreads),
+                placements=placements,
+                inner={child.did: child.did_type for child in children if child.is_parent},
+                digests=self._digests(summed, parent_type, children, way),
+                prefixes=self._prefixes_for(placements),
+                publishers=self._publishers_for(span.parent, placements),
             )
             pieces.append(SummedRange(span, sums, is_valid=True, versions=summed.versions))
         return pieces
 
     def _digests(
-        self, old: SummedRange, holder_type: str, children: Sequence[HeldDid], asked: Optional[str]
+        self, old: SummedRange, parent_type: str, children: Sequence[ChildDid], asked: Optional[str]
     ) -> dict[str, Digest]:
         """Returns each digest that is likely to be asked for, so that the rows are read once."""
         if self._digester is None:
             return {}
-        holder = old.span.holder
-        usual = self._digester.usual_way(holder)
+        parent = old.span.parent
+        usual = self._digester.usual_way(parent)
         ways = {usual, asked or usual, *(old.sums.digests if old.sums else ())}
-        return {way: self._digester.digest(way, holder, holder_type, children) for way in ways}
+        return {way: self._digester.digest(way, parent, parent_type, children) for way in ways}
 
-    def _spreads(self, children: Sequence[HeldDid]) -> dict[Spread, FileSum]:
-        groups: dict[Spread, list[HeldDid]] = {}
+    def _placements(self, children: Sequence[ChildDid]) -> dict[Placement, FileSum]:
+        groups: dict[Placement, list[ChildDid]] = {}
         for child in children:
             if child.did_type == fields.FILE:
-                spread = child.spread
-                for prefix in self._prefixes(spread.scope):
+                placement = child.placement
+                for prefix in self._prefixes(placement.scope):
                     if child.did.name.startswith(prefix):
-                        spread = spread._replace(prefix=prefix)
-                groups.setdefault(spread, []).append(child)
+                        placement = placement._replace(prefix=prefix)
+                groups.setdefault(placement, []).append(child)
         return {
-            spread: FileSum(len(files), sum(file.bytes for file in files), max(files, key=attrgetter("bytes")).did.name)
-            for spread, files in groups.items()
+            placement: FileSum(
+                len(files), sum(file.bytes for file in files), max(files, key=attrgetter("bytes")).did.name
+            )
+            for placement, files in groups.items()
         }
 
     def _prefixes(self, scope: str) -> list[str]:
@@ -220,19 +231,21 @@ class Sums:
             self._prefixes_by_scope[scope] = sorted(prefixes)
         return self._prefixes_by_scope[scope]
 
-    def _prefixes_for(self, spreads: Collection[Spread]) -> tuple[tuple[str, str], ...]:
-        scopes = sorted({spread.scope for spread in spreads})
+    def _prefixes_for(self, placements: Collection[Placement]) -> tuple[tuple[str, str], ...]:
+        scopes = sorted({placement.scope for placement in placements})
         return tuple((scope, prefix) for scope in scopes for prefix in self._prefixes(scope))
 
-    def _publishers_for(self, holder: Did, spreads: Collection[Spread]) -> Publishers:
-        scopes = sorted({spread.scope for spread in spreads if self._inheritance.crosses(holder.scope, spread.scope)})
+    def _publishers_for(self, parent: Did, placements: Collection[Placement]) -> Publishers:
+        scopes = sorted(
+            {placement.scope for placement in placements if self._inheritance.crosses(parent.scope, placement.scope)}
+        )
         return tuple((scope, repr(self._inheritance.publish_grants(scope))) for scope in scopes)
 
 
 def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
     last, *others = ranges
     for summed in others:
-        assert last.sums is not None and summed.sums is not None, "all ranges of a holder are renewed together"
+        assert last.sums is not None and summed.sums is not None, "all ranges of a parent are renewed together"
         if last.sums.links + summed.sums.links <= LINKS_MAX:
             span, versions = last.span._replace(end=summed.span.end), last.versions | summed.versions
             last = SummedRange(span, joined(last.sums, summed.sums), is_valid=True, versions=versions)
@@ -245,11 +258,11 @@ def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
 def save(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Did, list[RangeSums]]:
     """Stores what the node has read. Returns the new sums of the datasets among it.
 
-    Only shared holders keep rows, since the changes of others are not captured.
+    Only shared parents keep rows, since the changes of others are not captured.
     """
-    holders = {*renewed.ranges, *renewed.unshared}
-    types = shared_types(tx, holders)
-    table.remove(tx.connection, holders - types.keys())
+    parents = {*renewed.ranges, *renewed.unshared}
+    types = shared_types(tx, parents)
+    table.remove(tx.connection, parents - types.keys())
     saved = table.save(tx.connection, {did: ranges for did, ranges in renewed.ranges.items() if did in types}, now_ms)
     return {
         did: [summed.sums for summed in renewed.ranges[did] if summed.sums is not None]

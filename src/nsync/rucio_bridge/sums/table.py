@@ -1,6 +1,6 @@
 """Marks, loads and saves the rows of `nsync_sum`.
 
-A row names only where its range starts, so the rows of a holder cover all names. As in `store.due`,
+A row names only where its range starts, so the rows of a parent cover all names. As in `store.due`,
 a change adds 1 to `due`, the node reads without a lock, and what was marked meanwhile stays due.
 """
 
@@ -24,8 +24,8 @@ from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks
 
 _ROW = schema.sums.c
-_HOLDER = ("scope", "name")
-_KEY = (*_HOLDER, "start_scope", "start_name")
+_PARENT = ("scope", "name")
+_KEY = (*_PARENT, "start_scope", "start_name")
 
 
 class RowVersion(NamedTuple):
@@ -66,7 +66,7 @@ class ChangedRanges:
             if isinstance(fact, (Did, Replica)):
                 self._children.add(names_of(did_of(fact)))
             elif isinstance(fact, (Attachment, Constituent)):
-                self._children.add(names_of(fact.child))  # its other holders have summed where else it is
+                self._children.add(names_of(fact.child))  # its other parents have summed where else it is
                 self._links.append((*names_of(did_of(fact)), *names_of(fact.child)))
         self._look_up(unless_below=KEYS_MAX)
 
@@ -76,16 +76,16 @@ class ChangedRanges:
         self._children.update((local, name) for name in names)
         self._look_up(unless_below=KEYS_MAX)
 
-    def add_sheet(self, scope: str, holders: Iterable[Did], names: Sequence[str]) -> None:
-        """Does the same for files whose shared holders are all known."""
-        for holder in holders:
-            begins = (*names_of(holder), internal(scope))
+    def add_sheet(self, scope: str, parents: Iterable[Did], names: Sequence[str]) -> None:
+        """Does the same for files whose shared parents are all known."""
+        for parent in parents:
+            begins = (*names_of(parent), internal(scope))
             self._links += [(*begins, name) for name in names]
         self._look_up(unless_below=KEYS_MAX)
 
-    def add_whole(self, holders: Collection[Did]) -> None:
+    def add_whole(self, parents: Collection[Did]) -> None:
         """Adds all ranges of these DIDs, since they leave."""
-        self._keys.update(map(tuple, _OF_HOLDERS.rows(self._tx.connection, [names_of(did) for did in holders])))
+        self._keys.update(map(tuple, _OF_PARENTS.rows(self._tx.connection, [names_of(did) for did in parents])))
 
     def keys(self) -> set[Names]:
         """Returns the keys of the rows."""
@@ -93,7 +93,7 @@ class ChangedRanges:
         return self._keys
 
     def mark(self) -> None:
-        """Marks the ranges. A holder without a row gets its first one."""
+        """Marks the ranges. A parent without a row gets its first one."""
         keys = [(scope, name, *start) for scope, name, *start in self.keys() if name_column(name)]
         _MARK.run(self._tx.connection, sorted(keys))
 
@@ -110,18 +110,18 @@ def mark_all(connection: Connection) -> None:
     connection.execute(update(schema.sums).values(due=_ROW.due + 1, is_changed=True))
 
 
-def renew_all(connection: Connection, holders: Collection[Did]) -> None:
-    """Lets the node read all ranges again, and those of `holders` that have no row. Readers go on
+def renew_all(connection: Connection, parents: Collection[Did]) -> None:
+    """Lets the node read all ranges again, and those of `parents` that have no row. Readers go on
     using the stored sums meanwhile."""
     connection.execute(update(schema.sums).values(due=_ROW.due + 1))
-    _ADD.run(connection, [(*names_of(did), *FIRST) for did in holders])
+    _ADD.run(connection, [(*names_of(did), *FIRST) for did in parents])
 
 
 def _ranges_of(sql: KeyedSql, link: str, is_outer: bool = False) -> str:
     """Returns the join that finds the range `t` of a link."""
     collation = ' COLLATE "default"' if sql.is_postgresql else ""
     child = f"{link}.child_scope{collation}, {link}.child_name{collation}"
-    starts_before = f"{same('t', *_HOLDER, of=link)} AND (t.start_scope, t.start_name) <= ({child})"
+    starts_before = f"{same('t', *_PARENT, of=link)} AND (t.start_scope, t.start_name) <= ({child})"
     return sql.join_first("nsync_sum", "t", starts_before, "t.start_scope DESC, t.start_name DESC", 1, is_outer)
 
 
@@ -137,22 +137,22 @@ def _with_children(sql: KeyedSql) -> str:
         WITH named (scope, name) AS (
             SELECT s.scope, s.name FROM {sql.rows}
             UNION ALL
-            SELECT a.child_scope, a.child_name FROM {sql.rows} {sql.join("archive_contents", "a", same("a", *_HOLDER))}
+            SELECT a.child_scope, a.child_name FROM {sql.rows} {sql.join("archive_contents", "a", same("a", *_PARENT))}
         ) {found}
         """
 
 
 _COLUMNS = ", ".join(f"t.{name}" for name in _KEY)
 _INSERT = f"INSERT INTO nsync_sum ({', '.join(_KEY)}, due, is_changed, saved_ms, rse_ids, sums)"
-_WITH_CHILDREN = BoundQuery(_HOLDER, _with_children)
+_WITH_CHILDREN = BoundQuery(_PARENT, _with_children)
 _WITH_LINKS = BoundQuery(
-    (*_HOLDER, "child_scope", "child_name"),
+    (*_PARENT, "child_scope", "child_name"),
     lambda sql: (
         "SELECT DISTINCT s.scope, s.name, coalesce(t.start_scope, ''), coalesce(t.start_name, '')"
         f" FROM {sql.rows} {_ranges_of(sql, 's', is_outer=True)}"
     ),
 )
-_OF_HOLDERS = BoundQuery(_HOLDER, lambda sql: sql.select(_COLUMNS, "nsync_sum t", same("t", *_HOLDER)))
+_OF_PARENTS = BoundQuery(_PARENT, lambda sql: sql.select(_COLUMNS, "nsync_sum t", same("t", *_PARENT)))
 _NEW = f"{_INSERT} SELECT s.*, 1, TRUE, 0, '', NULL FROM {{rows}} WHERE TRUE ON CONFLICT ({', '.join(_KEY)}) DO"
 _ADD = BoundQuery(_KEY, lambda sql: f"{_NEW.format(rows=sql.rows)} NOTHING")
 _MARK = BoundQuery(
@@ -164,16 +164,16 @@ _MARK = BoundQuery(
 
 
 def load(
-    connection: Connection, holders: Collection[Did], changed: Collection[Names], renews: bool
+    connection: Connection, parents: Collection[Did], changed: Collection[Names], renews: bool
 ) -> dict[Did, list[SummedRange]]:
-    """Returns the ranges of each holder in their order. The rows with the keys `changed` count as
+    """Returns the ranges of each parent in their order. The rows with the keys `changed` count as
     marked. `renews`: the sums that an audit has made due are left out."""
-    found: dict[Did, list[SummedRange]] = {did: [] for did in holders}
-    rows = _LOAD.rows(connection, [names_of(did) for did in holders])  # the last range first
+    found: dict[Did, list[SummedRange]] = {did: [] for did in parents}
+    rows = _LOAD.rows(connection, [names_of(did) for did in parents])  # the last range first
     for scope, name, *start, marks, saved_ms, is_changed, stored in rows:
-        holder = Did(external(scope), name)
-        later = found[holder]
-        span = Span(holder, tuple(start), later[-1].span.start if later else None)
+        parent = Did(external(scope), name)
+        later = found[parent]
+        span = Span(parent, tuple(start), later[-1].span.start if later else None)
         sums = None if stored is None or (renews and marks and not is_changed) else values.decode(stored)
         is_valid = not is_changed and (scope, name, *start) not in changed
         versions = frozenset([RowVersion(span.start, marks, saved_ms)])
@@ -181,14 +181,14 @@ def load(
     return {did: ranges[::-1] or [SummedRange(Span(did))] for did, ranges in found.items()}
 
 
-def due_holders(connection: Connection, most: int) -> list[Did]:
-    """Returns the holders of the marked ranges that have waited longest."""
+def due_parents(connection: Connection, most: int) -> list[Did]:
+    """Returns the parents of the marked ranges that have waited longest."""
     rows = connection.execute(select(_ROW.scope, _ROW.name).where(_ROW.due > 0).order_by(_ROW.saved_ms).limit(most))
     return list(dict.fromkeys(Did(external(scope), name) for scope, name in rows))
 
 
-def holders_at(connection: Connection, rse_ids: Collection[str]) -> set[Did]:
-    """Returns the holders that had a replica at one of these RSEs when they were summed."""
+def parents_at(connection: Connection, rse_ids: Collection[str]) -> set[Did]:
+    """Returns the parents that had a replica at one of these RSEs when they were summed."""
     found = set()
     for some in chunks(rse_ids):
         is_there = or_(*(_ROW.rse_ids.contains(rse_id) for rse_id in some))
@@ -197,39 +197,39 @@ def holders_at(connection: Connection, rse_ids: Collection[str]) -> set[Did]:
     return found
 
 
-def rse_ids_of(connection: Connection, holders: Collection[Did]) -> dict[Did, set[str]]:
-    """Returns the RSEs at which each holder had a replica when it was summed."""
-    found: dict[Did, set[str]] = {did: set() for did in holders}
-    for scope, name, *_, rse_ids in _RSE_IDS.rows(connection, [names_of(did) for did in holders]):
+def rse_ids_of(connection: Connection, parents: Collection[Did]) -> dict[Did, set[str]]:
+    """Returns the RSEs at which each parent had a replica when it was summed."""
+    found: dict[Did, set[str]] = {did: set() for did in parents}
+    for scope, name, *_, rse_ids in _RSE_IDS.rows(connection, [names_of(did) for did in parents]):
         found[Did(external(scope), name)].update(rse_ids.split())
     return found
 
 
 def _rows_of(sql: KeyedSql, columns: str) -> str:
-    return f"SELECT {_COLUMNS}, {columns} FROM {sql.rows} {sql.join('nsync_sum', 't', same('t', *_HOLDER))}"
+    return f"SELECT {_COLUMNS}, {columns} FROM {sql.rows} {sql.join('nsync_sum', 't', same('t', *_PARENT))}"
 
 
 _LOAD = BoundQuery(
-    _HOLDER,
+    _PARENT,
     lambda sql: (
         f"{_rows_of(sql, 't.due, t.saved_ms, t.is_changed, t.sums')} ORDER BY t.start_scope DESC, t.start_name DESC"
     ),
 )
-_RSE_IDS = BoundQuery(_HOLDER, lambda sql: _rows_of(sql, "t.rse_ids"))
-_VERSIONS = BoundQuery(_HOLDER, lambda sql: _rows_of(sql, "t.due, t.saved_ms"))
+_RSE_IDS = BoundQuery(_PARENT, lambda sql: _rows_of(sql, "t.rse_ids"))
+_VERSIONS = BoundQuery(_PARENT, lambda sql: _rows_of(sql, "t.due, t.saved_ms"))
 
 
 # ---- saving
 
 
-def save(connection: Connection, holders: Mapping[Did, Sequence[SummedRange]], now_ms: int) -> set[Did]:
-    """Stores the new ranges among all of these holders. Returns the holders for which it has done
+def save(connection: Connection, parents: Mapping[Did, Sequence[SummedRange]], now_ms: int) -> set[Did]:
+    """Stores the new ranges among all of these parents. Returns the parents for which it has done
     so: all but those that another node has saved since they were loaded."""
-    stored: dict[Did, set[RowVersion]] = {did: set() for did in holders}
-    for scope, name, *start, marks, saved_ms in _VERSIONS.rows(connection, [names_of(did) for did in holders]):
+    stored: dict[Did, set[RowVersion]] = {did: set() for did in parents}
+    for scope, name, *start, marks, saved_ms in _VERSIONS.rows(connection, [names_of(did) for did in parents]):
         stored[Did(external(scope), name)].add(RowVersion(tuple(start), marks, saved_ms))
     saved, old_keys, new_rows = set(), set[Names](), []
-    for did, ranges in holders.items():
+    for did, ranges in parents.items():
         if _saves(version for summed in ranges for version in summed.versions) != _saves(stored[did]):
             continue
         saved.add(did)
@@ -246,9 +246,9 @@ def save(connection: Connection, holders: Mapping[Did, Sequence[SummedRange]], n
     return saved
 
 
-def remove(connection: Connection, holders: Collection[Did]) -> None:
-    """Deletes all rows of these holders."""
-    _REMOVE.run(connection, [names_of(did) for did in holders])
+def remove(connection: Connection, parents: Collection[Did]) -> None:
+    """Deletes all rows of these parents."""
+    _REMOVE.run(connection, [names_of(did) for did in parents])
 
 
 def _saves(versions: Iterable[RowVersion]) -> set[tuple[Names, int]]:
@@ -256,7 +256,7 @@ def _saves(versions: Iterable[RowVersion]) -> set[tuple[Names, int]]:
 
 
 _DELETE = BoundQuery(_KEY, lambda sql: sql.delete("nsync_sum", same("t", *_KEY)))
-_REMOVE = BoundQuery(_HOLDER, lambda sql: sql.delete("nsync_sum", same("t", *_HOLDER)))
+_REMOVE = BoundQuery(_PARENT, lambda sql: sql.delete("nsync_sum", same("t", *_PARENT)))
 _SAVE = BoundQuery(
     (*_KEY, "due bigint", "is_changed boolean", "saved_ms bigint", "rse_ids", "sums"),
     lambda sql: f"{_INSERT} SELECT s.* FROM {sql.rows}",
@@ -281,7 +281,7 @@ def must_begin_again(connection: Connection) -> bool:
 
 
 def note_begun(connection: Connection) -> None:
-    """Records that all holders were marked in this database."""
+    """Records that all parents were marked in this database."""
     named_values.write(connection, _ORDER, _collation(connection))
 
 

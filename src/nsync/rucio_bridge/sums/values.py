@@ -38,7 +38,7 @@ class StoredAt(NamedTuple):
     """Empty for a replica of the file itself; otherwise what its archive is to readers."""
 
 
-class Spread(NamedTuple):
+class Placement(NamedTuple):
     """All that decides where a file counts. Most files of a dataset have the same."""
 
     scope: str
@@ -47,9 +47,9 @@ class Spread(NamedTuple):
     visibility: str
     replicas: tuple[StoredAt, ...]
     datasets: tuple[Did, ...]
-    """The shared datasets that hold it, besides the holder that was read."""
+    """The shared datasets that hold it, besides the parent that was read."""
     public_through: Optional[tuple[Did, ...]] = None
-    """None if the file is PUBLIC, or inherits the state of that holder. Otherwise those of
+    """None if the file is PUBLIC, or inherits the state of that parent. Otherwise those of
     `datasets` whose state it inherits."""
 
     def available_at(self, archives: Collection[str] = ()) -> set[str]:
@@ -58,7 +58,7 @@ class Spread(NamedTuple):
 
 
 class FileSum(NamedTuple):
-    """The files that have one spread."""
+    """The files that have one placement."""
 
     files: int
     bytes: int
@@ -84,30 +84,30 @@ class Digest(NamedTuple):
 
 
 Publishers = tuple[tuple[str, str], ...]
-"""The scopes in a range whose home is not that of the holder, each with a text that stands for its
-grants of `publish`. The spreads were made by these grants."""
+"""The scopes in a range whose home is not that of the parent, each with a text that stands for its
+grants of `publish`. The placements were made by these grants."""
 
 
 class RangeSums(NamedTuple):
-    """What a holder has within a range of names."""
+    """What a parent has within a range of names."""
 
     links: int
     """How many DIDs these are."""
     bounds: Optional[tuple[Did, Did]]
     """The least and the greatest of them by their bytes, which is the order of readers' pages."""
-    spreads: Mapping[Spread, FileSum]
+    placements: Mapping[Placement, FileSum]
     inner: Mapping[Did, str]
-    """The holders among them, with their types."""
+    """The parents among them, with their types."""
     digests: Mapping[str, Digest]
     """By the way in which they were compared (`completeness.digests`)."""
     prefixes: tuple[tuple[str, str], ...]
-    """The scopes and prefixes of the grants by which the spreads were made."""
+    """The scopes and prefixes of the grants by which the placements were made."""
     publishers: Publishers = ()
 
     @property
     def rse_ids(self) -> set[str]:
         """Returns the RSEs with a replica."""
-        return {at.rse_id for spread in self.spreads for at in spread.replicas}
+        return {at.rse_id for placement in self.placements for at in placement.replicas}
 
 
 def joined(first: RangeSums, second: RangeSums) -> RangeSums:
@@ -120,7 +120,7 @@ def joined(first: RangeSums, second: RangeSums) -> RangeSums:
     return RangeSums(
         first.links + second.links,
         (min(ends), max(ends)) if ends else None,
-        by_spread([*first.spreads.items(), *second.spreads.items()]),
+        by_placement([*first.placements.items(), *second.placements.items()]),
         {**first.inner, **second.inner},
         digests,
         tuple(sorted({*first.prefixes, *second.prefixes})),
@@ -128,19 +128,19 @@ def joined(first: RangeSums, second: RangeSums) -> RangeSums:
     )
 
 
-def by_spread(amounts: Iterable[tuple[Spread, FileSum]]) -> dict[Spread, FileSum]:
-    """Adds up the amounts with the same spread."""
-    found: dict[Spread, FileSum] = {}
-    for spread, amount in amounts:
-        before = found.get(spread, FileSum(0, 0, amount.example))
-        found[spread] = FileSum(before.files + amount.files, before.bytes + amount.bytes, before.example)
+def by_placement(amounts: Iterable[tuple[Placement, FileSum]]) -> dict[Placement, FileSum]:
+    """Adds up the amounts with the same placement."""
+    found: dict[Placement, FileSum] = {}
+    for placement, amount in amounts:
+        before = found.get(placement, FileSum(0, 0, amount.example))
+        found[placement] = FileSum(before.files + amount.files, before.bytes + amount.bytes, before.example)
     return found
 
 
-def files_in(ranges: Iterable[RangeSums]) -> Iterator[tuple[Spread, FileSum]]:
+def files_in(ranges: Iterable[RangeSums]) -> Iterator[tuple[Placement, FileSum]]:
     """Yields the files of these ranges."""
     for sums in ranges:
-        yield from sums.spreads.items()
+        yield from sums.placements.items()
 
 
 def amount_in(ranges: Iterable[RangeSums]) -> tuple[int, int]:
@@ -149,12 +149,12 @@ def amount_in(ranges: Iterable[RangeSums]) -> tuple[int, int]:
     return sum(amount.files for amount in amounts), sum(amount.bytes for amount in amounts)
 
 
-def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tuple[Spread, FileSum]]:
+def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tuple[Placement, FileSum]]:
     """Yields the files of several datasets. A file that is in more than one counts in the first."""
     for dataset, ranges in datasets.items():
-        for spread, amount in files_in(ranges):
-            if not any(other < dataset and other in datasets for other in spread.datasets):
-                yield spread, amount
+        for placement, amount in files_in(ranges):
+            if not any(other < dataset and other in datasets for other in placement.datasets):
+                yield placement, amount
 
 
 # ---- as JSON, since a sum of bytes may have more than 64 bits
@@ -162,37 +162,44 @@ def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tupl
 
 def encode(sums: RangeSums) -> str:
     """Returns the stored form."""
-    spreads = []
-    for spread, amount in sums.spreads.items():
-        listed = [spread.scope, spread.prefix, spread.visibility, spread.replicas, _names(spread.datasets), amount]
-        if spread.public_through is not None:
-            listed.append(_names(spread.public_through))
-        spreads.append(listed)
+    placements = []
+    for placement, amount in sums.placements.items():
+        listed = [
+            placement.scope,
+            placement.prefix,
+            placement.visibility,
+            placement.replicas,
+            _names(placement.datasets),
+            amount,
+        ]
+        if placement.public_through is not None:
+            listed.append(_names(placement.public_through))
+        placements.append(listed)
     inner = [(*did.names, did_type) for did, did_type in sums.inner.items()]
     digests = {
         way: (inventory.files, inventory.content.hex(), inventory.metadata.hex(), causes)
         for way, (inventory, causes) in sorted(sums.digests.items())
     }
-    values = [sums.links, _names(sums.bounds or ()), spreads, inner, digests, sums.prefixes, *sums.publishers]
+    values = [sums.links, _names(sums.bounds or ()), placements, inner, digests, sums.prefixes, *sums.publishers]
     return json.dumps(values, separators=(",", ":"))
 
 
 def decode(text: str) -> RangeSums:
     """Reads the stored form."""
-    links, bounds, listed_spreads, inner, listed_digests, prefixes, *publishers = json.loads(text)
-    spreads, digests = {}, {}
-    for scope, prefix, visibility, replicas, datasets, amount, *rest in listed_spreads:
+    links, bounds, listed_placements, inner, listed_digests, prefixes, *publishers = json.loads(text)
+    placements, digests = {}, {}
+    for scope, prefix, visibility, replicas, datasets, amount, *rest in listed_placements:
         public_through = _dids(rest[0]) if rest else None
         stored_at = tuple(map(StoredAt._make, replicas))
-        spread = Spread(scope, prefix, visibility, stored_at, _dids(datasets), public_through)
-        spreads[spread] = FileSum(*amount)
+        placement = Placement(scope, prefix, visibility, stored_at, _dids(datasets), public_through)
+        placements[placement] = FileSum(*amount)
     for way, (files, content, metadata, causes) in listed_digests.items():
         inventory = Inventory(files, bytes.fromhex(content), bytes.fromhex(metadata))
         digests[way] = Digest(inventory, tuple(map(CauseCount._make, causes)))
     return RangeSums(
         links,
         (Did(*bounds[0]), Did(*bounds[1])) if bounds else None,
-        spreads,
+        placements,
         {Did(scope, name): did_type for scope, name, did_type in inner},
         digests,
         tuple(map(tuple, prefixes)),

@@ -20,7 +20,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables import metadata
 from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.metadata import DID_META, DIDS, NoJsonEntry, holds_json
+from nsync.rucio_bridge.tables.metadata import DID_META, DIDS, NoJsonEntry, supports_json
 from nsync.rucio_bridge.tables.opendata import DOCUMENTS, DOIS, OPEN, STATES
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 
@@ -65,7 +65,7 @@ class DidRows:
 
     def __init__(self, session: Session, shared_records: Optional[SharedRecords]) -> None:
         self._session, self._shared_records = session, shared_records
-        self._has_json = holds_json(session)
+        self._has_json = supports_json(session)
         self.columns = _COLUMNS + _JSON_COLUMNS if self._has_json else _COLUMNS
         self.joins = _OPEN_DATA + _JSON if self._has_json else _OPEN_DATA
         self.source = f"{DIDS.name} d{self.joins}"

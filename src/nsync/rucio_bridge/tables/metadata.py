@@ -51,7 +51,7 @@ class NoJsonEntry(DidEntry):
     __slots__ = ()
 
 
-def holds_json(session: Session) -> bool:
+def supports_json(session: Session) -> bool:
     """Tells whether Rucio keeps JSON in this database (its `json_implemented`)."""
     return session.connection().dialect.name == "postgresql"
 
@@ -228,7 +228,7 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
 
 def write_json(session: Session, changed: Mapping[Did, Mapping[str, Any]]) -> None:
     """Writes the JSON keys among the changed fields of DIDs. None removes a key."""
-    if changed and holds_json(session):
+    if changed and supports_json(session):
         documents = [_document(did, values) for did, values in changed.items()]
         _REPLACE_JSON.run(session.connection(), documents)
         _ADD_JSON.run(session.connection(), documents)
@@ -270,7 +270,7 @@ def delete_json(
 ) -> None:
     """Deletes the JSON of DIDs that left the namespace. It stays if it has a key that never came
     from there: local users wrote it (R5.7)."""
-    if not holds_json(session):
+    if not supports_json(session):
         return
     columns, table = "m.scope, m.name, CAST(m.meta AS text)", f"{DID_META.name} m"
     rows = look_up(session, columns, table, ("m.scope", "m.name"), list(map(names_of, dids)))

@@ -22,7 +22,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.lookup import external, names_of
-from nsync.rucio_bridge.tables.metadata import differences, holds_json
+from nsync.rucio_bridge.tables.metadata import differences, supports_json
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, same
 from nsync.store.sql.queries import chunks
 
@@ -121,7 +121,7 @@ def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Map
     for column in UNIQUE_COLUMNS:
         names = [(did, getattr(entry, column.field), getattr(row, column.field, None)) for did, entry, row in moved]
         _put(session, column.table, column.column, {did: new for did, new, was in names if new not in (None, was)})
-    if holds_json(session):
+    if supports_json(session):
         _put_documents(session, moved)
 
 

@@ -70,7 +70,7 @@ def page(
     return list(dict.fromkeys(MarkedReplica(Did(external(row.scope), row.name), row.rse_id) for row in rows))
 
 
-def set_word(connection: Connection, word: str, where: str, **values: Any) -> None:
+def set_hold_state(connection: Connection, word: str, where: str, **values: Any) -> None:
     """Gives a word to the marks `t` that meet a condition."""
     connection.execute(text(f"UPDATE nsync_replica_mark AS t SET word = '{word}' WHERE {where}"), values)
     _capture(connection, where, values)
@@ -89,7 +89,7 @@ def _capture(connection: Connection, where: str, values: dict[str, Any]) -> None
 # ---- replicas whose bytes have not been found since their rows came back
 
 
-def doubt(connection: Connection, replicas: Collection[Names]) -> None:
+def mark_unconfirmed(connection: Connection, replicas: Collection[Names]) -> None:
     """Marks replicas as unconfirmed, by scope, name and the id of their RSE. The caller marks the
     sums."""
     _DOUBT.run(connection, replicas)

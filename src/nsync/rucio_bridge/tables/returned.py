@@ -39,7 +39,7 @@ class Returned(NamedTuple):
 def remember(session: Session, rows: Sequence[tuple[str, str, str]]) -> None:
     """Stores the scopes, names and RSE ids of replicas."""
     bulk_insert(session.connection(), _RETURNED.name, ("scope", "name", "rse_id"), rows, skip_known=True)
-    replica_marks.doubt(session.connection(), rows)
+    replica_marks.mark_unconfirmed(session.connection(), rows)
 
 
 def listing(connection: Connection) -> list[Returned]:

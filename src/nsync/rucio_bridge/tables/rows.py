@@ -331,7 +331,7 @@ class Rows:
         rows = self._look_up(_EDGE, source, _PARENT, list(map(names_of, dids)), many=True)
         return (_edge(Attachment, row) for row in rows)
 
-    def held_by(self, dids: Collection[Did]) -> dict[Did, set[Did]]:
+    def ancestors_of(self, dids: Collection[Did]) -> dict[Did, set[Did]]:
         """Returns the collections and archives that hold one of `dids`, at any depth, each with
         what it holds of that directly."""
         return children_by_parent(self.links_above(dids))

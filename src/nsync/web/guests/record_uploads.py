@@ -70,5 +70,5 @@ def _check_attribute(call: Call) -> None:
     attribute = models.AccountAttrAssociation
     value = select(attribute.value).where(attribute.account == call.rights.guest.account, attribute.key == ATTRIBUTE)
     if call.rights.session.scalar(value) is not True:
-        command = release.worded(f"rucio account attribute set {call.me} --key {ATTRIBUTE} --value True")
+        command = release.adapt_commands(f"rucio account attribute set {call.me} --key {ATTRIBUTE} --value True")
         raise AccessDenied(f"{call.me} may not make records here; ask for: {command}")

@@ -134,7 +134,7 @@ def leave(response: flask.Response) -> flask.Response:
         filter_ = visit.route.filters[response.mimetype or ""]
         response.response = filter_(visit.guest, response.iter_encoded())
         response.headers.pop("Content-Length", None)
-    turns.hold_while_sent(response)
+    turns.occupy_while_sent(response)
     return response
 
 

@@ -21,7 +21,7 @@ from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
 from nsync.web.guests import record_uploads, taking_back
 from nsync.web.guests.rights import Call, DidName, dids_in, objects_in
 from nsync.web.malformed import is_plain
-from nsync.web.uploads import missing, places
+from nsync.web.uploads import missing, rse_errors
 
 _DID = models.DataIdentifier
 
@@ -168,7 +168,7 @@ def _checked_rule(call: Call, rule: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def no_quota(call: Call, rse: str, before: str = "") -> AccessDenied:
     """Returns the error that tells a guest how she can get a quota at an RSE."""
-    limit = release.worded(f"rucio account limit set {call.me} --rse {rse} --bytes N")
+    limit = release.adapt_commands(f"rucio account limit set {call.me} --rse {rse} --bytes N")
     return AccessDenied(f"{before}{call.me} has no quota at {rse}; ask for: {limit}")
 
 
@@ -250,7 +250,7 @@ def _files_to_store(call: Call) -> Sequence[Mapping[str, Any]]:
 
 def _check_quota(call: Call, rse: object) -> None:
     if rse not in call.rights.rses_with_quota():
-        places.refuse_foreign(call.rights.session, str(rse))
+        rse_errors.refuse_foreign(call.rights.session, str(rse))
         if rse not in (seen := call.rights.rses()):  # a private RSE gets the same answer as a mistyped one
-            raise no_quota(call, str(rse), f"{places.unknown(str(rse), seen)} If it is a private one: ")
+            raise no_quota(call, str(rse), f"{rse_errors.unknown(str(rse), seen)} If it is a private one: ")
         raise no_quota(call, str(rse))

@@ -105,7 +105,7 @@ def begin_copy() -> None:
     flask.request.environ[_TURN] = GuestTurn(COPIES, time.monotonic())
 
 
-def hold_while_sent(response: flask.Response) -> None:
+def occupy_while_sent(response: flask.Response) -> None:
     """Lets the turn last until a long answer is sent. A stream does most of its work then."""
     turn = _own_turn()
     if turn is not None and (response.is_streamed or (response.content_length or 0) > SHORT_BYTES_MAX):

@@ -24,7 +24,7 @@ from nsync.rucio_bridge.sums.values import (
     SHOWN,
     SUSPENDED,
     FileSum,
-    Spread,
+    Placement,
     amount_in,
     distinct_files,
 )
@@ -36,7 +36,7 @@ from nsync.store.records.documents import shortfalls
 from nsync.web.public.storage import open_rses
 from nsync.web.public.view import PublicView
 
-Files = Sequence[tuple[Spread, FileSum]]
+Files = Sequence[tuple[Placement, FileSum]]
 
 
 def holdings(view: PublicView, found: Located, document: Any) -> dict[str, Any]:
@@ -49,8 +49,8 @@ def holdings(view: PublicView, found: Located, document: Any) -> dict[str, Any]:
     if policy.hides_suspended:
         files = view.sums.as_readers_see(files)
     is_hidden = {PRIVATE: policy.hides_private, SUSPENDED: policy.hides_suspended, NOT_PUBLIC: True, SHOWN: False}
-    shown = [(spread, amount) for spread, amount in files if not is_hidden[spread.visibility]]
-    hidden = sum(amount.files for spread, amount in files if is_hidden[spread.visibility])
+    shown = [(placement, amount) for placement, amount in files if not is_hidden[placement.visibility]]
+    hidden = sum(amount.files for placement, amount in files if is_hidden[placement.visibility])
     datasets = counts(view, found)
     return {
         "length": sum(amount.files for _, amount in shown),
@@ -82,8 +82,8 @@ def _found_bad(datasets: Iterable[PublicDataset]) -> Counter[tuple[str, str]]:
 
 def _copies(view: PublicView, shown: Files, bad: Counter[tuple[str, str]]) -> list[dict[str, Any]]:
     files_at = Counter[str]()
-    for spread, amount in shown:
-        files_at.update(dict.fromkeys(spread.available_at(), amount.files))
+    for placement, amount in shown:
+        files_at.update(dict.fromkeys(placement.available_at(), amount.files))
     rses = open_rses(view)
     right = {rse: files - bad[rse.instance, rse.rse] for rse_id, files in files_at.items() if (rse := rses.get(rse_id))}
     found = sorted((-files, rse.instance, rse) for rse, files in right.items() if files > 0)
@@ -92,7 +92,7 @@ def _copies(view: PublicView, shown: Files, bad: Counter[tuple[str, str]]) -> li
 
 def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]:
     """Names what is SUSPENDED or withdrawn in a DID. It opens datasets only if a file may be."""
-    is_opened = "b.did_type = 'C'" if all(spread.visibility == SHOWN for spread, _ in files) else "TRUE"
+    is_opened = "b.did_type = 'C'" if all(placement.visibility == SHOWN for placement, _ in files) else "TRUE"
     child = ("c.child_scope", "c.child_name")
     is_withdrawn = is_withdrawn_sql(view.session.connection(), *child)
     rows = view.query(
@@ -111,7 +111,7 @@ def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]
 def _suspended_at_home(view: PublicView, did: Did, files: Files) -> set[Did]:
     """Returns the SUSPENDED records whose state the parts of other homes inherit."""
     sources = [[part] for part in view.collections_in(did) if view.sums.tx.inheritance.crosses(did.scope, part.scope)]
-    sources += [list(spread.public_through) for spread, _ in files if spread.public_through]
+    sources += [list(placement.public_through) for placement, _ in files if placement.public_through]
     located = view.visibility.above_each(source for of_one_part in sources for source in of_one_part)
     records: set[Did] = set()
     for of_one_part in sources:

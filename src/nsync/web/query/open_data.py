@@ -21,7 +21,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
 from nsync.rucio_bridge.tables import private_values, scope_names
-from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, holds_json
+from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, supports_json
 from nsync.rucio_bridge.tables.opendata import DOIS, OPEN
 from nsync.rucio_bridge.tables.visibility import Audience, Visibility, is_parked
 from nsync.store import schema
@@ -79,7 +79,7 @@ class OpenData:
 
     def json_metadata(self, did: DidName) -> dict[str, Any]:
         """Returns the JSON keys of a DID. Where Rucio keeps none, these are the shared ones."""
-        if holds_json(self._session):
+        if supports_json(self._session):
             is_its_row = (DID_META.c.scope == self._local(did.scope), DID_META.c.name == did.name)
             stored = self._session.execute(select(DID_META.c.meta).where(*is_its_row)).scalar()
             return stored if isinstance(stored, dict) else {}

@@ -11,7 +11,7 @@ from sqlalchemy import select
 
 from nsync.rucio_bridge.filters import sql
 from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.metadata import DIDS, holds_json
+from nsync.rucio_bridge.tables.metadata import DIDS, supports_json
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.web.guests.rights import Rights, is_on
 
@@ -25,7 +25,7 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     groups = sql.parse_arguments(arguments)
     sql.refuse_private(groups, private_values.stored(rights.session.connection()))
     common = stored_swaps(rights.session.connection()).get(scope, scope)
-    wanted = sql.where(groups, arguments.get("type", "collection"), common, holds_json(rights.session))
+    wanted = sql.where(groups, arguments.get("type", "collection"), common, supports_json(rights.session))
     limit = arguments.get("limit", "")
     query = (
         select(DIDS.c.scope, DIDS.c.name, DIDS.c.did_type, DIDS.c.bytes, DIDS.c.length)

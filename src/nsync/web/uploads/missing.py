@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from nsync.rucio_bridge.tables.lookup import look_up
 from nsync.rucio_bridge.tables.metadata import checksum
-from nsync.web.uploads import places
+from nsync.web.uploads import rse_errors
 from nsync.web.uploads.request import Upload, UploadedFiles
 
 _CHECKSUM_BYTES = {"adler32": 4, "md5": 16}
@@ -40,7 +40,7 @@ class Missing(NamedTuple):
 
 def find(session: Session, upload: Upload) -> Missing:
     """Returns what is missing. Raises DataIdentifierAlreadyExists if a name has other content."""
-    rse_id = places.id_of(session, upload.rse)
+    rse_id = rse_errors.id_of(session, upload.rse)
     given = {(file["scope"], file["name"]): file for file in upload.files}
     known = {(row.scope, row.name): row for row in look_up(session, _OF_DIDS, "dids", _KEY, list(given))}
     replicas = {

@@ -26,7 +26,7 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import RejectedSegment
 from nsync.records.file_lists import ADDED
 from nsync.rucio_bridge.tables import opendata, private_values
-from nsync.rucio_bridge.tables.metadata import holds_json
+from nsync.rucio_bridge.tables.metadata import supports_json
 from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store import documents, schema
 from nsync.store.catalogue import withdrawals
@@ -110,7 +110,7 @@ class RecordWriter:
         """Writes what differs, and returns what the user should know of it. A trial comes before
         the files, and its caller undoes it."""
         record = self._record
-        if not holds_json(self._session):
+        if not supports_json(self._session):
             raise UnsupportedOperation(
                 "a record keeps its true names in its document, and only a Rucio on PostgreSQL has documents;"
                 " upload the files without --record, --document, --doi and --publish"

@@ -24,7 +24,7 @@ from nsync.rucio_bridge.tables.scope_names import stored_swaps
 from nsync.store import documents, token_key
 from nsync.store.transaction import Transaction
 from nsync.web.guests.rights import DidName
-from nsync.web.uploads import missing, places
+from nsync.web.uploads import missing, rse_errors
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import Upload, UploadedFiles, check_names, did_of
 from nsync.web.uploads.rows import RULE, UploadRows
@@ -78,7 +78,7 @@ class UploadRegistration:
         """
         upload, rse = self._upload, {"rse": self._upload.rse, "rse_id": found.rse_id}
         if found.stored:
-            places.refuse_foreign(self._session, upload.rse)
+            rse_errors.refuse_foreign(self._session, upload.rse)
             self.need("add_replicas", rse)
             if new := list({file["scope"]: file for file in found.new}.values()) if is_large else found.new:
                 self.need("add_dids", {**rse, "dids": list(map(did_of, new))})

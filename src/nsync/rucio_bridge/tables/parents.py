@@ -17,7 +17,7 @@ from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, has_row, 
 # ---- the direct holders of many files
 
 
-def holders_of(connection: Connection, scope: str, names: Collection[str], with_content: bool) -> set[Did]:
+def parents_of(connection: Connection, scope: str, names: Collection[str], with_content: bool) -> set[Did]:
     """Returns the datasets and archives that hold these files. `with_content` adds the files in
     those that are archives, since these can be read through their replicas."""
     query = _HOLDERS_AND_CONTENT if with_content else _HOLDERS
@@ -45,7 +45,7 @@ _HOLDERS, _HOLDERS_AND_CONTENT = _ends(*_UP), _ends(*_UP, ("archive_contents", "
 # ---- the public holders at any depth
 
 
-class PublicHolders:
+class PublicAncestors:
     """Collects the public DIDs that some facts concern, within one transaction. It reads when it is
     asked, or when many facts wait: so ask before rows change."""
 
