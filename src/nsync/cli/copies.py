@@ -21,7 +21,7 @@ from nsync.wording import age, copies_of, counted, size
 
 if TYPE_CHECKING:
     from nsync.preservation.copies.report import ContainerCopies, CopyList, ListedCopies
-    from nsync.preservation.copies.staleness import Doubt
+    from nsync.preservation.copies.staleness import StaleReason
 
 COPIES_MAX = 1000
 """Limits a number of copies. No federation has as many organisations."""
@@ -78,7 +78,7 @@ def copies(
 
 
 def _print(found: CopyList, totals: CopyTotals, only_sums: bool) -> None:
-    texts = CopyLines(found.settings, found.now_ms, found.doubts.of_all)
+    texts = CopyLines(found.settings, found.now_ms, found.staleness.of_all)
     for listed in found.datasets():
         totals.add(listed)
         _write([] if only_sums else texts.of_dataset(listed))
@@ -119,7 +119,7 @@ def _dataset_json(listed: ListedCopies) -> dict[str, Any]:
     return {
         **{"scope": dataset.did.scope, "name": dataset.did.name, "home": dataset.home},
         **{name: getattr(dataset, name) if dataset.counted_ms else None for name in ("files", "bytes", "copies")},
-        **_doubt_json(listed.doubt),
+        **_doubt_json(listed.stale_reason),
         "holders": [
             {**holders.holder_of(holding, dataset.files).as_json(), "rses": list(map(_rse_json, holding.rses))}
             for holding in dataset.holdings
@@ -161,13 +161,13 @@ def _rse_json(at: RseHolding) -> dict[str, Any]:
 def _container_json(container: ContainerCopies) -> dict[str, Any]:
     return {
         **{"scope": container.did.scope, "name": container.did.name},
-        **{name: getattr(container.held, name) for name in ("datasets", "files", "bytes", "copies")},
-        **_doubt_json(container.doubt),
-        "holders": [holder.as_json() for holder in container.held.holders],
+        **{name: getattr(container.combined, name) for name in ("datasets", "files", "bytes", "copies")},
+        **_doubt_json(container.stale_reason),
+        "holders": [holder.as_json() for holder in container.combined.holders],
     }
 
 
-def _doubt_json(doubt: Optional[Doubt]) -> dict[str, Any]:
+def _doubt_json(doubt: Optional[StaleReason]) -> dict[str, Any]:
     return {"counted": doubt is None, "doubt": doubt and doubt.code, "why": doubt and doubt.text}
 
 
@@ -177,7 +177,7 @@ def _doubt_json(doubt: Optional[Doubt]) -> dict[str, Any]:
 if TYPE_CHECKING:
     from nsync.instance.config import PublicSettings
     from nsync.preservation.copies.report import ContainerCopies, ListedCopies
-    from nsync.preservation.copies.staleness import Doubt
+    from nsync.preservation.copies.staleness import StaleReason
 
 NAMED_MAX = 3
 """Limits the bad files that are named for one RSE. `--json` has more."""
@@ -192,7 +192,7 @@ BAR_CHARS = 24
 class CopyLines:
     """Words datasets and containers. No width depends on other lines, so that a list can stream."""
 
-    def __init__(self, settings: PublicSettings, now_ms: int, of_all: Optional[Doubt]) -> None:
+    def __init__(self, settings: PublicSettings, now_ms: int, of_all: Optional[StaleReason]) -> None:
         self._me, self._now_ms, self._of_all = settings.me.name, now_ms, of_all
         self._width = max(len(organisation.name) for organisation in settings.charter.organisations)
 
@@ -226,10 +226,10 @@ class CopyLines:
 
     def of_container(self, container: ContainerCopies) -> list[str]:
         """Returns a line for all datasets of a container together, and one for each holder."""
-        held = container.held
+        held = container.combined
         amount = f"{counted(held.datasets, 'dataset')}, {size(held.bytes)}" if held.datasets else "no counted files"
         lines = self._head(
-            f"all of the container {container.did}", held.copies if held.files else None, amount, container.doubt
+            f"all of the container {container.did}", held.copies if held.files else None, amount, container.stale_reason
         )
         for holder in held.holders:
             part = "all datasets" if holder.is_whole else f"{holder.datasets} of {counted(held.datasets, 'dataset')}"
@@ -243,7 +243,7 @@ class CopyLines:
             lines.append(f"{self._holder(holder, part, held.datasets, 'dataset')}  {', '.join(notes)}".rstrip())
         return [*lines, ""]
 
-    def _head(self, name: str, copies: Optional[int], amount: str, doubt: Optional[Doubt]) -> list[str]:
+    def _head(self, name: str, copies: Optional[int], amount: str, doubt: Optional[StaleReason]) -> list[str]:
         said = amount if copies is None else f"{copies_of(copies)}  {amount}"
         if doubt is None:
             return [f"{name}  {said}"]
@@ -318,7 +318,7 @@ class CopyTotals:
 
     def add_container(self, container: ContainerCopies) -> None:
         """Notes whether a container is settled. Its datasets are added by themselves."""
-        self._open_containers += container.doubt is not None
+        self._open_containers += container.stale_reason is not None
 
     def lines(self) -> list[str]:
         """Returns the sums, with a bar for each number of copies."""

@@ -218,7 +218,7 @@ def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
     """
     database, named = library.mirrors.here().database, list(map(param_types.did_named, dids))
     library.decisions.warn_of_unknown(database.charter, named, Terminal())
-    result = library.letting_go.release_kept(database, list(map(str, named)), Terminal(), last_copies)
+    result = library.releasing.release_kept(database, list(map(str, named)), Terminal(), last_copies)
     if json_:
         as_json({"released": result.files, "last_copies": result.last})
     else:

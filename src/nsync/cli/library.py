@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from nsync.preservation import unconfirmed
     from nsync.preservation.copies import report as copy_list
     from nsync.preservation.copies import stranded
-    from nsync.preservation.letting_go import commands as letting_go
     from nsync.preservation.mirrors import manage as mirrors
-    from nsync.preservation.verify import run as verifying
+    from nsync.preservation.releasing import commands as releasing
+    from nsync.preservation.verify import verification as verifying
     from nsync.web.guests import manage as guests
 else:
 

@@ -138,7 +138,7 @@ def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: 
 
     Exit codes: 0 done, 1 failed, 4 the mirror is removed, but locked rules stay.
     """
-    (ended, locked), loss = library.letting_go.remove_mirror(
+    (ended, locked), loss = library.releasing.remove_mirror(
         library.mirrors.here().database, name, _Asking(yes), second_copies, last_copies
     )
     if json_:

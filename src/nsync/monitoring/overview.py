@@ -24,8 +24,8 @@ from nsync.monitoring.instances import InstanceRow
 from nsync.monitoring.peers import PeerReport
 from nsync.monitoring.status import CheckedInstance
 from nsync.preservation.copies import report as copy_list
-from nsync.preservation.copies.report import CopySpread
-from nsync.preservation.copies.staleness import Doubts
+from nsync.preservation.copies.report import CopyOverview
+from nsync.preservation.copies.staleness import Staleness
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE, first_reason
 from nsync.rucio_bridge.database import RucioTransaction
@@ -42,7 +42,7 @@ class Overview(NamedTuple):
     instances: list[InstanceRow]
     problems: Problems
     peers: list[PeerReport]
-    copies: CopySpread
+    copies: CopyOverview
 
 
 def report() -> Overview:
@@ -52,8 +52,8 @@ def report() -> Overview:
         found = status.report_of(tx.connection, settings, wall_ms())
         grouped = group_problems(tx, found.report.summary)
         rows = instances.rows(settings.me.name, found.report.summary, grouped.to_do())
-        spread = copy_list.spread(tx, Doubts(tx, settings, wall_ms()))
-        return Overview(found, rows, grouped, peers.listing_of(tx.connection, settings), spread)
+        copies = copy_list.overview(tx, Staleness(tx, settings, wall_ms()))
+        return Overview(found, rows, grouped, peers.listing_of(tx.connection, settings), copies)
 
 
 # ---- Sorts the problems of an instance by who must act, and groups them by kind: for the

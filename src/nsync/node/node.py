@@ -32,8 +32,8 @@ from nsync.node.comparing import Comparing
 from nsync.node.observing import Observing
 from nsync.node.sidecar import queues
 from nsync.node.working import Working
-from nsync.preservation.letting_go import runs
 from nsync.preservation.mirrors.job import Mirroring
+from nsync.preservation.releasing import marks
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.host.sidecar import is_sidecar
@@ -104,7 +104,7 @@ class Node:
             self._mirroring.job(),  # makes the rules of mirrors
             self._withdrawn.job(),  # tells peers which withdrawn data are still here
             ExposureSearch(self.bridge.database, self._threads).job(),  # finds what others have exposed
-            runs.job(self.bridge.database, self._threads),  # removes the marks of replicas that are over
+            marks.job(self.bridge.database, self._threads),  # removes the marks of replicas that are over
             self._observing.heartbeat_job(),  # shows Rucio that the node runs
             self._observing.record_job(),  # shows the same to `nsync status`
             self._observing.progress_job(),  # logs how far it has caught up

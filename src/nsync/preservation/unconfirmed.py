@@ -11,7 +11,7 @@ from sqlalchemy import text
 from nsync.errors import ConfigError
 from nsync.instance.checks import Fault, Subject
 from nsync.instance.dialogue import Dialogue
-from nsync.preservation.letting_go.outside import AddressedCopy, Outside
+from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables import replica_marks

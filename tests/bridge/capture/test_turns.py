@@ -10,7 +10,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import event, insert, select
 
 from nsync.core.namespace.ops import Grant, encode_grant
-from nsync.preservation.letting_go.runs import MarkedRun
+from nsync.preservation.releasing.marks import ReleaseMarks
 from nsync.rucio_bridge import worker
 from nsync.rucio_bridge.capture import audit, gathering
 from nsync.rucio_bridge.capture.outbox_watch import WatchConnection
@@ -79,11 +79,11 @@ def request_an_audit(at: Instance) -> None:
 
 
 def announce_a_removal(at: Instance) -> None:
-    MarkedRun(at.bridge.database).announce()
+    ReleaseMarks(at.bridge.database).announce()
 
 
 def cancel_a_removal(at: Instance) -> None:
-    MarkedRun(at.bridge.database).cancel()
+    ReleaseMarks(at.bridge.database).cancel()
 
 
 @pytest.mark.parametrize("cause", [suspend, request_an_audit, announce_a_removal, cancel_a_removal])

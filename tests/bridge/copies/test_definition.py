@@ -17,7 +17,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.peer_record import PeerRecord
 from nsync.preservation import unconfirmed
 from nsync.preservation.copies import checks, count
-from nsync.preservation.letting_go import runs
+from nsync.preservation.releasing import marks
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.operations import withdrawing
@@ -28,7 +28,7 @@ from tests.support.bridge import mirrors, storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, sign, state
 from tests.support.bridge.curating import causes, compare, settle_and_compare
 from tests.support.bridge.held_copies import settings_of
-from tests.support.bridge.letting_go import InProcess, release
+from tests.support.bridge.releasing import InProcess, release
 from tests.support.bridge.restoring import machines
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import learn_documents
@@ -273,7 +273,7 @@ def test_of_two_that_let_go_at_once_one_keeps_its_copy(federation, is_suspended)
     others = [belle2]
 
     def let_belle2_go(point):  # after cms has looked, and before it has signed
-        if point == "letting-go-announced" and others:
+        if point == "release-announced" and others:
             mirrors.remove(others.pop(), second_too=True, outside=InProcess(belle2, down=["atlas"]))
 
     with watched(let_belle2_go), pytest.raises(ConfigError, match="BELLE2_DISK do not count: their holder is ending"):
@@ -284,12 +284,12 @@ def test_of_two_that_let_go_at_once_one_keeps_its_copy(federation, is_suspended)
 def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either):
     atlas, cms, _ = either
     mirrored([atlas, cms], cms)
-    killed = runs.MarkedRun(cms.bridge.database)
+    killed = marks.ReleaseMarks(cms.bridge.database)
     killed.add([LockChoice(str(rule_id)) for (rule_id,) in cms.query("SELECT id FROM rules")])
     killed.announce()
-    runs.tidy(cms.bridge.database, wall_ms())
+    marks.tidy(cms.bridge.database, wall_ms())
     assert reasons(agreed([atlas, cms])) == {"cms DISK": "ending"}
-    runs.tidy(cms.bridge.database, wall_ms() + runs.LEASE_MS + 1)
+    marks.tidy(cms.bridge.database, wall_ms() + marks.LEASE_MS + 1)
     assert agreed([atlas, cms]).copies == 2
     with pytest.raises(ConfigError, match="was stalled"):
         killed.renew()
@@ -298,7 +298,7 @@ def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either)
     assert agreed([atlas, cms]).copies == 1, "although the judge has not removed the locks yet"
     mirrors.add(cms, "atlas:d")
     assert reap(cms) == 0
-    runs.tidy(cms.bridge.database, wall_ms())
+    marks.tidy(cms.bridge.database, wall_ms())
     assert agreed([atlas, cms]).copies == 2
 
 

@@ -16,8 +16,8 @@ from nsync.signing import verify
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare, status
 from tests.support.bridge.kept_copies import deleted, kept, mirror
-from tests.support.bridge.letting_go import release
 from tests.support.bridge.mirrors import add, copy_all, problems, report, ruled, run_node
+from tests.support.bridge.releasing import release
 from tests.support.bridge.restoring import adopt
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.charters import after

@@ -15,7 +15,7 @@ from nsync import failpoints
 from nsync.core.namespace.checks import BadFile
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import encode_revoke
-from nsync.preservation.letting_go.outside import AddressedCopy, Outside
+from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies, repair
 from nsync.preservation.verify.request import VerifyWatcher
 from nsync.rucio_bridge.operations import withdrawing

@@ -11,7 +11,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from nsync import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.preservation.verify import local_copies, pages, plan, run, scan, signed_results
+from nsync.preservation.verify import local_copies, pages, plan, scan, signed_results, verification
 from tests.support.bridge import storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.databases.instances import settle
@@ -159,8 +159,8 @@ def test_it_keeps_to_the_rate(pair):
 
 
 def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monkeypatch):
-    monkeypatch.setattr(run, "LOOK_S", 0)
-    monkeypatch.setattr(run, "PLANNING_SHARE", 1000)
+    monkeypatch.setattr(verification, "LOOK_S", 0)
+    monkeypatch.setattr(verification, "PLANNING_SHARE", 1000)
     atlas, cms = pair
     files = mirrored(atlas, cms, count=10)
     with atlas.rounds(every_s=86_400) as rounds:
@@ -175,7 +175,7 @@ def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monk
         assert next(rounds).unchecked and not atlas.shelf.asked
         atlas.shelf.status = None
         atlas.damage(files[3])
-        atlas.instance.now_ms += run.HALTED_MS
+        atlas.instance.now_ms += verification.HALTED_MS
         assert [one.declared for one in next(rounds).bad] == [True]
         atlas.fetch()
         assert (next(rounds).bad, atlas.signed("d").bad_files, atlas.status()) == ((), 0, {})

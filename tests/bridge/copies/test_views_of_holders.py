@@ -48,7 +48,7 @@ def listed(at, *typed, runs=True, **wanted):
     with at.bridge.database.reading() as tx:
         found = CopyList(tx, settings_of(at), CopyFilter(typed, **wanted), wall_ms())
         texts, totals = (
-            CopyLines(found.settings, DAY_LATER_MS, found.doubts.of_all),
+            CopyLines(found.settings, DAY_LATER_MS, found.staleness.of_all),
             CopyTotals(found.settings, found.may_lack()),
         )
         lines = []
@@ -70,9 +70,9 @@ def doubts(at, runs=True):
     play_node(at, runs)
     with at.bridge.database.reading() as tx:
         found = CopyList(tx, settings_of(at), CopyFilter(), wall_ms())
-        codes = {one.dataset.did.name: one.doubt.code for one in found.datasets() if one.doubt}
-        drawn = report.spread(tx, found.doubts)
-    assert drawn.doubt or sum(one.datasets for one in drawn.sums if one.copies is None) == len(codes)
+        codes = {one.dataset.did.name: one.stale_reason.code for one in found.datasets() if one.stale_reason}
+        drawn = report.overview(tx, found.staleness)
+    assert drawn.stale_reason or sum(one.datasets for one in drawn.sums if one.copies is None) == len(codes)
     return codes
 
 

@@ -16,7 +16,7 @@ from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import causes, key
 from tests.support.bridge.kept_copies import C, D, deleted, found, kept, mirror, rule_of
-from tests.support.bridge.letting_go import release
+from tests.support.bridge.releasing import release
 from tests.support.databases.instances import ROOT, settle
 from tests.support.scenarios import daemons
 

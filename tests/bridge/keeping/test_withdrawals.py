@@ -27,7 +27,7 @@ from nsync.store.peers import peer_table, running_nodes
 from nsync.transport.protocol import headers
 from tests.support.bridge.curating import causes, compare, signed, verdict
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
-from tests.support.bridge.letting_go import InProcess
+from tests.support.bridge.releasing import InProcess
 from tests.support.bridge.restoring import NEXT_KEY, adopt
 from tests.support.bridge.restoring import machines as machines
 from tests.support.bridge.taking_back import audited, change, publish, withdraw

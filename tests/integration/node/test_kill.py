@@ -82,7 +82,7 @@ ELSEWHERE = (
     "import-written",
     "key-replaced",
     "mirror-ending",
-    "letting-go-announced",
+    "release-announced",
     "mirror-rules",
     "mirror-stored",
     "rebuild-derived",

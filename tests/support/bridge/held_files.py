@@ -24,7 +24,7 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.monitoring.checks.table import CHECKS
 from nsync.preservation.copies import count as results
-from nsync.preservation.verify import run as verifying
+from nsync.preservation.verify import verification as verifying
 from nsync.preservation.verify.probe import Prober
 from nsync.preservation.verify.request import VerifyReport, VerifyRequest, VerifyWatcher
 from tests.support.bridge import storage

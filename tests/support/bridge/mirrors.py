@@ -11,14 +11,14 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.jobs import JobThreads
-from nsync.preservation.letting_go.commands import RemovedMirror, remove_mirror
-from nsync.preservation.letting_go.outside import Outside
 from nsync.preservation.mirrors import manage
 from nsync.preservation.mirrors.job import Mirroring
 from nsync.preservation.mirrors.manage import AddedMirror, MirrorHost, MirrorReport, MirrorRequest
 from nsync.preservation.mirrors.tables import MirrorProblem
+from nsync.preservation.releasing.commands import RemovedMirror, remove_mirror
+from nsync.preservation.releasing.outside import Outside
 from tests.support.bridge.curating import settle_and_compare
-from tests.support.bridge.letting_go import InProcess
+from tests.support.bridge.releasing import InProcess
 from tests.support.databases.instances import EXPRESSION, Instance
 from tests.support.scenarios import daemons
 

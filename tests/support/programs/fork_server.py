@@ -62,7 +62,11 @@ PRELOADED = {
     ),
     "metadata": (
         *("gunicorn.workers.gthread", "nsync.web.routes"),
-        *("nsync.preservation.copies.report", "nsync.preservation.mirrors.manage", "nsync.preservation.verify.run"),
+        *(
+            "nsync.preservation.copies.report",
+            "nsync.preservation.mirrors.manage",
+            "nsync.preservation.verify.verification",
+        ),
     ),
 }
 """The modules that a client has imported, those that a process with a database has, and those that

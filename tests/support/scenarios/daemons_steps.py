@@ -21,7 +21,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.store import withdrawn
-from tests.support.bridge import letting_go
+from tests.support.bridge import releasing
 from tests.support.bridge.curating import key, settle_and_compare, verdict, withheld_at
 from tests.support.databases.instances import REFUSALS, ROOT, Instance, settle
 from tests.support.fixed_keys import CHARTER
@@ -143,7 +143,7 @@ class DaemonStory(Story):
         """Does `nsync did release`."""
 
         def release(instance: Instance) -> None:
-            letting_go.release(instance, str(file), last_too=last_too)
+            releasing.release(instance, str(file), last_too=last_too)
             self._let_go[who].add(file)
 
         self._at(who, "release", release)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from nsync.instance.config import PublicSettings
     from nsync.monitoring.holdings import HeldBytes
     from nsync.monitoring.overview import Case, Overview, ProblemKind, Problems
-    from nsync.preservation.copies.report import CopySpread
+    from nsync.preservation.copies.report import CopyOverview
     from nsync.preservation.copies.tables import CopySum
     from nsync.preservation.mirrors.manage import MirrorReport
 
@@ -279,16 +279,16 @@ KINDS = {
 """Gives the label of each part of a bar, by its class in the style sheet."""
 
 
-def picture(spread: CopySpread, settings: PublicSettings) -> dict[str, Any]:
+def picture(copies: CopyOverview, settings: PublicSettings) -> dict[str, Any]:
     """Returns the sums of the federation, a bar for each home, and what limits these numbers."""
-    me, homes = settings.me.organisation, {total.home for total in spread.sums}
+    me, homes = settings.me.organisation, {total.home for total in copies.sums}
     bars = [
-        _bar(_marked(home, me), [total for total in spread.sums if total.home == home])
+        _bar(_marked(home, me), [total for total in copies.sums if total.home == home])
         for home in sorted(homes, key=lambda home: (home != me, home))
     ]
-    whole, old = _bar("all", spread.sums), spread.doubt
+    whole, old = _bar("all", copies.sums), copies.stale_reason
     notes = [f"Not settled, these are the last counts: {old.text}"] if old else []
-    notes += [f"{text[0].upper()}{text[1:]}" for text in spread.remarks]
+    notes += [f"{text[0].upper()}{text[1:]}" for text in copies.remarks]
     return {
         "sums": [part for part in whole["parts"] if part["datasets"] or part["kind"] not in ("empty", "open")]
         if bars

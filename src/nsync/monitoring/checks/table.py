@@ -310,7 +310,7 @@ _ROWS = (
                 "1 dataset reappeared without a rule", "{} datasets reappeared without a rule",
                 fix="rucio rule add", needs=Needs.KNOWN_RUCIO, doctor="restored replicas",
                 advice="Replicas were recovered after a restore, and no rule protects them. Add a rule."),
-    HealthCheck("mirror-stuck", QUICK, mirrors.held_up,
+    HealthCheck("mirror-stuck", QUICK, mirrors.blocked,
                 "1 mirror is stalled", "{} mirrors are stalled",
                 fix="nsync mirror list", needs=Needs.KNOWN_RUCIO, doctor="mirrors",
                 advice="A [mirror](mirrors.md#what-holds-a-mirror-up) is stalled, or exceeds its budget."),

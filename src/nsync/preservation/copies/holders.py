@@ -53,7 +53,7 @@ class CopyHolder(NamedTuple):
         }
 
 
-class HeldTogether(NamedTuple):
+class CombinedCopies(NamedTuple):
     """Sums up datasets that have files. A file counts once for each dataset that it is in."""
 
     datasets: int
@@ -68,7 +68,7 @@ class HeldTogether(NamedTuple):
         return sum(holder.is_whole for holder in self.holders)
 
 
-def together(datasets: Iterable[PublicDataset]) -> HeldTogether:
+def together(datasets: Iterable[PublicDataset]) -> CombinedCopies:
     """Sums up any number of datasets. It keeps none of them in memory."""
     count = files = size = 0
     found: dict[str, CopyHolder] = {}
@@ -82,7 +82,7 @@ def together(datasets: Iterable[PublicDataset]) -> HeldTogether:
                 _added(found[holder.organisation], holder) if holder.organisation in found else holder
             )
     holders = (holder._replace(is_whole=holder.datasets == count) for holder in found.values())
-    return HeldTogether(count, files, size, sorted(holders, key=lambda holder: (-holder.files, holder.organisation)))
+    return CombinedCopies(count, files, size, sorted(holders, key=lambda holder: (-holder.files, holder.organisation)))
 
 
 def holder_of(holding: Holding, files: int) -> CopyHolder:

@@ -18,8 +18,8 @@ from nsync.instance.config import PublicSettings
 from nsync.instance.open import snapshot
 from nsync.preservation.copies import holders, selection
 from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.holders import HeldTogether
-from nsync.preservation.copies.staleness import Doubt, Doubts
+from nsync.preservation.copies.holders import CombinedCopies
+from nsync.preservation.copies.staleness import Staleness, StaleReason
 from nsync.preservation.copies.tables import CopySum, PublicDataset
 from nsync.rucio_bridge.database import RucioTransaction
 
@@ -42,22 +42,22 @@ class ListedCopies(NamedTuple):
     """Holds the last count of a dataset."""
 
     dataset: PublicDataset
-    doubt: Optional[Doubt]
+    stale_reason: Optional[StaleReason]
 
 
 class ContainerCopies(NamedTuple):
     """Says who holds all datasets of a container."""
 
     did: Did
-    held: HeldTogether
-    doubt: Optional[Doubt]
+    combined: CombinedCopies
+    stale_reason: Optional[StaleReason]
 
 
-class CopySpread(NamedTuple):
+class CopyOverview(NamedTuple):
     """Sums up the public data of the federation."""
 
     sums: list[CopySum]
-    doubt: Optional[Doubt]
+    stale_reason: Optional[StaleReason]
     """Why all these numbers may be old."""
     remarks: list[str]
 
@@ -68,7 +68,7 @@ class CopyList:
     def __init__(self, tx: RucioTransaction, settings: PublicSettings, wanted: CopyFilter, now_ms: int) -> None:
         """Raises ConfigError if the filter names something that does not exist."""
         self._tx, self.settings, self.now_ms = tx, settings, now_ms
-        self.doubts = Doubts(tx, settings, now_ms)
+        self.staleness = Staleness(tx, settings, now_ms)
         scope = wanted.scope and selection.common_scope(tx, wanted.scope)
         self._wanted = wanted._replace(scope=scope, home=tx.me.organisation if wanted.own else wanted.home)
         wrong = [names.no_member(tx.charter, name) for name in (wanted.home, wanted.holder) if name is not None]
@@ -85,7 +85,7 @@ class CopyList:
             if self._named
             else copies.each(self._tx.connection, home=wanted.home, scope=wanted.scope)
         )
-        return filter(self._is_wanted, (ListedCopies(dataset, self.doubts.of(dataset)) for dataset in found))
+        return filter(self._is_wanted, (ListedCopies(dataset, self.staleness.of(dataset)) for dataset in found))
 
     def containers(self) -> Iterator[ContainerCopies]:
         """Yields the containers that were named, each with all its datasets."""
@@ -93,17 +93,17 @@ class CopyList:
 
     def remarks(self) -> list[str]:
         """Returns what else the reader of the list should know."""
-        return [*selection.parts_left_out(self._tx, self._named), *self.doubts.remarks]
+        return [*selection.parts_left_out(self._tx, self._named), *self.staleness.remarks]
 
     def may_lack(self) -> Optional[str]:
         """Says why public datasets may be missing from the list; None if none can be."""
-        return None if self._named else self.doubts.of_list(self._wanted.home)
+        return None if self._named else self.staleness.of_list(self._wanted.home)
 
     def _container(self, named: selection.NamedData) -> ContainerCopies:
-        doubts = [self.doubts.of_container(named.did)]
+        doubts = [self.staleness.of_container(named.did)]
 
         def noting(dataset: PublicDataset) -> PublicDataset:
-            if doubts[0] is None and (doubt := self.doubts.of(dataset)) is not None:
+            if doubts[0] is None and (doubt := self.staleness.of(dataset)) is not None:
                 doubts[0] = doubt._replace(text=f"for {dataset.did} in it: {doubt.text}")
             return dataset
 
@@ -112,7 +112,7 @@ class CopyList:
 
     def _is_wanted(self, listed: ListedCopies) -> bool:
         wanted, (dataset, doubt) = self._wanted, listed
-        may_have_fewer = doubt is not None and doubt != self.doubts.of_all
+        may_have_fewer = doubt is not None and doubt != self.staleness.of_all
         return (
             wanted.home in (None, dataset.home)
             and wanted.scope in (None, dataset.did.scope)
@@ -133,8 +133,8 @@ def opened(wanted: CopyFilter) -> Iterator[CopyList]:
         yield CopyList(tx, settings, wanted, wall_ms())
 
 
-def spread(tx: RucioTransaction, doubts: Doubts) -> CopySpread:
+def overview(tx: RucioTransaction, staleness: Staleness) -> CopyOverview:
     """Sums up all public datasets by their home and their number of copies."""
-    changed = copies.of(tx.connection, doubts.changed)
-    unlisted = [] if doubts.of_all else [*filter(None, [doubts.of_list(None)])]
-    return CopySpread(copies.by_home(tx.connection, changed), doubts.of_all, [*unlisted, *doubts.remarks])
+    changed = copies.of(tx.connection, staleness.changed)
+    unlisted = [] if staleness.of_all else [*filter(None, [staleness.of_list(None)])]
+    return CopyOverview(copies.by_home(tx.connection, changed), staleness.of_all, [*unlisted, *staleness.remarks])

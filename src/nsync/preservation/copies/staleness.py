@@ -22,29 +22,29 @@ from nsync.wording import age
 NEW, INCOMPLETE, OLD, CHANGED = "new", "incomplete", "old", "changed"
 
 
-class Doubt(NamedTuple):
+class StaleReason(NamedTuple):
     """Says why a count is not settled."""
 
     code: str
     text: str
 
 
-_NEW = Doubt(NEW, "the node has not counted it yet")
-_CHANGED = Doubt(CHANGED, "it has changed since it was counted")
+_NEW = StaleReason(NEW, "the node has not counted it yet")
+_CHANGED = StaleReason(CHANGED, "it has changed since it was counted")
 
 
-class Doubts:
+class Staleness:
     """Answers within one snapshot of the database."""
 
     def __init__(self, tx: RucioTransaction, settings: PublicSettings, now_ms: int) -> None:
         self._tx, self._subject = tx, Subject(tx.connection, now_ms, settings)
 
-    def of(self, dataset: PublicDataset) -> Optional[Doubt]:
+    def of(self, dataset: PublicDataset) -> Optional[StaleReason]:
         """Returns the most serious doubt about a dataset; None if it is settled."""
         is_new = not dataset.counted_ms and dataset.did not in self._incomplete
         return _NEW if is_new else self._about(dataset.did, dataset.is_due)
 
-    def of_container(self, did: Did) -> Optional[Doubt]:
+    def of_container(self, did: Did) -> Optional[StaleReason]:
         """Returns a doubt about which datasets a container has."""
         return self._about(did, bool(copies.due_among(self._tx.connection, [did])))
 
@@ -63,20 +63,20 @@ class Doubts:
         return f"this Rucio lacks or withholds {some_of(absent)}; 'nsync did list' says why" if absent else None
 
     @cached_property
-    def of_all(self) -> Optional[Doubt]:
+    def of_all(self) -> Optional[StaleReason]:
         """Returns a doubt that concerns each count."""
         here = self._subject.summary
         if here.is_stalled:
-            return Doubt(OLD, "the node cannot write to the database; 'nsync status' says why")
+            return StaleReason(OLD, "the node cannot write to the database; 'nsync status' says why")
         if not here.runs:
             seen = "" if here.seen_s is None else f" (last seen {age(here.seen_s)} ago)"
-            return Doubt(OLD, f"the node is not running{seen}; start it with 'nsync serve'")
+            return StaleReason(OLD, f"the node is not running{seen}; start it with 'nsync serve'")
         if self._subject.schema_problem or self._subject.missing_triggers:
-            return Doubt(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
+            return StaleReason(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
         if self._captured is None:
-            return Doubt(OLD, "the node has yet to read changes that can concern any dataset")
+            return StaleReason(OLD, "the node has yet to read changes that can concern any dataset")
         if job.has_old_basis(self._tx):
-            return Doubt(OLD, "RSEs, grants or members have changed since the node counted")
+            return StaleReason(OLD, "RSEs, grants or members have changed since the node counted")
         return None
 
     @property
@@ -110,12 +110,14 @@ class Doubts:
             remarks.append("this instance is still catching up with the others")
         return remarks
 
-    def _about(self, did: Did, is_due: bool) -> Optional[Doubt]:
+    def _about(self, did: Did, is_due: bool) -> Optional[StaleReason]:
         if did in self._short:
-            return Doubt(INCOMPLETE, self._short[did])
+            return StaleReason(INCOMPLETE, self._short[did])
         if found := self._incomplete.get(did):
             what = "it" if found[0] == did else f"{found[0]}, which holds it,"
-            return Doubt(INCOMPLETE, f"{what} is incomplete here ({found[1]}); 'nsync did status {found[0]}' says why")
+            return StaleReason(
+                INCOMPLETE, f"{what} is incomplete here ({found[1]}); 'nsync did status {found[0]}' says why"
+            )
         return self.of_all or (_CHANGED if is_due or did in self.changed else None)
 
     @cached_property

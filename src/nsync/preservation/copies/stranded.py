@@ -49,7 +49,7 @@ def _wait_for_counts(dialogue: Dialogue) -> None:
     end_s, is_said = time.monotonic() + COUNT_S_MAX, False
     while time.monotonic() < end_s:
         with report.opened(CopyFilter()) as counts:
-            if not counts.doubts.is_counting:
+            if not counts.staleness.is_counting:
                 return
         if not is_said:
             dialogue.note("waiting until the node has counted the copies")

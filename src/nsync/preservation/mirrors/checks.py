@@ -13,7 +13,7 @@ from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.tables.lookup import utc_now
 
 
-def held_up(subject: Subject) -> Iterator[Fault]:
+def blocked(subject: Subject) -> Iterator[Fault]:
     """Finds the mirrors that are stuck, or beyond their budget."""
     return _faults(subject, is_note=False)
 

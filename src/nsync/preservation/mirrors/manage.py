@@ -3,7 +3,7 @@
 reports   tells how far each mirror is, and what is wrong with it
 add       checks what was typed, shows what it would copy, asks, and makes the rules
 
-`letting_go.commands` removes a mirror.
+`releasing.commands` removes a mirror.
 """
 
 from __future__ import annotations

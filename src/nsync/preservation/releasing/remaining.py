@@ -17,8 +17,8 @@ from nsync.errors import some_of
 from nsync.preservation.copies.count import Counting, JudgedFile
 from nsync.preservation.copies.definition import is_cache
 from nsync.preservation.copies.reasons import REASONS, SAME_ADDRESS
-from nsync.preservation.letting_go.outside import AddressedCopy, AskStorage
-from nsync.preservation.letting_go.runs import IS_LASTING_LOCK
+from nsync.preservation.releasing.marks import IS_LASTING_LOCK
+from nsync.preservation.releasing.outside import AddressedCopy, AskStorage
 from nsync.preservation.verify import local_copies
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.storage.own_storage import normal_addresses

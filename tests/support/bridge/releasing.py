@@ -1,4 +1,5 @@
-"""Stands in for the storages, the node and the gossip while an in-process instance lets go.
+"""Stands in for the storages, the node and the gossip while an in-process instance releases
+copies.
 tests/integration/preservation has the real ones."""
 
 from __future__ import annotations
@@ -6,8 +7,8 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 from nsync.instance.dialogue import Dialogue
-from nsync.preservation.letting_go.commands import release_kept
-from nsync.preservation.letting_go.outside import Outside
+from nsync.preservation.releasing.commands import release_kept
+from nsync.preservation.releasing.outside import Outside
 from tests.support.bridge.curating import settle_and_compare
 
 

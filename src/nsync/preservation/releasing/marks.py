@@ -64,7 +64,7 @@ _IS_OVER = f"""
     """
 
 
-class MarkedRun:
+class ReleaseMarks:
     """Holds the marks of one command."""
 
     def __init__(self, database: RucioDatabase) -> None:

@@ -10,12 +10,12 @@ from sqlalchemy import select
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
-from nsync.preservation.letting_go.guard import AllowedLoss, CopyGuard, risk
-from nsync.preservation.letting_go.outside import Outside
-from nsync.preservation.letting_go.remaining import CopyLoss
 from nsync.preservation.mirrors import manage, moves, progress, rules
 from nsync.preservation.mirrors.rules import EndedRules
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES
+from nsync.preservation.releasing.guard import AllowedLoss, CopyGuard, risk
+from nsync.preservation.releasing.outside import Outside
+from nsync.preservation.releasing.remaining import CopyLoss
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
@@ -63,7 +63,7 @@ def remove_mirror(
     guarded = _rules_to_end(database, name)
     loss = guard.prepare(map(LockChoice, guarded.values()), confirm)
     if any(guarded.get(did, rule_id) != rule_id for did, rule_id in _rules_to_end(database, name).items()):
-        guard.run.cancel()
+        guard.marks.cancel()
         raise ConfigError(f"nothing is removed: a rule of mirror {name} was moved meanwhile; run this again")
     return RemovedMirror(rules.end(database, name), loss)
 
@@ -98,7 +98,7 @@ def release_kept(
     def release() -> int:
         with database.writing_known_rucio(refusal) as tx:
             locks = kept_copies.locks_of(tx.session, dids)
-            if guard.run.add_within(tx.connection, locks) and not last_too:
+            if guard.marks.add_within(tx.connection, locks) and not last_too:
                 raise ConfigError(f"{refusal}: more files were taken out of the collection meanwhile; run this again")
             files = kept_copies.release(tx.session, dids)
             rules.end_emptied(tx, {choice.rule_id for choice in locks})
@@ -111,5 +111,5 @@ def release_kept(
     try:
         return Released(release(), loss.last)
     except Exception:
-        guard.run.cancel()
+        guard.marks.cancel()
         raise

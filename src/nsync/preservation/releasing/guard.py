@@ -19,9 +19,9 @@ from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.copies import own_holds
-from nsync.preservation.letting_go.outside import Outside
-from nsync.preservation.letting_go.remaining import CopyLoss, RemainingCopies
-from nsync.preservation.letting_go.runs import ENDED_LEASE_MS, MarkedRun
+from nsync.preservation.releasing.marks import ENDED_LEASE_MS, ReleaseMarks
+from nsync.preservation.releasing.outside import Outside
+from nsync.preservation.releasing.remaining import CopyLoss, RemainingCopies
 from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.sums.summing import Sums
@@ -58,24 +58,24 @@ class CopyGuard:
         """`refusal` begins the text of each error."""
         self._database, self._dialogue, self._allowed, self._refusal = database, dialogue, allowed, refusal
         self._outside = outside or Outside(database)
-        self.run = MarkedRun(database)
+        self.marks = ReleaseMarks(database)
 
     def prepare(self, choices: Iterable[LockChoice], confirm: Callable[[CopyLoss], None] = lambda _: None) -> CopyLoss:
         """Does all steps, with `confirm` after the first look. The caller must then end the locks,
-        or cancel `run`."""
+        or cancel `marks`."""
         try:
-            self.run.add(choices)
+            self.marks.add(choices)
             found = self._look()
             confirm(found.loss)
-            self.run.renew()
+            self.marks.renew()
             began_ms = wall_ms()
-            self.run.announce()
-            failpoint("letting-go-announced")
+            self.marks.announce()
+            failpoint("release-announced")
             if found.files_seen and not self._allowed.last_copies:
                 found = self._look_again(found, began_ms)
-            self.run.renew(ENDED_LEASE_MS)
+            self.marks.renew(ENDED_LEASE_MS)
         except BaseException:
-            self.run.cancel()
+            self.marks.cancel()
             raise
         return found.loss
 
@@ -84,7 +84,7 @@ class CopyGuard:
         if first.loss.files:
             self._dialogue.note(f"notifying {', '.join(sorted(first.instances))} that the copy here will be removed")
             self._await_signing(first.datasets)
-            self.run.renew()
+            self.marks.renew()
             heard = self._outside.exchange(first.instances, announced_ms)
         self._dialogue.note(f"reading another copy of {counted(first.files_seen, 'file')}, {size(first.bytes_seen)}")
         began_s = time.monotonic()
@@ -96,14 +96,14 @@ class CopyGuard:
 
         def tick() -> None:
             nonlocal told_s
-            self.run.keep_alive()
+            self.marks.keep_alive()
             if time.monotonic() - told_s > PROGRESS_S:
                 told_s = time.monotonic()
                 self._dialogue.note(f"asking the other storages: {counted(found.files_seen, 'file')} done")
 
         with self._outside.storages(tick) as ask:
             found = RemainingCopies(self._database, ask, must_read, heard)
-            for page in self.run.pages():
+            for page in self.marks.pages():
                 found.look_at(page)
         self._require_allowed(found.loss)
         return found
@@ -140,7 +140,7 @@ class CopyGuard:
     def _await(self, is_done: Callable[[], bool]) -> None:
         end_s = time.monotonic() + SIGNING_S_MAX
         while not is_done():
-            self.run.keep_alive()
+            self.marks.keep_alive()
             if not self._outside.let_node_work():
                 raise ConfigError(
                     f"{self._refusal}: the node must tell the other holders first, and is not running; start it with"
