@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nsync.preservation.verify import declare_bad, repair_limits
+from nsync.preservation.verify import declare_bad, repair
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.probe_pool import ProbePool
 from nsync.preservation.verify.scan import BadWindow
@@ -39,7 +39,7 @@ VERIFY_FAULTS = [
     ),
     Fault(
         "the files of a server that is down for an hour are declared bad",
-        function(repair_limits.why_too_early, lambda *_: None),
+        function(repair.why_too_early, lambda *_: None),
         f"{STORAGE}test_a_continuous_run_waits_for_a_server_and_keeps_to_its_limit",
     ),
     Fault(

@@ -2,7 +2,7 @@
 
 FOUND ──┬── too many ──► HELD ──consent──┐
         ├────────────────────────────────┴─► DECLARED: Rucio fetches the file
-        └──► UNREPAIRED: `repair_limits` or `declare_bad` is against it; no row of Rucio has changed
+        └──► UNREPAIRED: `repair` or `declare_bad` is against it; no row of Rucio has changed
 """
 
 from __future__ import annotations

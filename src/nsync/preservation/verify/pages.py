@@ -12,15 +12,24 @@ and the check is done when no range is left.
 
 from __future__ import annotations
 
+import os
+import socket
+import threading
+import uuid
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from hashlib import blake2b
 from typing import Callable, NamedTuple, Optional
 
-from nsync.core.namespace.keys import Did
+from rucio.core import heartbeat
+from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace.keys import Did, key_bytes
 from nsync.preservation.verify import bad_copies, local_copies, progress
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.plan import VerifyJob
 from nsync.preservation.verify.progress import CheckProgress, OpenRange, Verified
-from nsync.preservation.verify.workers import VerifyWorker
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.sql.transactions import retried
@@ -163,3 +172,50 @@ def _first_files(tx: RucioTransaction, job: VerifyJob, free: OpenRange) -> tuple
             copies.append(copy)
             size += copy.bytes
     return copies, free.last
+
+
+# ---- Keeps one worker of a run in Rucio's table of heartbeats, and tells which others are alive.
+#
+# The workers of a run are the processes that were asked for the same (`VerifyRequest.key`). To take
+# a living one for dead costs only work that is done twice: `pages` counts each file once.
+
+
+EXECUTABLE = "nsync-verify"
+BEAT_S = 20
+"""The time between two heartbeats."""
+DEAD_S = 10 * BEAT_S
+"""After how long without one a worker is taken for dead, as Rucio's daemons are."""
+
+
+class VerifyWorker:
+    """Stands for this process among the workers of a run."""
+
+    def __init__(self, run_key: str) -> None:
+        self.run_key = run_key
+        self.name = uuid.uuid4().hex[:16]
+        """The payload of its heartbeat. A restarted container has the same host and process id."""
+        self._group = heartbeat.calc_hash(f"{EXECUTABLE} {run_key}")
+        self._host = socket.getfqdn()
+        self._process = (self._host, os.getpid(), threading.current_thread())
+        self._number, self._workers = 0, 1
+
+    def beat(self, session: Session) -> None:
+        """Renews the heartbeat, and removes those of workers that have died on this machine."""
+        heartbeat.sanity_check(EXECUTABLE, self._host, self._group, expiration_delay=0, session=session)
+        place = heartbeat.live(EXECUTABLE, *self._process, DEAD_S, self._group, self.name, session=session)
+        self._number, self._workers = place["assign_thread"], max(1, place["nr_threads"])
+
+    def leave(self, database: RucioDatabase) -> None:
+        """Removes the heartbeat, so that the others take over at once. If it cannot, that
+        expires."""
+        with suppress(SQLAlchemyError), Session(database.engine) as session, session.begin():
+            heartbeat.die(EXECUTABLE, *self._process, hash_executable=self._group, session=session)
+
+    def living(self, session: Session) -> set[str]:
+        """Returns the names of the workers of this run that are alive."""
+        return {self.name, *heartbeat.list_payload_counts(EXECUTABLE, DEAD_S, self._group, session=session)}
+
+    def is_assigned(self, did: Did) -> bool:
+        """Tells whether a DID is in this worker's share, by the hash of its name."""
+        digest = blake2b(key_bytes(did), digest_size=4).digest()
+        return int.from_bytes(digest, "big") % self._workers == self._number

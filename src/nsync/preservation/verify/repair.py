@@ -7,19 +7,22 @@ that declares tests all conditions again.
 
 from __future__ import annotations
 
+import json
+import time
 from collections import deque
 from collections.abc import Collection, Generator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from typing import Callable, NamedTuple, Optional
 
 from rucio.common.exception import RucioException
+from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.failpoints import failpoint
-from nsync.preservation.verify import bad_copies, declare_bad, local_copies, probe, repair_limits
+from nsync.preservation.verify import bad_copies, declare_bad, local_copies, probe
 from nsync.preservation.verify.bad_copies import DECLARED, UNREPAIRED, BadCopy
 from nsync.preservation.verify.local_copies import NEVER_ASKED, FileCopy
 from nsync.preservation.verify.probe import Probed
@@ -29,8 +32,10 @@ from nsync.records.pfn import without_signature
 from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried, retry_conflicts
+from nsync.wording import size
 
 AT_ONCE = 16
 """How many files are repaired side by side. Their rows are read together, and should not be
@@ -153,12 +158,12 @@ class Repairer:
 
     def _why_wait(self, at: LocalRse, own: FileCopy, bad: BadCopy) -> Optional[str]:
         """Says why a bad replica is not repaired yet; None if it is time."""
-        if why := repair_limits.why_too_early(bad, self._wanted, self._has_consent(at)):
+        if why := why_too_early(bad, self._wanted, self._has_consent(at)):
             return why
         if bad.finding != checks.DAMAGED and not self.may_all_be_lost(at) and self._pool.fails_for_others(at, own):
             return f"the other files that were tried at {at.name} fail too, so the storage may be down"
         with self._database.quick_read() as tx:
-            return repair_limits.why_too_much(tx.connection, self._wanted, own.bytes, bad.checked_ms)
+            return why_too_much(tx.connection, self._wanted, own.bytes, bad.checked_ms)
 
     @retried
     def _end_finding(self, at: LocalRse, own: FileCopy) -> None:
@@ -256,9 +261,9 @@ class Repairer:
             bad = bad._replace(also_bad=tuple((rse.instance, rse.rse) for rse in also_bad))
             if good is not None:
                 why = _why_not(tx, own, good.copy, now.get((good.rse.id, own.did)))
-                why = why or repair_limits.why_too_much(tx.connection, self._wanted, own.bytes, self._now_ms())
+                why = why or why_too_much(tx.connection, self._wanted, own.bytes, self._now_ms())
                 if why is None:
-                    repair_limits.note_declared(tx.connection, self._wanted, own.bytes, self._now_ms())
+                    note_declared(tx.connection, self._wanted, own.bytes, self._now_ms())
                     declare_bad.declare(tx, own, bad.finding)
                     why = f"declared bad; Rucio fetches it again, and the copy at {good.rse.name} was intact"
                     bad = bad._replace(standing=DECLARED)
@@ -292,3 +297,50 @@ def _by_hand(own: FileCopy, good: FileCopy) -> str:
 
 def _address(copy: FileCopy) -> str:
     return without_signature(copy.pfns[0]) if copy.pfns else "its place"
+
+
+# ---- Decides when a bad replica has waited long enough, and how much is declared in a day.
+#
+# A data server that is down looks like lost files, and mostly comes back within hours.
+#
+# | finding    | a single run declares it            | a continuous run declares it         |
+# |------------|-------------------------------------|--------------------------------------|
+# | damaged    | at once                             | at once, within the day's limit      |
+# | missing    | at once                             | after the wait, within that limit    |
+# | unreadable | after the wait, or with consent     | after the wait, within that limit    |
+
+
+HOUR_MS = 3_600_000
+_DECLARED_BYTES = "verify declared bytes"
+"""Names the stored bytes that all continuous runs have declared, by the hour."""
+
+
+def why_too_early(bad: BadCopy, wanted: VerifyRequest, has_consent: bool) -> Optional[str]:
+    """Says until when a replica that was just found bad may come back by itself; None if not."""
+    due_ms = bad.since_ms + int(1000 * wanted.repair_after_s)
+    if bad.finding == checks.DAMAGED or bad.checked_ms >= due_ms:
+        return None
+    if not wanted.is_continuous and (bad.finding == checks.MISSING or has_consent):
+        return None
+    due = time.strftime("%Y-%m-%d %H:%M", time.gmtime(due_ms // 1000))
+    return f"its server may come back, so it is repaired only if it is still {bad.finding} after {due} UTC"
+
+
+def why_too_much(connection: Connection, wanted: VerifyRequest, file_bytes: int, now_ms: int) -> Optional[str]:
+    """Says that a file does not fit into the limit of the last 24 hours; None if it does."""
+    if not wanted.is_continuous or sum(_last_day(connection, now_ms).values()) + file_bytes <= wanted.repair_bytes:
+        return None
+    return f"its repair waits, since it would exceed the --repair-limit of {size(wanted.repair_bytes)} a day"
+
+
+def note_declared(connection: Connection, wanted: VerifyRequest, file_bytes: int, now_ms: int) -> None:
+    """Counts a file for the limit. Call it in the transaction that declares."""
+    if wanted.is_continuous:
+        by_hour, hour = _last_day(connection, now_ms), now_ms // HOUR_MS
+        by_hour[hour] = by_hour.get(hour, 0) + file_bytes
+        named_values.write(connection, _DECLARED_BYTES, json.dumps(list(by_hour.items())).encode())
+
+
+def _last_day(connection: Connection, now_ms: int) -> dict[int, int]:
+    stored = json.loads(named_values.read(connection, _DECLARED_BYTES) or "[]")
+    return {hour: count for hour, count in stored if hour >= now_ms // HOUR_MS - 24}

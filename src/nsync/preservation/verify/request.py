@@ -32,7 +32,7 @@ class VerifyRequest(NamedTuple):
     """How often each dataset is checked at most; None to check it once."""
     restart: bool = False
     repair_after_s: float = 6 * 3600
-    """How long a missing or unreadable file may come back by itself (`repair_limits`)."""
+    """How long a missing or unreadable file may come back by itself (`repair`)."""
     repair_bytes: int = 10**12
     """How many bytes continuous runs declare bad in 24 hours."""
 

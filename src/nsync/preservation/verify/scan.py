@@ -15,13 +15,13 @@ from typing import Callable, NamedTuple, Optional
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import failpoint
-from nsync.preservation.verify import bad_copies, local_copies, probe, progress, references, request
+from nsync.preservation.verify import bad_copies, local_copies, probe, progress, request
 from nsync.preservation.verify.bad_copies import BadCopy
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.pages import Page, SharedChecks
 from nsync.preservation.verify.plan import VerifyJob
 from nsync.preservation.verify.probe import Probed
-from nsync.preservation.verify.probe_pool import CAUSES, FAILURES, FINDINGS, ProbePool
+from nsync.preservation.verify.probe_pool import CAUSES, FAILURES, FINDINGS, REFERENCE_FILES_MAX, ProbePool
 from nsync.preservation.verify.progress import CheckProgress
 from nsync.preservation.verify.repair import Repairer
 from nsync.preservation.verify.request import VerifyRequest, VerifyWatcher
@@ -68,7 +68,7 @@ class Scan:
         for job in jobs:
             by_rse.setdefault(job.rse.id, []).append(job)
         for rse_id, its_jobs in by_rse.items():
-            step = math.ceil(len(its_jobs) / references.FILES_MAX)
+            step = math.ceil(len(its_jobs) / REFERENCE_FILES_MAX)
             with self._database.reading() as tx:
                 files = [local_copies.last_file(tx, job.did, job.did_type, rse_id) for job in its_jobs[::-step]]
                 copies = local_copies.in_use_at(tx.session, rse_id, [did for did in files if did is not None])
@@ -78,7 +78,7 @@ class Scan:
         if rse.id not in self._with_references:
             self._with_references.add(rse.id)
             with self._database.reading() as tx:
-                files = progress.right_files(tx.connection, rse.id, references.FILES_MAX)
+                files = progress.right_files(tx.connection, rse.id, REFERENCE_FILES_MAX)
                 self._pool.references(rse).right_before = local_copies.in_use_at(tx.session, rse.id, files)
 
     # ---- asking

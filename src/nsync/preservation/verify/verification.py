@@ -25,7 +25,7 @@ from nsync.preservation.verify import local_copies, plan, progress, signed_resul
 from nsync.preservation.verify.bad_copies import HELD, BadCopy
 from nsync.preservation.verify.credentials import StorageAccess, operator_access
 from nsync.preservation.verify.local_copies import NEVER_ASKED
-from nsync.preservation.verify.pages import Page, SharedChecks
+from nsync.preservation.verify.pages import BEAT_S, Page, SharedChecks, VerifyWorker
 from nsync.preservation.verify.plan import VerifyJob, VerifyScope
 from nsync.preservation.verify.probe import Prober
 from nsync.preservation.verify.probe_pool import Halt, ProbePool
@@ -33,7 +33,6 @@ from nsync.preservation.verify.progress import CheckProgress, OpenRun, Verified
 from nsync.preservation.verify.repair import report_of
 from nsync.preservation.verify.request import BadReplicaReport, Unchecked, VerifyReport, VerifyRequest, VerifyWatcher
 from nsync.preservation.verify.scan import Scan
-from nsync.preservation.verify.workers import BEAT_S, VerifyWorker
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.database import RucioTransaction
 from nsync.store.sql.transactions import retried
