@@ -169,7 +169,7 @@ class Member:
 
     def wire_bytes(self) -> int:
         """Returns the size of all logs, compressed as between peers."""
-        from nsync.transport.protocol.compression import compressor
+        from nsync.transport.protocol.frame_stream import compressor
 
         zstd = compressor()
         return sum(len(zstd.compress(frame)) for frame in self._instance.frames()) + len(zstd.flush())

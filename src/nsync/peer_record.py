@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Optional
 
-from nsync.core.log.heads import Head, PeerWord
+from nsync.core.log.heads import Head, PeerStatusReport
 
 
 class PeerRecord(NamedTuple):
@@ -40,7 +40,7 @@ class PeerRecord(NamedTuple):
     version: Optional[str] = None
     """The release of nsync that the peer reported in its last answer. It is empty if it
     reported none, which means 0.2.0; None if it never answered."""
-    compared: Optional[PeerWord] = None
+    compared: Optional[PeerStatusReport] = None
     """What the peer reported of its comparisons in its last answer; None if it reported
     nothing."""
     called_ms: Optional[int] = None

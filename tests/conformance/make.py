@@ -33,7 +33,7 @@ from nsync.core.namespace.ops import count_ops, encode_op
 from nsync.crdt.clock import Stamp
 from nsync.signing import SigningKey
 from nsync.transport.protocol import messages, sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from nsync.transport.protocol.request_signature import authorization
 from tests.conformance import sheets
 from tests.conformance.vocabulary import OP_ROWS, UNKNOWN_OP, make_keys, make_ops, plain, refused_ops

@@ -21,7 +21,7 @@ from nsync.core.namespace.ops import count_ops, decode_op, decode_ops
 from nsync.errors import RejectedSegment
 from nsync.signing import verify
 from nsync.transport.protocol import messages, sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from nsync.transport.protocol.request_signature import RequestVerifier, authorization, body_digest
 from tests.conformance import make
 from tests.conformance.vocabulary import describe, describe_key, encoded, plain

@@ -126,7 +126,7 @@ def _effective_of_anybody(original: Callable[..., Any]) -> Callable[..., Any]:
 def _nothing_waits(original: Callable[..., Any]) -> Callable[..., Any]:
     def ruling(self: Rulings, key: Any, slot: Slot) -> Ruling:
         found = original(self, key, slot)
-        return found._replace(standing=EFFECTIVE) if found.standing == WAITING else found
+        return found._replace(validity=EFFECTIVE) if found.validity == WAITING else found
 
     return ruling
 

@@ -76,15 +76,15 @@ def texts_in(value):
 def test_the_words_have_every_member_key_and_prefix_that_changes(proposal):
     known = learned(proposal)
     for request in requests.waiting(known):
-        assert request.document.hash == proposal.hash and request.words == requests.in_words(known, proposal, ())
+        assert request.document.hash == proposal.hash and request.description == requests.describe(known, proposal, ())
         lines = request.text().split("\n  ")
         assert all(line.isascii() and line.isprintable() for line in lines[:-1]) and lines[-1].isprintable()
         for name, field, value in facts(proposal) ^ facts(FIRST):
             if (name, field, value) in facts(proposal) or field in ("scopes", "dois", "roots"):
                 wanted = [name or "", *texts_in(json.loads(value))]
-                assert any(all(text in line for text in wanted) for line in request.words), (name, field, value)
+                assert any(all(text in line for text in wanted) for line in request.description), (name, field, value)
         for proposer in request.proposers:
-            assert any(re.match(rf"{proposer} would hold \d+ of \d+ votes", line) for line in request.words)
+            assert any(re.match(rf"{proposer} would hold \d+ of \d+ votes", line) for line in request.description)
 
 
 @settings(max_examples=times(200, 3000), deadline=None)
@@ -96,7 +96,7 @@ def test_versions_that_differ_in_one_field_have_different_words(data):
     versions += [after(FIRST, {**entry, field: value}, by=[]) for field, value in other.items()]
     said = {}
     for version in versions:
-        words = tuple(requests.in_words(learned(), version, [key("atlas").public]))
+        words = tuple(requests.describe(learned(), version, [key("atlas").public]))
         assert said.setdefault(words, facts(version)) == facts(version)
 
 

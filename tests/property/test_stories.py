@@ -146,7 +146,7 @@ def _counts_or_waits(log: Transaction, one: Statement, place: tuple[bytes, int])
     ruling = next(
         ruling for said, ruling in reversed(log.catalogue.statements.history(one.key)) if said.slot.dot[:2] == place
     )
-    return ruling is not None and ruling.standing != VOID
+    return ruling is not None and ruling.validity != VOID
 
 
 @settings(max_examples=times(3, 100))

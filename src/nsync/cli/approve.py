@@ -60,4 +60,4 @@ def _print_waiting(known: KnownDocuments, waiting: Sequence[Request], json_: boo
 
 
 def _content(request: Request) -> dict[str, Any]:
-    return {"url": request.url, "proposal": request.id, "changes": request.words, "obstacle": request.obstacle}
+    return {"url": request.url, "proposal": request.id, "changes": request.description, "obstacle": request.obstacle}

@@ -245,7 +245,7 @@ def _site(terminal: Terminal, sidecar: Optional[str], **described: Any) -> SiteO
 
         make(sidecar, terminal)
     readers = [described.pop(f"readers{end}") for end in ("", "_listen", "_certificate", "_key")]
-    return library.instance_setup.SiteOptions(**described, readers=library.readers_setup.ReadersWish(*readers))
+    return library.instance_setup.SiteOptions(**described, readers=library.readers_setup.ReadersOptions(*readers))
 
 
 def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json_: bool) -> None:

@@ -182,12 +182,12 @@ def _read_answer(
     holdings = None if record.compared is None else record.compared.withdrawn
     if holdings is None:
         return unknown._replace(why="it has not reported yet, or its release of nsync cannot")
-    if holdings.known != digest:
+    if holdings.digest != digest:
         return unknown._replace(why="it has not applied the same withdrawals yet")
-    for name, dids, files in holdings.held:
+    for name, dids, files in holdings.counts:
         if name == _short_name(did):
             return _holder(instance.name, dids, files)
-    if len(holdings.held) < holdings.total:
+    if len(holdings.counts) < holdings.total:
         return unknown._replace(why="it holds data of more withdrawals than its answer can list")
     if instance.organisation == tx.me.organisation:
         return unknown._replace(why="an instance of the home does not count the rows that it has withdrawn itself")

@@ -21,7 +21,7 @@ from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.federation import instance_files, readers_setup
 from nsync.federation.instance_files import InstanceFiles, files_of
-from nsync.federation.readers_setup import ReadersWish
+from nsync.federation.readers_setup import ReadersOptions
 from nsync.federation.signing import Signing
 from nsync.files import behind_links, take_place
 from nsync.instance import config, mirrors_option, names, options, saved_charter
@@ -80,7 +80,7 @@ class SiteOptions(NamedTuple):
     """Turns the routes for readers on or off. None leaves them as they are."""
     mirrors: Optional[str] = None
     """The value for `[nsync] mirrors`. None leaves it as it is."""
-    readers: ReadersWish = ReadersWish()
+    readers: ReadersOptions = ReadersOptions()
     """Where a sidecar answers readers."""
     removed_pins: tuple[str, ...] = ()
     """The TLS pins to take out of the manifest, in hex."""

@@ -143,7 +143,7 @@ def _prepare(
         check_competing(known, drafts, me.organisation, signing, dialogue)
         _name_other_departures(known, drafts, me.organisation, dialogue)
         # The operator is asked only once, before the ends of the logs are known.
-        for line in Votes(known.document(known.charter_chain()[-1]), drafts[-1]).in_words([me.organisation]):
+        for line in Votes(known.document(known.charter_chain()[-1]), drafts[-1]).describe([me.organisation]):
             dialogue.note(line)
         dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
     dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")

@@ -23,7 +23,7 @@ BEHIND_PROXY = ("127.0.0.1", 8441)
 OPTIONS = (READERS_LISTEN, READERS_CERTIFICATE, READERS_KEY)
 
 
-class ReadersWish(NamedTuple):
+class ReadersOptions(NamedTuple):
     """Holds --readers, --readers-listen, --readers-certificate and --readers-key."""
 
     url: Optional[str] = None
@@ -32,7 +32,7 @@ class ReadersWish(NamedTuple):
     key: Optional[Path] = None
 
 
-def check(wish: ReadersWish, rucio: Optional[str], public: Optional[bool]) -> None:
+def check(wish: ReadersOptions, rucio: Optional[str], public: Optional[bool]) -> None:
     """Raises ConfigError unless these options fit each other, and this kind of instance."""
     if not is_sidecar():
         if any(wish):
@@ -49,7 +49,7 @@ def check(wish: ReadersWish, rucio: Optional[str], public: Optional[bool]) -> No
         raise ConfigError("--readers lets readers in, and --no-public refuses them; give only one")
 
 
-def options_of(wish: ReadersWish, node_listen: str) -> dict[str, str]:
+def options_of(wish: ReadersOptions, node_listen: str) -> dict[str, str]:
     """Returns the options to write; none without --readers. Raises ConfigError."""
     if wish.url is None:
         return {}

@@ -163,7 +163,7 @@ def _sign_here(
         known, _ = known.with_documents([document], verify)
     for document in made:  # last, so that the words stand beside the question
         if document.kind == CHARTER and document.body["version"] > 1:
-            words = requests.in_words(known, document, [key.public for key in keys])
+            words = requests.describe(known, document, [key.public for key in keys])
             dialogue.note(
                 "\n  ".join([f"You vote for {amendments.title(document)}, id {document.hash.hex()}:", *words])
             )

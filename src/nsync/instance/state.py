@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from nsync import exit_codes
 from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import Head, PeerWord, heads_digest
+from nsync.core.log.heads import Head, PeerStatusReport, heads_digest
 from nsync.instance.config import PublicSettings
 from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge import waiting_states
@@ -254,7 +254,7 @@ class PeerSummary(NamedTuple):
     """Why it cannot reach this node; empty if it can."""
     is_old: bool = False
     """Tells whether it runs nsync 0.2.0, which does not compare."""
-    compared: Optional[PeerWord] = None
+    compared: Optional[PeerStatusReport] = None
     """What it has found, if it has applied the same logs as this instance and compared all."""
     parked: Optional[tuple[str, str]] = None
     """The newest batch of this instance that it has parked, with the reason."""

@@ -14,7 +14,7 @@ from sqlalchemy import func, select
 
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Instance
-from nsync.core.log.heads import PeerWord, heads_digest
+from nsync.core.log.heads import PeerStatusReport, heads_digest
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Scope
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, encode_op
@@ -89,13 +89,13 @@ def _changed_scopes(tx: Transaction, me: Instance, used: list[str]) -> Iterator[
             yield Retract(key)
 
 
-def word(tx: Transaction) -> PeerWord:
+def word(tx: Transaction) -> PeerStatusReport:
     """Returns what a program tells its peers: it has no Rucio, and so compares no collection."""
     did = schema.did.c
     public = select(func.count()).where(_RECORD.state == fields.PUBLIC, did.type != fields.FILE)
     count = tx.connection.execute(public.where(did.scope == _RECORD.scope, did.name == _RECORD.name)).scalar_one()
     is_busy = progress.has_work(tx.connection) or _cursor(tx) != feed.newest(tx.connection)
-    return PeerWord(
+    return PeerStatusReport(
         heads_digest(tx.stored_heads()), pending=1 if is_busy else 0, uncompared=count, incomplete=0, examples=()
     )
 

@@ -108,11 +108,11 @@ class EffectCheck:
     def _is_doubtful(self, key: Key, slot: Slot, entries: Mapping[Fact, Entry]) -> bool:
         """Tells whether a valid statement is not shown. Any other one without effect is told."""
         ruling, entry = self._tx.catalogue.rulings.ruling(key, slot), entries.get(fact_of(key))
-        if ruling.standing == VOID:
+        if ruling.validity == VOID:
             self._tell(key, slot, ruling.reason)
         elif slot.retract and self._was_never_stated(key) and not _is_empty_text(key, entry):
             self._tell(key, slot, "the namespace does not have it")
-        elif ruling.standing == WAITING:
+        elif ruling.validity == WAITING:
             self.without_effect.waiting += 1
             self._tell(key, slot, ruling.reason)
         else:

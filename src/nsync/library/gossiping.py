@@ -33,8 +33,8 @@ from nsync.transport.clone_check import CloneCheck
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http import tls
 from nsync.transport.http.client import over_http
-from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.listener import Listener
+from nsync.transport.http.server import server_of
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.ports import AsyncLog
 
@@ -334,7 +334,7 @@ class _Session:
             except CharterChanged:
                 raise
             except NsyncError as error:
-                self._gossip.word = self._told = None
+                self._gossip.status_report = self._told = None
                 if str(error) != logged:
                     LOG.error("nothing is applied; retrying until it succeeds: %s", logged := str(error))
             await wait_for_event(self._woken, STEP_S)
@@ -365,10 +365,10 @@ class _Session:
             duties.answer_grantees(self._database)
             duties.describe_own_data(self._database)
         with self._database.reading() as tx:
-            heads, word = tx.stored_heads(), self._gossip.word
+            heads, word = tx.stored_heads(), self._gossip.status_report
             state = (heads, feed.newest(tx.connection))
             if state != self._told or word is None or word.pending:
-                self._told, self._gossip.word = state, duties.word(tx)
+                self._told, self._gossip.status_report = state, duties.word(tx)
             before, self._problems = self._problems, set(duties.problems(tx, self._me.name))
         for problem in sorted(self._problems - before):
             LOG.warning("%s", problem)

@@ -186,7 +186,7 @@ def _fresh(files: InstanceFiles) -> InstanceFiles:
 def open_proposals(tx: Transaction) -> dict[str, str]:
     """Returns what each proposal would change, by its id."""
     waiting = requests.waiting(stored.known(tx.connection))
-    return {request.id: "\n".join(request.words) for request in waiting if request.obstacle is None}
+    return {request.id: "\n".join(request.description) for request in waiting if request.obstacle is None}
 
 
 class _Refusing(Dialogue):

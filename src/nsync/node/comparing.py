@@ -15,7 +15,7 @@ from sqlalchemy import Connection, func, select, text
 
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter
-from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, heads_digest
+from nsync.core.log.heads import EXAMPLES_MAX, PeerStatusReport, heads_digest
 from nsync.core.namespace.keys import Did
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node import follow_up
@@ -96,8 +96,8 @@ class Comparing:
 
     def wake(self) -> None:
         """Notes that the bridge has worked. What peers were told may not hold any more."""
-        if self._gossip.word is not None and not self._gossip.word.pending:
-            self._gossip.word = self._gossip.word._replace(pending=1)
+        if self._gossip.status_report is not None and not self._gossip.status_report.pending:
+            self._gossip.status_report = self._gossip.status_report._replace(pending=1)
         self._changed.set()
 
     async def catch_up(self) -> None:
@@ -118,7 +118,7 @@ class Comparing:
 
     def _note_failure(self, _: Exception) -> None:
         """Tells peers nothing any more. The collections stay due, so nothing is called complete."""
-        self._gossip.word = None
+        self._gossip.status_report = None
         self._goes_on = False
 
     async def _wait_while_busy(self) -> None:
@@ -134,7 +134,7 @@ class Comparing:
 
     async def _still_holds(self) -> bool:
         """Tells by two statements whether a round would find nothing new."""
-        word, now_s = self._gossip.word, time.monotonic()
+        word, now_s = self._gossip.status_report, time.monotonic()
         if any(peer.failures for peer in self._gossip.status()) or now_s - self._gossip.failed_s < WATCH_S:
             self._holds_until_s = min(self._holds_until_s, now_s + LOOK_S)
         if word is None or word.pending or word.parked or now_s >= self._holds_until_s:
@@ -156,7 +156,7 @@ class Comparing:
             compared = [] if found is None else [result.did for result in found.compared]
             await self._threads.run(self._refresh_listings, compared)
         word, waiting = await self._threads.run(self._read_word)
-        self._gossip.word = word
+        self._gossip.status_report = word
         if self._changed.is_set():
             self.wake()
         self._is_behind = found is not None and waiting >= COLLECTIONS_MAX
@@ -183,11 +183,11 @@ class Comparing:
         else:
             self._cache_fails = False
 
-    def _read_word(self) -> tuple[PeerWord, int]:
+    def _read_word(self) -> tuple[PeerStatusReport, int]:
         """Returns what peers are told, and the length of the longest queue."""
         with reading(self._bridge.engine) as connection:
             self._tally = comparisons.tally(connection)
-            return word_of(connection, self._bridge.charter, self._tally), max(_due_rows(connection))
+            return status_report_of(connection, self._bridge.charter, self._tally), max(_due_rows(connection))
 
 
 def _due_rows(connection: Connection) -> Sequence[int]:
@@ -195,13 +195,15 @@ def _due_rows(connection: Connection) -> Sequence[int]:
     return tuple(connection.execute(_DUE_ROWS).one())
 
 
-def word_of(connection: Connection, charter: Charter, tally: Optional[comparisons.Tally] = None) -> PeerWord:
+def status_report_of(
+    connection: Connection, charter: Charter, tally: Optional[comparisons.Tally] = None
+) -> PeerStatusReport:
     """Returns what this instance tells its peers. Call it within one snapshot."""
     tally = tally or comparisons.tally(connection)
     is_busy = progress.has_work(connection) or bool(audit.pending(connection))
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
     causes = _newest_parked(connection, charter)
-    return PeerWord(
+    return PeerStatusReport(
         applied=heads_digest(Transaction(connection, charter).stored_heads()),
         pending=max(tally.due, 1) if is_busy else tally.due,
         uncompared=tally.unstated + tally.hidden,

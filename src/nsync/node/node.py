@@ -40,9 +40,9 @@ from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
-from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.health import Health
 from nsync.transport.http.listener import Listener
+from nsync.transport.http.server import server_of
 from nsync.transport.peer_table_writer import PeerTableWriter
 
 LOG = logging.getLogger(__name__)

@@ -34,14 +34,14 @@ from typing import Callable, NamedTuple, Optional
 
 from nsync.clocks import monotonic_ms, wait_for_event, wall_ms
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import Head, PeerWord, WithdrawnHoldings
+from nsync.core.log.heads import Head, PeerStatusReport, WithdrawnHoldings
 from nsync.errors import NsyncError
 from nsync.peer_record import PeerRecord
 from nsync.transport.exchange import Exchange, Peer
 from nsync.transport.peer_state import Meter, PeerState, median_ahead_ms
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from nsync.transport.pull_claims import CLAIM_MS, PullClaims
 
 logger = logging.getLogger("nsync.transport.gossip")
@@ -122,7 +122,7 @@ class Gossip:
         """Is set when every peer was polled once since `run`, with or without an answer."""
         self.failed_s = -math.inf
         """When a peer was last failing (`time.monotonic`), however briefly."""
-        self.word: Optional[PeerWord] = None
+        self.status_report: Optional[PeerStatusReport] = None
         """What this instance reports of its comparisons in each answer to hello. The node sets
         it."""
         self.withdrawn: Optional[WithdrawnHoldings] = None

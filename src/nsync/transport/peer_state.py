@@ -34,7 +34,7 @@ from dataclasses import dataclass, replace
 from statistics import median_high, median_low
 from typing import Optional
 
-from nsync.core.log.heads import Head, PeerWord
+from nsync.core.log.heads import Head, PeerStatusReport
 from nsync.peer_record import PeerRecord
 
 BACKOFF_MS_MIN = 100
@@ -131,7 +131,7 @@ class Meter:
         self.version: Optional[str] = None
         """The release that the peer reported in its last answer to hello
         (PeerRecord.version)."""
-        self.compared: Optional[PeerWord] = None
+        self.compared: Optional[PeerStatusReport] = None
         """What the peer reported of its comparisons in that answer."""
         self.called_ms: Optional[int] = None
         """When the peer last sent a signed request."""

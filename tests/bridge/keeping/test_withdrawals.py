@@ -10,7 +10,7 @@ from rucio.db.sqla.constants import DIDType
 
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.known_documents import KnownDocuments
-from nsync.core.log.heads import PeerWord, WithdrawnHoldings
+from nsync.core.log.heads import PeerStatusReport, WithdrawnHoldings
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.curation import withdrawn_data
@@ -180,12 +180,12 @@ def test_a_reason_is_safe_to_print_and_other_values_have_no_effect(federation):
 
 # ---- the holders
 
-WORD = PeerWord(bytes(16), 0, 0, 0, ())
+WORD = PeerStatusReport(bytes(16), 0, 0, 0, ())
 
 
 def answer_of(peer, holdings=None):
     word = WORD._replace(withdrawn=holdings or withdrawn_data.answer(peer.bridge.database))
-    return PeerRecord(peer.name, 1, 1, compared=headers.decode_word(headers.encode_word(word)))
+    return PeerRecord(peer.name, 1, 1, compared=headers.decode_status_report(headers.encode_status_report(word)))
 
 
 def holders(home, *answers):
@@ -239,15 +239,15 @@ def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(federation):
     settle(pair)
     current = answer_of(cms)
     many = tuple((f"{number:016x}", 1, 1) for number in range(200))
-    cut = answer_of(cms, WithdrawnHoldings(current.compared.withdrawn.known, len(many), many))
-    assert 50 < len(cut.compared.withdrawn.held) < 200 and holders(atlas, current)["cms"] == ("nothing", 0, 0)
+    cut = answer_of(cms, WithdrawnHoldings(current.compared.withdrawn.digest, len(many), many))
+    assert 50 < len(cut.compared.withdrawn.counts) < 200 and holders(atlas, current)["cms"] == ("nothing", 0, 0)
     for answer in (before_any, before_this, halfway, current._replace(failures=1), cut):
         assert set(holders(atlas, answer).values()) == {("cannot tell", None, None)}
 
 
 @pytest.mark.parametrize("value", ["1", "[]", '["x",0,[]]', f'["{"0" * 32}",1,[[1,2,3]]]', f'["{"0" * 32}",-1,[]]'])
 def test_a_malformed_answer_counts_as_none(value):
-    assert headers.decode_word(f'{headers.encode_word(WORD)[:-1]},"withdrawn":{value}}}') == WORD
+    assert headers.decode_status_report(f'{headers.encode_status_report(WORD)[:-1]},"withdrawn":{value}}}') == WORD
 
 
 def test_a_loss_is_not_taken_for_a_withdrawal(federation):

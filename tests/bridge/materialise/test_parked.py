@@ -11,11 +11,11 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from nsync.core.namespace.keys import Did, Rse
 from nsync.instance.state import PeerSummary
 from nsync.monitoring.checks.waiting import parked_at_peers
-from nsync.node.comparing import word_of
+from nsync.node.comparing import status_report_of
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.parked_codes import Reason, ReasonCode
-from nsync.transport.protocol.headers import decode_word, encode_word
+from nsync.transport.protocol.headers import decode_status_report, encode_status_report
 from tests.support.databases.instances import Instance, settle
 
 SHARED = "atlas.shared"
@@ -213,7 +213,7 @@ def test_the_author_learns_by_the_code_who_must_act(cms, code, told, who):
     did = Did("atlas", "d1")
     with cms.sessions() as session:
         parked.park_each(session, parked.Batch("atlas 1-2"), {did: Reason(code, "in any words")}, 1)
-        word = decode_word(encode_word(word_of(session.connection(), cms.bridge.charter)))
+        word = decode_status_report(encode_status_report(status_report_of(session.connection(), cms.bridge.charter)))
     report, sent_code = word.parked_of("atlas")
     peers = [PeerSummary("cms", parked=report, parked_code=sent_code)]
     (fault,) = parked_at_peers(SimpleNamespace(summary=SimpleNamespace(runs=True, peers=peers)))

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from nsync import __version__
-from nsync.core.log.heads import PeerWord
+from nsync.core.log.heads import PeerStatusReport
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.idle_nodes import wait_until_idle
@@ -155,7 +155,7 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     reason, now_ms = "[/b] http://[fe80::1]:8440 [red]:bomb:", int(time.time() * 1000)
     answered = {"contact_ms": now_ms - 90_000, "round_trip_ms": 12_345, "offset_ms": -45_000}
     down = PeerRecord("cms", **answered, bytes_in=1_000_000_000, bytes_out=1_000_000, failures=5, reason=reason)
-    down = down._replace(version="", compared=PeerWord(bytes(16), 0, 0, 1, (("cms:d1", "parked"),)))
+    down = down._replace(version="", compared=PeerStatusReport(bytes(16), 0, 0, 1, (("cms:d1", "parked"),)))
     PeerTable(atlas.engine).save([down])
     with atlas.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE nsync_branch SET refused = '[/i] [red]'")

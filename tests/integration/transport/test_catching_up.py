@@ -30,7 +30,7 @@ from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from tests.support.network.in_process import (
     AUTHORS,
     MemoryLog,

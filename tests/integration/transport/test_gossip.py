@@ -32,7 +32,7 @@ from nsync.transport.http.request_checks import PEER_REQUESTS_MAX
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import frame_stream, messages, sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from tests.support.network.in_process import (
     AUTHORS,
     BEFORE_TIMERS_S,

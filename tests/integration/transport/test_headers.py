@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 
 import nsync
-from nsync.core.log.heads import PeerWord
+from nsync.core.log.heads import PeerStatusReport
 from nsync.errors import TransportError
 from nsync.store.peers.peer_table import PeerTable
 from nsync.store.sql.stand_alone import create_tables, open_store
@@ -18,10 +18,10 @@ from nsync.transport.http.listener import Listener
 from nsync.transport.peer_state import Meter
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.protocol import messages
-from nsync.transport.protocol.headers import COMPARED_HEADER, VERSION_HEADER, encode_word
+from nsync.transport.protocol.headers import COMPARED_HEADER, VERSION_HEADER, encode_status_report
 from tests.support.network.in_process import HELLO, ask, client, federation, on_a_loop, post
 
-WORD = PeerWord(b"d" * 16, 0, 1, 2, (("cms:d1", "parked"), ("cms:ß", "no-replica")))
+WORD = PeerStatusReport(b"d" * 16, 0, 1, 2, (("cms:d1", "parked"), ("cms:ß", "no-replica")))
 
 
 @on_a_loop
@@ -34,7 +34,7 @@ async def test_the_last_answer_is_in_the_table_at_once_also_if_the_logs_are_equa
         await writer.update()
         assert [(record.version, record.compared) for record in table.load()] == [(None, None)]
         for word in (None, WORD, WORD._replace(pending=1), None, WORD):
-            b.gossip.word = word
+            b.gossip.status_report = word
             await a.gossip.sync_once()
             await writer.update()
             assert [(record.version, record.compared) for record in table.load()] == [(nsync.__version__, word)]
@@ -48,11 +48,11 @@ async def test_the_last_answer_is_in_the_table_at_once_also_if_the_logs_are_equa
 @on_a_loop
 async def test_a_word_goes_only_to_members_and_comes_only_from_who_was_called() -> None:
     async with federation("ab", gossip=False) as (a, b):
-        b.gossip.word = WORD
+        b.gossip.status_report = WORD
         status, _, headers = await post(b.me.url, "hello", io.BytesIO(HELLO))
         assert status == 401 and COMPARED_HEADER not in headers
-        status, _, headers = await ask(a, b, "hello", HELLO, **{COMPARED_HEADER: encode_word(WORD)})
-        assert status == 200 and headers[COMPARED_HEADER] == encode_word(WORD)
+        status, _, headers = await ask(a, b, "hello", HELLO, **{COMPARED_HEADER: encode_status_report(WORD)})
+        assert status == 200 and headers[COMPARED_HEADER] == encode_status_report(WORD)
         assert [(record.version, record.compared) for record in b.gossip.records()] == [(None, None)]
 
 
@@ -68,7 +68,7 @@ async def test_a_word_goes_only_to_members_and_comes_only_from_who_was_called() 
 )
 @on_a_loop
 async def test_only_an_answer_to_hello_changes_what_is_known(
-    status: int, headers: dict[str, str], version: str, word: Optional[PeerWord]
+    status: int, headers: dict[str, str], version: str, word: Optional[PeerStatusReport]
 ) -> None:
     told = []
 

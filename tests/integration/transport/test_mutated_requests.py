@@ -24,7 +24,7 @@ import pytest
 from nsync.transport.http import quotas
 from nsync.transport.http.quotas import Budget
 from nsync.transport.protocol import frame_stream, messages
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from tests.support.network.in_process import Node, head, members
 from tests.support.network.store_log import History, StoreLog
 from tests.support.plugins.repetitions import times

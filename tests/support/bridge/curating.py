@@ -24,7 +24,7 @@ from nsync.instance.state import InstanceSummary
 from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.headline import sentence
 from nsync.node import follow_up
-from nsync.node.comparing import word_of
+from nsync.node.comparing import status_report_of
 from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
@@ -147,7 +147,7 @@ def status(at: Instance, instances: Sequence[Instance]) -> InstanceSummary:
     records = []
     for peer in (one for one in instances if one is not at):
         with peer.engine.connect() as connection:
-            word, heads = word_of(connection, peer.bridge.charter), tuple(peer.bridge.peer_log.heads())
+            word, heads = status_report_of(connection, peer.bridge.charter), tuple(peer.bridge.peer_log.heads())
         records.append(PeerRecord(peer.name, at.now_ms, at.now_ms, heads=heads, version="0.3.0", compared=word))
     learn_documents(at.engine)
     with writing(at.engine) as connection:

@@ -44,8 +44,8 @@ from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Applied, Transaction, decode_batch
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
-from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.listener import Listener
+from nsync.transport.http.server import server_of
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol.sync_plan import Have
 from tests.support.fixed_keys import load

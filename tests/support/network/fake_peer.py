@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 from nsync.clocks import wall_ms
-from nsync.core.log.heads import PeerWord, StoredSegment
-from nsync.node.comparing import word_of
+from nsync.core.log.heads import PeerStatusReport, StoredSegment
+from nsync.node.comparing import status_report_of
 from nsync.store.peer_log import PeerLog
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
@@ -62,20 +62,20 @@ def played(site: Site, behaviour: Behaviour) -> Iterator[None]:
     assert me is not None
     loop, ready, ended = asyncio.new_event_loop(), threading.Event(), threading.Event()
 
-    def word() -> Optional[PeerWord]:
+    def word() -> Optional[PeerStatusReport]:
         if not behaviour.works:
             return None
         site.now_ms = wall_ms()
         settle_and_compare([site])
         with site.engine.connect() as connection:
-            return word_of(connection, site.bridge.charter)
+            return status_report_of(connection, site.bridge.charter)
 
     async def serve() -> None:
         with ThreadPoolExecutor(2) as executor:
             log: Any = _Log(site.bridge.peer_log, behaviour)
             charter = site.federation.charter
             server = Server(
-                charter, me, AsyncLog(log, executor), now_ms=lambda: wall_ms() - behaviour.behind_ms, word=word
+                charter, me, AsyncLog(log, executor), now_ms=lambda: wall_ms() - behaviour.behind_ms, status_report=word
             )
             listener = Listener(server.app())
             await listener.start(LOOPBACK, site.federation.ports[site.name])

@@ -35,11 +35,11 @@ from nsync.core.log.heads import Head
 from nsync.signing import SigningKey
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import over_http
-from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.listener import Listener
+from nsync.transport.http.server import server_of
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import frame_stream, messages
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from nsync.transport.protocol.request_signature import authorization
 from tests.support.network.store_log import History, StoreLog
 from tests.support.simulator.federation import bare, instance

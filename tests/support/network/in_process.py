@@ -23,8 +23,8 @@ from nsync.signing import SigningKey
 from nsync.testbed.layout import free_ports
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import PeerClient, open_session, over_http
-from nsync.transport.http.gossip_server import server_of
 from nsync.transport.http.listener import Listener
+from nsync.transport.http.server import server_of
 from nsync.transport.peer_state import Meter, PeerState
 from nsync.transport.ports import AsyncLog, SegmentLog
 from nsync.transport.protocol import messages, sync_plan

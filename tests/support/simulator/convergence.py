@@ -31,7 +31,7 @@ from nsync.transport.http.client import KEEPALIVE_S
 from nsync.transport.peer_state import Meter
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from tests.support.simulator import network
 from tests.support.simulator.faults import Dice
 from tests.support.simulator.federation import bare, instance

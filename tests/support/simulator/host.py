@@ -24,7 +24,7 @@ from nsync.transport.gossip import Gossip
 from nsync.transport.peer_state import Meter
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from tests.support.simulator import network
 from tests.support.simulator.network import Answer, Client, Crash
 from tests.support.simulator.peer import AppliedChangesets, Image, Peer

@@ -18,7 +18,7 @@ from nsync.errors import ProtocolError, TransportError
 from nsync.transport.gossip import Gossip
 from nsync.transport.ports import OnBatch, SegmentLog
 from nsync.transport.protocol import frame_stream, messages, sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from tests.support.simulator.faults import Dice
 
 LATENCY_S = (0.005, 0.2)

@@ -125,7 +125,7 @@ def contents(engine: Engine, charter: Charter = CHARTER) -> dict[str, Any]:
                 (key, *plain([said.slot]))
                 for key in keys
                 for said, ruling in log.catalogue.statements.history(key)
-                if ruling and ruling.standing == EFFECTIVE
+                if ruling and ruling.validity == EFFECTIVE
             },
             "outcome": outcome_of(catalogue, conflicts),
             "catalogue": catalogue,

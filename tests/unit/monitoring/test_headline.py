@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nsync.core.log.heads import PeerWord
+from nsync.core.log.heads import PeerStatusReport
 from nsync.instance.checks import Subject
 from nsync.instance.state import InstanceSummary, PeerSummary, Problem
 from nsync.monitoring.checks.table import CHECKS, Cost
@@ -16,7 +16,7 @@ from nsync.monitoring.headline import sentence
 from nsync.store.comparisons import Tally
 from nsync.wording import age
 
-WHOLE = PeerWord(b"", 0, 0, 0, ())
+WHOLE = PeerStatusReport(b"", 0, 0, 0, ())
 ATLAS, CMS = PeerSummary("atlas", compared=WHOLE), PeerSummary("cms", compared=WHOLE)
 SILENT = PeerSummary("cms", answers=False, failing_s=39, reason="cms is down")
 FAILS = PeerSummary("cms", failing_s=300, reason="cms refuses a segment")

@@ -5,14 +5,14 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator
 
-from nsync.core.log.heads import PeerWord
+from nsync.core.log.heads import PeerStatusReport
 from nsync.instance.state import InstanceSummary, PeerSummary, Problem
 from nsync.monitoring.checks.table import CHECKS
 from nsync.monitoring.headline import sentence
 from nsync.monitoring.instances import BAD, GOOD, WAITS, InstanceRow, rows
 from nsync.store.comparisons import Tally
 
-WHOLE = PeerWord(b"", 0, 0, 0, ())
+WHOLE = PeerStatusReport(b"", 0, 0, 0, ())
 PEERS = [
     PeerSummary("", compared=WHOLE),
     PeerSummary("", compared=WHOLE._replace(incomplete=2)),

@@ -145,14 +145,14 @@ class _Explaining:
     def _outcome(self, statement: RuledStatement) -> str:
         slot = statement.slot
         if not statement.ruling.effective:
-            return statement.ruling.standing
+            return statement.ruling.validity
         is_kept = slot in self.slots and (slot.retract or slot in self.maximal_slots)
         return EFFECTIVE if is_kept else SUPERSEDED
 
     def _standing(self, statement: RuledStatement) -> str:
         slot = statement.slot
         if not statement.ruling.effective:
-            return f"{'waits' if statement.ruling.standing == WAITING else 'void'}: {statement.ruling.reason}"
+            return f"{'waits' if statement.ruling.validity == WAITING else 'void'}: {statement.ruling.reason}"
         claim = (
             "; its first claim of the identity, which is permanent"
             if isinstance(self.key, Did) and slot in self.claims
@@ -224,7 +224,7 @@ class _Explaining:
         scope = scope_of(self.key)
         home = self.reader.home(scope) if scope is not None else None
         found = [conflict.resolve for conflict in self.conflicts]
-        if home is not None and any(statement.ruling.standing == WAITING for statement in self.statements):
+        if home is not None and any(statement.ruling.validity == WAITING for statement in self.statements):
             found.append(f"{home} acknowledges what waits")
         authors = sorted({self.reader.name(slot.dot.author) for slot in self.maximal_slots})
         if self.maximal_slots:

@@ -29,7 +29,7 @@ class CharterDifference(NamedTuple):
     """Each completes "It wants to"."""
     is_departure: bool = False
 
-    def in_words(self, proposers: Sequence[str]) -> str:
+    def describe(self, proposers: Sequence[str]) -> str:
         """Returns a sentence. `proposers` are the members that have signed this change."""
         name, what, who = self.organisation, "; ".join(self.clauses), " and ".join(proposers) or "a member"
         if name is None:

@@ -5,7 +5,7 @@ docs/developer/charter.md).
                names version n
     manifest   the instances of one organisation, their addresses, and the keys that they sign with
 
-This module handles a single document: its form, its signatures, and all mistakes in it. Each
+This module checks the form of a document, and what a version of the charter may change. Each
 mistake raises a ConfigError that names it. `core.charter.known_documents` tells which documents are
 valid together.
 """
@@ -357,6 +357,24 @@ def _check_disjoint(organisations: Sequence[Organisation]) -> None:
                     f"charter: {what} prefix {longer!r} of {other} lies within {prefix!r} of {owner}; prefixes must be"
                     " disjoint"
                 )
+
+
+def check_succession(before: CharterBody, after: CharterBody) -> None:
+    """Raises ConfigError unless `after` may follow `before`. Does not check the signatures."""
+    if after.version != before.version + 1 or after.federation != before.federation:
+        raise ConfigError(f"charter: version {after.version} cannot follow version {before.version}")
+    for was in before.organisations:
+        now = after.organisation(was.name)
+        if now is None:
+            raise ConfigError(f"charter: organisation {was.name} is missing; one that leaves stays listed, with 'left'")
+        if was.has_left and not now.has_left:
+            raise ConfigError(f"charter: organisation {was.name} has left, and cannot come back under its name")
+        lost = [prefix for prefix in was.scopes if not prefix.startswith(now.scopes)]
+        if lost:
+            raise ConfigError(f"charter: {was.name} loses its scopes {lost}; a home keeps them: put the prefixes back")
+    for key, ends in before.closed.items():
+        if not set(ends) <= set(after.closed.get(key, ())):
+            raise ConfigError(f"charter: a last valid position of the revoked key {key.hex()} is missing; none may go")
 
 
 # ---- writing

@@ -36,6 +36,7 @@ from nsync.core.charter.documents import (
     ManifestBody,
     charter_body,
     check_consents,
+    check_succession,
     config_error_if_malformed,
     digest,
     key_entry,
@@ -46,7 +47,6 @@ from nsync.core.charter.documents import (
 )
 from nsync.core.charter.lines import Anchor, CharterLines
 from nsync.core.charter.quorum import Proposal, Quorum, has_signed, roots_of
-from nsync.core.charter.succession import check_succession
 from nsync.errors import ConfigError
 
 NO_CHARTER = "this database belongs to no federation yet; found one with 'nsync init', or join one with 'nsync join'"

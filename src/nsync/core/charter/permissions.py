@@ -34,14 +34,14 @@ EFFECTIVE, WAITING, VOID = "effective", "waits", "void"
 class Ruling(NamedTuple):
     """Tells whether a statement is valid, and why."""
 
-    standing: str
+    validity: str
     """EFFECTIVE, WAITING or VOID."""
     reason: str
 
     @property
     def effective(self) -> bool:
         """Tells whether the statement is valid."""
-        return self.standing == EFFECTIVE
+        return self.validity == EFFECTIVE
 
 
 class RecordedGrant(NamedTuple):

@@ -17,10 +17,9 @@ from contextlib import suppress
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.charter import amendments, departures, differences, prefixes, roots
-from nsync.core.charter.documents import CHARTER, Document, charter_body, config_error_if_malformed
+from nsync.core.charter.documents import CHARTER, Document, charter_body, check_succession, config_error_if_malformed
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.prefixes import ListedEntry, entries_of
-from nsync.core.charter.succession import check_succession
 from nsync.core.charter.votes import Votes
 from nsync.errors import ConfigError
 from nsync.wording import choices, quoted
@@ -48,8 +47,8 @@ class Request(NamedTuple):
     """The new entries of the organisations that it concerns."""
     proposers: Sequence[str]
     """Names the members that have signed one of these entries, in this document or another."""
-    words: Sequence[str]
-    """Says all that it changes."""
+    description: Sequence[str]
+    """Sentences that say all that it changes."""
     url: Optional[str] = None
     """Where the node of a newcomer will answer, if it has asked at this node."""
     obstacle: Optional[str] = None
@@ -62,7 +61,7 @@ class Request(NamedTuple):
 
     def text(self) -> str:
         """Returns the request as a list shows it, with the command that approves it."""
-        lines = [*self.words]
+        lines = [*self.description]
         if self.url is not None:
             lines.append(f"Its node will answer at {quoted(self.url)}")
         if self.obstacle is None:
@@ -154,7 +153,7 @@ def signers(known: KnownDocuments, keys: Collection[bytes]) -> list[str]:
 # ---- the words
 
 
-def in_words(known: KnownDocuments, charter: Document, keys: Collection[bytes]) -> list[str]:
+def describe(known: KnownDocuments, charter: Document, keys: Collection[bytes]) -> list[str]:
     """Says all that a later version of the charter changes, and how many votes its proposers would
     hold. The holder of the root keys `keys` proposes what nobody has signed yet."""
     return _words(known, charter, _signed_entries(known), signers(known, keys))
@@ -171,11 +170,11 @@ def _words(known: KnownDocuments, charter: Document, signed: Sequence[_SignedEnt
         asking = (_proposers([new[name]], signed) if name in new else []) or signed_by or own
         if name is not None and name not in old:
             asking = [*asking, name]
-        lines.append(difference.in_words(asking))
+        lines.append(difference.describe(asking))
         proposers += asking
         if name in old and name in new:
             lines += roots.remarks(known, old[name], new[name], signatures)
-    return [*lines, *Votes(before, charter).in_words(proposers)]
+    return [*lines, *Votes(before, charter).describe(proposers)]
 
 
 def _signatures(known: KnownDocuments, charter: Document) -> set[bytes]:

@@ -26,7 +26,7 @@ class Votes:
         self._old_roots = {name: keys_in(entry) for name, entry in self._old.items()}
         self._voters = [name for name, entry in self._new.items() if "left" not in entry]
 
-    def in_words(self, proposers: Sequence[str]) -> list[str]:
+    def describe(self, proposers: Sequence[str]) -> list[str]:
         """Says how many votes each of `proposers` would hold, and anybody else with several."""
         with_several = [name for name in self._voters if len(self._held_by([name])) > 1]
         counts = [self._count(name, name in proposers) for name in dict.fromkeys([*proposers, *with_several])]

@@ -98,15 +98,15 @@ class Receipt(NamedTuple):
 class WithdrawnHoldings(NamedTuple):
     """Holds what an instance reports of the withdrawn data in its Rucio (R7.10)."""
 
-    known: str
+    digest: str
     """The digest of the finished withdrawals that it has applied."""
     total: int
-    """Of how many withdrawals it holds something."""
-    held: tuple[tuple[str, int, int], ...]
+    """Of how many withdrawals it still has something."""
+    counts: tuple[tuple[str, int, int], ...]
     """For as many of these as fit: the digest of the DID, and the numbers of DIDs and files."""
 
 
-class PeerWord(NamedTuple):
+class PeerStatusReport(NamedTuple):
     """Holds what an instance reports of its comparisons of public collections. It is sent in the
     exchange, and is in no log."""
 

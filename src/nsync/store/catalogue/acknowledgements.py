@@ -73,7 +73,7 @@ def requested_closes(state: Catalogue, me: Instance) -> list[bytes]:
     asked: set[Any] = set()
     for (_, key), (position, op) in last_ops.items():
         ruling = state.rulings.ruling(key_of(key), state.statements.slot_of(key, position, op))
-        if op.values[key] is True and ruling.standing == WAITING and state.rulings.charter.is_home(me, key[3]):
+        if op.values[key] is True and ruling.validity == WAITING and state.rulings.charter.is_home(me, key[3]):
             asked.add(key_of(key))
     closed = {
         did
@@ -112,7 +112,7 @@ def _unseen_by(state: Catalogue, me: Instance, most: Optional[int] = None) -> It
 
 def _waits_for_order(state: Catalogue, position: LogPosition, op: DecodedOp) -> bool:
     keys = [key_of(key) for key in op.values]
-    if any(state.rulings.ruling(key, state.statements.slot_of(key, position, op)).standing == WAITING for key in keys):
+    if any(state.rulings.ruling(key, state.statements.slot_of(key, position, op)).validity == WAITING for key in keys):
         return True
     claims = {fact_of(key) for key in keys if isinstance(key, Did) or claimed_name(key, "") is not None}
     return bool(claims) and bool(state.conflicts(claims))

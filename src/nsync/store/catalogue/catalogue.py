@@ -171,7 +171,7 @@ class Catalogue:
         home."""
         last_statements = self.statements.last_statements(instance, wanted)
         return {
-            key: slot for key, slot in last_statements.items() if self.rulings.ruling(key, slot).standing == WAITING
+            key: slot for key, slot in last_statements.items() if self.rulings.ruling(key, slot).validity == WAITING
         }
 
     def allowed_statements(self, instance: Instance, statements: Iterable[Statement]) -> list[Statement]:

@@ -143,7 +143,7 @@ class Statements:
                 seqs = met.setdefault(key, {})
                 if branch not in seqs:
                     slot: Optional[Slot] = (newest := _slot(key, op, dot, segment))
-                    if not counts or ruling(key, newest).standing != EFFECTIVE:
+                    if not counts or ruling(key, newest).validity != EFFECTIVE:
                         slot = self._first(key, position, newest=True)
                     if slot is not None:
                         found.setdefault(key, []).insert(0, slot)

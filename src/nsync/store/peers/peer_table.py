@@ -13,7 +13,7 @@ from typing import Optional
 
 from sqlalchemy import Connection, Engine, delete, insert, select, update
 
-from nsync.core.log.heads import Head, PeerWord, WithdrawnHoldings
+from nsync.core.log.heads import Head, PeerStatusReport, WithdrawnHoldings
 from nsync.core.namespace import codec
 from nsync.peer_record import PeerRecord
 from nsync.store import schema
@@ -115,10 +115,10 @@ def _packed(value: Optional[tuple[object, ...]]) -> Optional[bytes]:
     return None if value is None else codec.pack(value)
 
 
-def _word(raw: Optional[bytes]) -> Optional[PeerWord]:
+def _word(raw: Optional[bytes]) -> Optional[PeerStatusReport]:
     if raw is None:
         return None
-    word = PeerWord(*codec.load(raw))
+    word = PeerStatusReport(*codec.load(raw))
     return word if word.withdrawn is None else word._replace(withdrawn=WithdrawnHoldings(*word.withdrawn))
 
 

@@ -146,7 +146,7 @@ class Indexer:
         for position, op in self.statements.ops(self._unjudged):
             for key in op.values:
                 slot = self.statements.slot_of(key, position, op)
-                count += not self.branches.counts(position) or rulings.ruling(key_of(key), slot).standing == VOID
+                count += not self.branches.counts(position) or rulings.ruling(key_of(key), slot).validity == VOID
         return count
 
 

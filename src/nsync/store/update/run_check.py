@@ -110,7 +110,7 @@ class RunCheck:
         kinds = {(value is None, *map(name.startswith, prefixes)): name for name, value in op.values.items()}
         decoded = statements.reader.op(op.position)
         found = {
-            self._catalogue.rulings.ruling(key_of(key), statements.slot_of(key, op.position, decoded)).standing
+            self._catalogue.rulings.ruling(key_of(key), statements.slot_of(key, op.position, decoded)).validity
             for key in op.topic.keys(list(kinds.values()))
         }
         return found.pop() if len(found) == 1 else None

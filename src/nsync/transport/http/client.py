@@ -36,7 +36,7 @@ from nsync.transport.http.tls import client_context, why_not_called
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import OnBatch
 from nsync.transport.protocol import frame_stream, headers, messages
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from nsync.transport.protocol.request_signature import NONCE_BYTES, Signer, authorization
 from nsync.transport.protocol.sync_plan import Have
 from nsync.transport.threads import offload
@@ -177,7 +177,7 @@ class PeerClient:
             reply = await offload(len(answer), partial(messages.decode_hello_reply, answer, self._roster))
         # Only now: the error page of a web proxy has no headers either, and is no answer of 0.2.0.
         self._meter.version = headers.decode_version(response.headers.get(headers.VERSION_HEADER, ""))
-        self._meter.compared = headers.decode_word(response.headers.get(headers.COMPARED_HEADER, ""))
+        self._meter.compared = headers.decode_status_report(response.headers.get(headers.COMPARED_HEADER, ""))
         return reply
 
     async def exchange_documents(self, digests: Collection[bytes], texts: Sequence[str]) -> messages.Documents:

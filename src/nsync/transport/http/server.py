@@ -24,13 +24,14 @@ from aiohttp import web
 from nsync import __version__
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.log.heads import PeerWord
+from nsync.core.log.heads import PeerStatusReport
 from nsync.errors import ConfigError
+from nsync.transport.gossip import Gossip
 from nsync.transport.http.request_checks import RequestChecks
 from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import frame_stream, headers, messages, sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol.messages import Roster
 from nsync.transport.threads import OFFLOAD_BYTES_MIN, offload
 
 Answer = Callable[[web.Request, Instance, bytes], Awaitable[web.StreamResponse]]
@@ -65,13 +66,13 @@ class Server:
         meters: Optional[Mapping[str, Meter]] = None,
         on_called: Callable[[str], None] = lambda name: None,
         why_unreached: Callable[[str], str] = lambda name: "",
-        word: Callable[[], Optional[PeerWord]] = lambda: None,
+        status_report: Callable[[], Optional[PeerStatusReport]] = lambda: None,
         answer_challenge: Optional[AnswerChallenge] = None,
     ) -> None:
         """Prepares the server. `verbs` are more kinds of requests than hello, pull and push.
         `meters` count the bytes of each peer. `on_called` gets the name of each member that makes a
-        request. `why_unreached` says why a member does not answer this instance, if so. `word`
-        gives what this instance reports of its comparisons."""
+        request. `why_unreached` says why a member does not answer this instance, if so.
+        `status_report` returns what this instance reports of its comparisons."""
         self._log = log
         self._roster = Roster(charter)
         self._hellos = sync_plan.HelloResponder()
@@ -80,7 +81,7 @@ class Server:
         self._meters = meters or {}
         self._on_called = on_called
         self._why_unreached = why_unreached
-        self._word = word
+        self._status_report = status_report
         self._answer_challenge = answer_challenge
         self._verbs = (
             Verb("hello", messages.HELLO_BYTES_MAX, self._hello),
@@ -127,18 +128,23 @@ class Server:
             return await self._checks.error_response(request, error)
 
     async def _hello(self, _: web.Request, caller: Instance, body: bytes) -> web.StreamResponse:
+        """Answers with the heads here. The headers have the digest of the documents, why the caller
+        cannot be reached from here, and the status report."""
         hello = messages.decode_hello(body)
         reply = self._hellos.answer(caller.name, hello, await self._log.heads())
         unreached = messages.printable(self._why_unreached(caller.name))
-        word = self._word()
-        return web.Response(
-            body=messages.encode_hello_reply(reply, self._roster if hello.roster == self._roster.digest else None),
-            headers={
-                messages.DOCUMENTS_HEADER: (await self._log.documents_digest()).hex(),
-                **({messages.UNREACHED_HEADER: unreached} if unreached else {}),
-                **({headers.COMPARED_HEADER: headers.encode_word(word)} if word is not None else {}),
-            },
-        )
+        report = self._status_report()
+
+        # The numbers of authors mean the same to both sides only if they have the same roster.
+        shared_roster = self._roster if hello.roster == self._roster.digest else None
+        encoded_reply = messages.encode_hello_reply(reply, shared_roster)
+
+        reply_headers = {messages.DOCUMENTS_HEADER: (await self._log.documents_digest()).hex()}
+        if unreached:
+            reply_headers[messages.UNREACHED_HEADER] = unreached
+        if report is not None:
+            reply_headers[headers.COMPARED_HEADER] = headers.encode_status_report(report)
+        return web.Response(body=encoded_reply, headers=reply_headers)
 
     async def _documents(self, request: web.Request) -> web.StreamResponse:
         """Exchanges documents with anybody, because nobody knows a new key before its manifest has
@@ -203,6 +209,37 @@ class Server:
             receipt = await self._log.receive(frames, caller.name)
         self._checks.charge_segments(caller.name, len(frames), receipt.stored)
         return web.Response(body=messages.encode_receipt(receipt))
+
+
+def server_of(
+    gossip: Gossip,
+    charter: Optional[Charter] = None,
+    body_s_max: float = messages.BODY_S_MAX,
+    answer_challenge: Optional[AnswerChallenge] = None,
+) -> Server:
+    """Returns the server for the requests of peers. `charter` lists who may send requests. By
+    default it is the charter of `gossip`."""
+
+    async def answer_tell(_: web.Request, caller: Instance, body: bytes) -> web.StreamResponse:
+        return web.Response(body=messages.encode_tell_reply(gossip.told(caller.name, messages.decode_tell(body))))
+
+    def status_report() -> Optional[PeerStatusReport]:
+        if gossip.status_report is None:
+            return None
+        return gossip.status_report._replace(withdrawn=gossip.withdrawn)
+
+    return Server(
+        charter or gossip.charter,
+        gossip.me,
+        gossip.log,
+        body_s_max=body_s_max,
+        verbs=(Verb("tell", messages.HEADS_BYTES_MAX, answer_tell),),
+        meters=gossip.meters,
+        on_called=gossip.called,
+        why_unreached=gossip.why_unreached,
+        status_report=status_report,
+        answer_challenge=answer_challenge,
+    )
 
 
 def _abort(request: web.Request) -> None:

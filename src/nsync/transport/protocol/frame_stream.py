@@ -1,4 +1,4 @@
-"""Writes and reads the frames of a push or a pull.
+"""Writes and reads the frames of a push or a pull, within limits on memory.
 
 They are one zstd stream of (length: 4 bytes big-endian, frame) pairs. The list ends where the
 stream ends, so a list that was cut short is noticed.
@@ -16,17 +16,70 @@ import zstandard
 
 from nsync.core.log.segment import FRAME_BYTES_MAX
 from nsync.errors import ProtocolError
-from nsync.transport.protocol import compression
 from nsync.transport.protocol.messages import FRAME_BYTES_MIN
 
 _LENGTH = struct.Struct(">I")
+
+
+WINDOW_BYTES_LOG = 20
+"""The window of the compression is 1 MiB: about one segment, and all that a receiver must keep."""
+
+LEVEL = 3
+"""The compression level: the default of zstd."""
+
+_SLICE_BYTES = 64
+"""How many compressed bytes are decompressed at once. A zstd block has at least 4 bytes and
+decompresses to at most 128 KiB, so a slice decompresses to 2 MiB at most, whoever made it.
+(Measured: 0.1 s per 8 MiB more than without slices.)"""
+
+
+def compressor() -> zstandard.ZstdCompressionObj:
+    """Returns a compressor whose stream `Decompressor` accepts."""
+    parameters = zstandard.ZstdCompressionParameters.from_level(LEVEL, window_log=WINDOW_BYTES_LOG)
+    return zstandard.ZstdCompressor(compression_params=parameters).compressobj()
+
+
+class Decompressor:
+    """Decompresses one stream."""
+
+    def __init__(self, bytes_max: int) -> None:
+        """`bytes_max` limits the size of the decompressed stream."""
+        self._zstd = zstandard.ZstdDecompressor(max_window_size=1 << WINDOW_BYTES_LOG).decompressobj()
+        self._bytes_max = bytes_max
+        self._bytes = 0
+
+    def feed(self, data: bytes) -> Iterator[bytes]:
+        """Decompresses `data` slice by slice, each one only when the caller asks for it."""
+        for start in range(0, len(data), _SLICE_BYTES):
+            yield self._decompress(data[start : start + _SLICE_BYTES])
+
+    def close(self, whole: bool) -> None:
+        """Checks that the stream has ended. Call it when the sender has sent everything. `whole`
+        tells whether the content of the stream is complete."""
+        if not self._zstd.eof or not whole:
+            raise ProtocolError(f"frames: the stream is truncated after {self._bytes} bytes")
+
+    def _decompress(self, data: bytes) -> bytes:
+        if self._zstd.eof:
+            raise ProtocolError("frames: bytes after the end of the zstd stream")
+        try:
+            decompressed = self._zstd.decompress(data)
+        except zstandard.ZstdError as error:
+            window = f"a window of at most {1 << WINDOW_BYTES_LOG} bytes"
+            raise ProtocolError(f"frames: not a zstd stream with {window}: {error}") from error
+        if self._zstd.unused_data:
+            raise ProtocolError("frames: bytes after the end of the zstd stream")
+        self._bytes += len(decompressed)
+        if self._bytes > self._bytes_max:
+            raise ProtocolError(f"frames: the stream decompresses to more than {self._bytes_max} bytes")
+        return decompressed
 
 
 class FrameWriter:
     """Compresses frames to one stream."""
 
     def __init__(self) -> None:
-        self._zstd = compression.compressor()
+        self._zstd = compressor()
         self.bytes = 0
         """How many bytes were written, before compression."""
 
@@ -55,7 +108,7 @@ class FrameReader:
 
     def __init__(self, bytes_max: int) -> None:
         """`bytes_max` limits the size of the decompressed stream."""
-        self._stream = compression.Decompressor(bytes_max)
+        self._stream = Decompressor(bytes_max)
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> Iterator[bytes]:

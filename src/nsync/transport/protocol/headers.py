@@ -13,7 +13,7 @@ import json
 import re
 from typing import Any, Optional
 
-from nsync.core.log.heads import EXAMPLES_MAX, PeerWord, WithdrawnHoldings
+from nsync.core.log.heads import EXAMPLES_MAX, PeerStatusReport, WithdrawnHoldings
 
 VERSION_HEADER = "Nsync-Version"
 """The header of every answer and request that names the release of nsync. 0.2.0 sends
@@ -21,7 +21,7 @@ none."""
 COMPARED_HEADER = "Nsync-Compared"
 """The header of an answer to hello that tells what the peer has applied and compared."""
 
-WORD_BYTES_MAX = 2048
+STATUS_REPORT_BYTES_MAX = 2048
 """The size of the value of COMPARED_HEADER. Web proxies often allow 4 KiB for all headers."""
 COUNT_MAX = (1 << 63) - 1
 """The greatest number of collections that a peer may report."""
@@ -39,7 +39,7 @@ def decode_version(text: str) -> str:
     return text if _VERSION.fullmatch(text) else ""
 
 
-def encode_word(word: PeerWord) -> str:
+def encode_status_report(word: PeerStatusReport) -> str:
     """Returns the header for `word`, in printable ASCII. An example that does not fit is left out;
     the numbers still count it."""
     said = word._replace(examples=(), parked=(), parked_codes=(), withdrawn=None)
@@ -54,23 +54,23 @@ def encode_word(word: PeerWord) -> str:
     return _json(said if word.withdrawn is None else _with_holdings(said, word.withdrawn))
 
 
-def _with_holdings(word: PeerWord, holdings: WithdrawnHoldings) -> PeerWord:
-    for count in range(len(holdings.held) + 1):
-        longer = word._replace(withdrawn=holdings._replace(held=holdings.held[:count]))
-        if len(_json(longer)) > WORD_BYTES_MAX:
+def _with_holdings(word: PeerStatusReport, holdings: WithdrawnHoldings) -> PeerStatusReport:
+    for count in range(len(holdings.counts) + 1):
+        longer = word._replace(withdrawn=holdings._replace(counts=holdings.counts[:count]))
+        if len(_json(longer)) > STATUS_REPORT_BYTES_MAX:
             break
         word = longer
     return word
 
 
-def _if_it_fits(word: PeerWord, otherwise: PeerWord) -> PeerWord:
-    return word if len(_json(word)) <= WORD_BYTES_MAX else otherwise
+def _if_it_fits(word: PeerStatusReport, otherwise: PeerStatusReport) -> PeerStatusReport:
+    return word if len(_json(word)) <= STATUS_REPORT_BYTES_MAX else otherwise
 
 
-def decode_word(text: str) -> Optional[PeerWord]:
+def decode_status_report(text: str) -> Optional[PeerStatusReport]:
     """Returns the word in a header; None if it is malformed. The keys of a newer peer are
     ignored."""
-    if len(text) > WORD_BYTES_MAX or not text.isascii():
+    if len(text) > STATUS_REPORT_BYTES_MAX or not text.isascii():
         return None
     try:
         found = json.loads(text)
@@ -83,7 +83,7 @@ def decode_word(text: str) -> Optional[PeerWord]:
     codes = tuple((_printable(batch), code) for batch, code in found.get("parked_codes", ()))
     pending, uncompared, incomplete = (found[name] for name in _COUNTS)
     applied, holdings = bytes.fromhex(found["applied"]), _holdings_in(found.get("withdrawn"))
-    return PeerWord(applied, pending, uncompared, incomplete, examples, parked, codes, holdings)
+    return PeerStatusReport(applied, pending, uncompared, incomplete, examples, parked, codes, holdings)
 
 
 def _holdings_in(found: Any) -> Optional[WithdrawnHoldings]:
@@ -106,7 +106,7 @@ def _is_count(found: Any) -> bool:
     return type(found) is int and 0 <= found <= COUNT_MAX
 
 
-def _json(word: PeerWord) -> str:
+def _json(word: PeerStatusReport) -> str:
     said = {name: value for name, value in word._asdict().items() if name not in _OPTIONAL or value}
     return json.dumps({**said, "applied": word.applied.hex()}, separators=(",", ":"))
 

@@ -22,17 +22,17 @@ else.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple, Optional, Union
 
 import msgpack
 
-from nsync.core.charter.charter import ID_BYTES, Place
+from nsync.core.charter.charter import ID_BYTES, Charter, Place
 from nsync.core.charter.documents import DOCUMENT_BYTES_MAX
 from nsync.core.log.heads import Head, Receipt, Refusal, RefusalCode
 from nsync.core.log.segment import SEQ_MAX, SIGNATURE_BYTES
 from nsync.errors import ProtocolError
-from nsync.transport.protocol.author_numbers import Roster
 
 VERSION = 3
 """The version of the messages here."""
@@ -95,14 +95,14 @@ seq, and 19."""
 TELL_REPLY_BYTES_MAX = 16
 """The size of an answer to tell."""
 
-PLACES_MAX = 256
+POSITIONS_MAX = 256
 """How many positions of one author a pull may hold. Each branch has one per doubling of its
 length: 30 for a thousand million segments."""
 LIST_BYTES_MAX = 5
 """The bytes before the first entry of a list, with the version of its message."""
 AUTHOR_BYTES_MAX = 1 + 18 + LIST_BYTES_MAX
 """The bytes of an author in a pull, without its positions."""
-PLACE_BYTES_MAX = 1 + 9 + 18
+POSITION_BYTES_MAX = 1 + 9 + 18
 """The bytes of a position."""
 HAVE_BYTES_MAX = 1 << 18
 """The size of a pull's body: 9000 positions, or 4096 authors whose logs the caller does not
@@ -127,6 +127,24 @@ REFUSALS_MAX = 32
 """How many refusals a receipt may hold: enough to see what is wrong."""
 RECEIPT_BYTES_MAX = REFUSALS_MAX * (2 + 3 + TEXT_BYTES_MAX) + 16
 """The size of a receipt."""
+
+
+class Roster:
+    """Gives the authors of a charter short numbers. Two peers use them instead of the ids if both
+    have the same charter.
+
+    The number of an author is its index in the sorted list of all authors, those with revoked keys
+    included. The digest of the list tells whether two peers have the same one.
+    """
+
+    def __init__(self, charter: Charter) -> None:
+        self.authors = tuple(sorted(key.author for instance in charter.instances for key in instance.keys))
+        self.digest = hashlib.blake2b(b"".join(self.authors), digest_size=ID_BYTES, person=b"nsync roster").digest()
+        self._numbers: dict[bytes, int] = {author: number for number, author in enumerate(self.authors)}
+
+    def shorten(self, author: bytes) -> Union[int, bytes]:
+        """Returns the number of `author`, or its id if the charter does not have it."""
+        return self._numbers.get(author, author)
 
 
 class Hello(NamedTuple):
@@ -226,7 +244,7 @@ def decode_have(data: bytes) -> dict[bytes, list[Place]]:
     _check_version(version, "have")
     entries = [_fields(entry, 2, "have") for entry in _list(have, HEADS_MAX, "have")]
     authors = _ascending([_id(author, "author") for author, _ in entries], "have")
-    places = ([_place(place) for place in _list(found, PLACES_MAX, "places")] for _, found in entries)
+    places = ([_place(place) for place in _list(found, POSITIONS_MAX, "places")] for _, found in entries)
     return {author: _ascending(found, "places")[::-1] for author, found in zip(authors, places)}
 
 

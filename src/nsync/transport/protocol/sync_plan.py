@@ -115,9 +115,9 @@ def split_pull(have: Have, bytes_max: int = messages.HAVE_BYTES_MAX) -> Iterator
     part: dict[bytes, Sequence[Place]] = {}
     size = messages.LIST_BYTES_MAX
     for author, places in sorted(have.items()):
-        if len(places) > messages.PLACES_MAX:
-            places = [*places[: messages.PLACES_MAX - 1], places[-1]]
-        entry = messages.AUTHOR_BYTES_MAX + len(places) * messages.PLACE_BYTES_MAX
+        if len(places) > messages.POSITIONS_MAX:
+            places = [*places[: messages.POSITIONS_MAX - 1], places[-1]]
+        entry = messages.AUTHOR_BYTES_MAX + len(places) * messages.POSITION_BYTES_MAX
         if part and (size + entry > bytes_max or len(part) == messages.HEADS_MAX):
             yield part
             part, size = {}, messages.LIST_BYTES_MAX

@@ -37,8 +37,8 @@ def explained(writer: Writer, *keys: Key) -> list[Explanation]:
     state = writer.state
     said: dict[Key, list[RuledStatement]] = {}
     for one, ruling in state.history.rulings:
-        if ruling.standing != VOID:
-            why = Ruling(WAITING, "for atlas") if ruling.standing == WAITING else Ruling(EFFECTIVE, "")
+        if ruling.validity != VOID:
+            why = Ruling(WAITING, "for atlas") if ruling.validity == WAITING else Ruling(EFFECTIVE, "")
             said.setdefault(one.key, []).append(RuledStatement(one.slot, why))
     reader = SlotReader(state.history)
     wanted = keys or tuple(said)

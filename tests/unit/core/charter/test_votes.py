@@ -29,4 +29,4 @@ FIRST = new_charter("test", [*map(listed, ("atlas", "belle2", "cms", "ska")), li
     ],
 )
 def test_inherited_shared_and_new_keys_count(entry, proposer, said):
-    assert said in Votes(FIRST, after(FIRST, entry, by=[])).in_words([proposer])
+    assert said in Votes(FIRST, after(FIRST, entry, by=[])).describe([proposer])

@@ -10,10 +10,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import nsync
-from nsync.core.log.heads import Head, PeerWord, heads_digest
-from nsync.transport.protocol.headers import COUNT_MAX, WORD_BYTES_MAX, decode_version, decode_word, encode_word
+from nsync.core.log.heads import Head, PeerStatusReport, heads_digest
+from nsync.transport.protocol.headers import (
+    COUNT_MAX,
+    STATUS_REPORT_BYTES_MAX,
+    decode_status_report,
+    decode_version,
+    encode_status_report,
+)
 
-WORD = PeerWord(bytes(range(16)), 1, 2, 3, (("cms:Straße", "no-replica"),))
+WORD = PeerStatusReport(bytes(range(16)), 1, 2, 3, (("cms:Straße", "no-replica"),))
 TEXT = (
     '{"applied":"000102030405060708090a0b0c0d0e0f","pending":1,"uncompared":2,"incomplete":3,'
     '"examples":[["cms:Stra\\u00dfe","no-replica"]]}'
@@ -26,43 +32,46 @@ def changed(**values: Any) -> str:
 
 
 def test_a_word_has_these_bytes() -> None:
-    assert encode_word(WORD) == TEXT and decode_word(TEXT) == WORD
+    assert encode_status_report(WORD) == TEXT and decode_status_report(TEXT) == WORD
 
 
 def test_the_keys_of_a_newer_peer_are_ignored() -> None:
-    assert decode_word(changed(later={"a": [1]})) == WORD
+    assert decode_status_report(changed(later={"a": [1]})) == WORD
 
 
 @given(COUNTS, COUNTS, COUNTS, st.lists(st.tuples(st.text(max_size=1300), st.sampled_from(["a-b", "a b"])), max_size=5))
 def test_the_numbers_arrive_whatever_the_examples_are(a: int, b: int, c: int, examples: list[tuple[str, str]]) -> None:
-    text = encode_word(PeerWord(bytes(16), a, b, c, tuple(examples)))
-    assert len(text) <= WORD_BYTES_MAX and all(" " <= letter <= "~" for letter in text)
-    word = decode_word(text)
+    text = encode_status_report(PeerStatusReport(bytes(16), a, b, c, tuple(examples)))
+    assert len(text) <= STATUS_REPORT_BYTES_MAX and all(" " <= letter <= "~" for letter in text)
+    word = decode_status_report(text)
     assert word is not None and word[:4] == (bytes(16), a, b, c)
     assert all(did.isprintable() for did, _ in word.examples)
 
 
 def test_only_the_example_that_does_not_fit_is_left_out() -> None:
-    assert decode_word(encode_word(WORD._replace(examples=(("cms:" + "ß" * 1000, "a"), *WORD.examples)))) == WORD
+    assert (
+        decode_status_report(encode_status_report(WORD._replace(examples=(("cms:" + "ß" * 1000, "a"), *WORD.examples))))
+        == WORD
+    )
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        *("", "null", "[]", "{}", TEXT[:-1], "[" * WORD_BYTES_MAX, TEXT.replace("\\u00df", "ß")),
+        *("", "null", "[]", "{}", TEXT[:-1], "[" * STATUS_REPORT_BYTES_MAX, TEXT.replace("\\u00df", "ß")),
         *(changed(applied=value) for value in ("00", "g" * 32, "0" * 32 + "\n", 5, None)),
         *(changed(pending=value) for value in (-1, True, 1.0, "1", None, COUNT_MAX + 1)),
         *(changed(examples=value) for value in ("ab", ["ab"], [["a"]], [[1, "b"]], [["a", "\x1b"]], [["a", "b"]] * 4)),
-        changed(later="x" * WORD_BYTES_MAX),
+        changed(later="x" * STATUS_REPORT_BYTES_MAX),
     ],
     ids=lambda text: None if len(text) < 200 else "long",
 )
 def test_a_malformed_word_is_no_word(text: str) -> None:
-    assert decode_word(text) is None
+    assert decode_status_report(text) is None
 
 
 def test_no_control_character_reaches_a_terminal() -> None:
-    word = decode_word(changed(examples=[["cms:\x1b[2J\x9b\u202e\ud800\n", "parked"]]))
+    word = decode_status_report(changed(examples=[["cms:\x1b[2J\x9b\u202e\ud800\n", "parked"]]))
     assert word is not None and word.examples == (("cms:?[2J????", "parked"),)
 
 
@@ -84,7 +93,7 @@ def test_the_digest_of_heads_does_not_depend_on_their_order() -> None:
 
 def test_the_codes_of_parked_batches_travel_beside_what_released_nodes_read() -> None:
     word = WORD._replace(parked=(("cms 1-2", "why"),), parked_codes=(("cms 1-2", "error"),))
-    assert decode_word(encode_word(word)) == word
-    assert json.loads(encode_word(word))["parked"] == [["cms 1-2", "why"]]
-    assert decode_word(changed(parked=[["cms 1-2", "why"]])) == word._replace(parked_codes=())
-    assert decode_word(changed(parked_codes=[["cms 1-2", 5]])) is None
+    assert decode_status_report(encode_status_report(word)) == word
+    assert json.loads(encode_status_report(word))["parked"] == [["cms 1-2", "why"]]
+    assert decode_status_report(changed(parked=[["cms 1-2", "why"]])) == word._replace(parked_codes=())
+    assert decode_status_report(changed(parked_codes=[["cms 1-2", 5]])) is None

@@ -19,8 +19,8 @@ from nsync.core.charter.charter import Place
 from nsync.core.log.heads import BEGINNING, Head, Receipt, Refusal, RefusalCode
 from nsync.core.log.segment import FRAME_BYTES_MAX, SEQ_MAX
 from nsync.errors import ProtocolError
-from nsync.transport.protocol import compression, frame_stream, messages, sync_plan
-from nsync.transport.protocol.author_numbers import Roster
+from nsync.transport.protocol import frame_stream, messages, sync_plan
+from nsync.transport.protocol.messages import Roster
 from tests.support.simulator.federation import federation
 
 A, B, C = (bytes([i]) * 16 for i in (1, 2, 3))
@@ -107,7 +107,7 @@ def test_tell_round_trip(sent: list[Head]) -> None:
 def test_have_round_trip(have: dict[bytes, list[Place]]) -> None:
     data = messages.encode_have(have)
     assert messages.decode_have(data) == {author: sorted(places, reverse=True) for author, places in have.items()}
-    size = sum(messages.AUTHOR_BYTES_MAX + len(places) * messages.PLACE_BYTES_MAX for places in have.values())
+    size = sum(messages.AUTHOR_BYTES_MAX + len(places) * messages.POSITION_BYTES_MAX for places in have.values())
     assert len(data) <= messages.LIST_BYTES_MAX + size
 
 
@@ -249,7 +249,7 @@ def refused_or_canonical(decode: Callable[[bytes], object], data: bytes) -> None
         (messages.decode_have, [3, [[A, [[1, A]] * 2]]], "places: not in ascending order"),
         (
             messages.decode_have,
-            [3, [[A, [[i, A] for i in range(messages.PLACES_MAX + 1)]]]],
+            [3, [[A, [[i, A] for i in range(messages.POSITIONS_MAX + 1)]]]],
             "places: not a list of at most 256 entries",
         ),
         (messages.decode_have, [3, [[A, [[1, A, 1]]]]], "place: not a list of 2 fields"),
@@ -381,7 +381,7 @@ def test_bytes_after_the_stream_are_refused() -> None:
 
 
 def test_a_great_window_is_refused() -> None:
-    parameters = zstandard.ZstdCompressionParameters.from_level(3, window_log=compression.WINDOW_BYTES_LOG + 1)
+    parameters = zstandard.ZstdCompressionParameters.from_level(3, window_log=frame_stream.WINDOW_BYTES_LOG + 1)
     compressor = zstandard.ZstdCompressor(compression_params=parameters).compressobj()
     body = compressor.compress(bytes(4 * MIB)) + compressor.flush()
     refuse(lambda: frame_stream.decode_frames(body, 8 * MIB), "window")
@@ -408,7 +408,7 @@ def test_a_bomb_is_refused_in_bounded_memory() -> None:
 
 
 def bomb(content: bytes, times: int) -> bytes:
-    parameters = zstandard.ZstdCompressionParameters.from_level(3, window_log=compression.WINDOW_BYTES_LOG)
+    parameters = zstandard.ZstdCompressionParameters.from_level(3, window_log=frame_stream.WINDOW_BYTES_LOG)
     compressor = zstandard.ZstdCompressor(compression_params=parameters).compressobj()
 
     def pieces() -> Iterator[bytes]:

@@ -87,9 +87,9 @@ def test_questions_are_bounded_and_ask_everything(have: dict[bytes, list[Place]]
 
 
 def test_of_too_many_positions_the_newest_are_named_and_the_beginning() -> None:
-    many = [*(Place(seq, A) for seq in range(messages.PLACES_MAX + 50, 0, -1)), BEGINNING]
+    many = [*(Place(seq, A) for seq in range(messages.POSITIONS_MAX + 50, 0, -1)), BEGINNING]
     (question,) = sync_plan.split_pull({A: many})
-    assert messages.decode_have(messages.encode_have(question)) == {A: [*many[: messages.PLACES_MAX - 1], BEGINNING]}
+    assert messages.decode_have(messages.encode_have(question)) == {A: [*many[: messages.POSITIONS_MAX - 1], BEGINNING]}
     full = list(sync_plan.split_pull({bytes([i, j]) * 8: many for i in range(9) for j in range(9)}))
     assert len(full) > 1 and all(len(messages.encode_have(question)) <= messages.HAVE_BYTES_MAX for question in full)
 
