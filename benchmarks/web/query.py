@@ -91,7 +91,7 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
     from rucio.core.did import get_did, list_dids
     from sqlalchemy.exc import OperationalError
 
-    from nsync.rucio_bridge.filters.sql import parse
+    from nsync.rucio_access.filters.sql import parse
     from nsync.web.guests import accounts
     from nsync.web.query.shared_dids import Wanted, page
 

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, Optional
 
 from nsync.clocks import wall_ms
 from nsync.errors import CharterChanged, ConfigError, NsyncError
-from nsync.rucio_bridge.host import process
+from nsync.rucio_access.host import process
 from nsync.signing import KEY_CHECK_S
 
 if TYPE_CHECKING:

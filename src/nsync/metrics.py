@@ -1,7 +1,7 @@
 """Serves the Prometheus metrics of a node at a separate address, which peers do not see.
 
 `[nsync] metrics = 127.0.0.1:9440` turns them on. The bridge counts its work with Rucio's own
-metrics, which are served at the same address (rucio_bridge.host.database_metrics).
+metrics, which are served at the same address (rucio_access.host.database_metrics).
 """
 
 from __future__ import annotations

@@ -135,7 +135,7 @@ class Namespace:
         """Opens the namespace beside the Rucio of rucio.cfg, to read one snapshot of it. With
         `live`, each call sees what its node has applied since. Raises ConfigError."""
         from nsync.instance import config
-        from nsync.rucio_bridge.host.engine import get_engine
+        from nsync.rucio_access.host.engine import get_engine
 
         settings, engine = config.read_public(), get_engine()
         with guards.public_errors(engine), ExitStack() as stack:

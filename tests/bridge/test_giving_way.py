@@ -18,8 +18,8 @@ from nsync.cli.main import user_text
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
 from nsync.importing.writer.items import OpenDataValues
-from nsync.rucio_bridge.failures import RowsInUse
-from nsync.rucio_bridge.host.schema_version import unknown_schema
+from nsync.rucio_access.failures import RowsInUse
+from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import StillLocked, retry_conflicts, writing

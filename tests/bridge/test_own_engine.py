@@ -12,8 +12,8 @@ from rucio.db.sqla import session as rucio_session
 from sqlalchemy import Engine, NullPool
 from sqlalchemy.exc import OperationalError
 
-from nsync.rucio_bridge.host import engine as host
-from nsync.rucio_bridge.host import process
+from nsync.rucio_access.host import engine as host
+from nsync.rucio_access.host import process
 from nsync.web.guests import accounts
 from tests.support.programs.postgres import SCHEMA
 

@@ -12,10 +12,10 @@ import pytest
 from sqlalchemy import text
 
 from nsync.errors import ConfigError
+from nsync.rucio_access.tables import returned
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.drift.compare import KEPT
-from nsync.rucio_bridge.tables import returned
 from nsync.store import migrations
 from nsync.store.logs.progress import branched_logs
 from nsync.store.sql.transactions import writing

@@ -19,8 +19,8 @@ from sqlalchemy.orm.exc import StaleDataError
 
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
+from nsync.rucio_access.failures import RowsInUse
 from nsync.rucio_bridge import applier
-from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.materialise import materialise, row_locks
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.operations import withdrawing

@@ -21,13 +21,13 @@ from rucio.rse.translation import RSEDeterministicTranslation
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Retract, encode_op, is_sheet
 from nsync.core.namespace.sheets import encode_sheet, make_sheet
+from nsync.rucio_access.host.naming_rules import accepts_names, name_problem
+from nsync.rucio_access.tables.metadata import checksum, shared_values
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.drain import new_files
 from nsync.rucio_bridge.drain.sharing import Sharing
-from nsync.rucio_bridge.host.naming_rules import accepts_names, name_problem
 from nsync.rucio_bridge.materialise import sheet_rows
 from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.rucio_bridge.tables.metadata import checksum, shared_values
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import ROOT, Instance, cycle, settle
 from tests.support.databases.prepared import Prepared

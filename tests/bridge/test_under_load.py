@@ -22,8 +22,8 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm.exc import StaleDataError
 
+from nsync.rucio_access.failures import RowsInUse
 from nsync.rucio_bridge import applier
-from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.worker import Turn
 from nsync.store.sql.transactions import StillLocked
 from nsync.testbed.programs.rounds import ROUNDS

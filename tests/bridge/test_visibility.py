@@ -13,9 +13,9 @@ from sqlalchemy import text
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Attachment, Constituent, Did
 from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.grants import upkeep
 from nsync.rucio_bridge.operations import withdrawing
-from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store.catalogue.withdrawals import was_shared
 from nsync.store.records import index
 from tests.support.databases.filled import insert_constituent, insert_open_data

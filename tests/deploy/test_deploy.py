@@ -26,7 +26,7 @@ from nsync.federation.instance_files import files_of
 from nsync.instance import systemd
 from nsync.instance.option_table import OPTIONS
 from nsync.monitoring.checks.table import CHECKS, Cost
-from nsync.rucio_bridge.host import database_metrics
+from nsync.rucio_access.host import database_metrics
 from nsync.testbed import containers
 from nsync.testbed.layout import CONTAINERS, LOOPBACK
 from tests.deploy.programs import ROOT, output, rendered, run

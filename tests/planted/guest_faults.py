@@ -11,8 +11,8 @@ import pytest
 
 from nsync.client import NsyncClient, credentials, upload
 from nsync.core.charter.permissions import RecordedGrant
-from nsync.rucio_bridge.tables import visibility
-from nsync.rucio_bridge.tables.visibility import Visibility
+from nsync.rucio_access.tables import visibility
+from nsync.rucio_access.tables.visibility import Visibility
 from nsync.web import did_paths as names
 from nsync.web.guests import login, response_filter, routes, storage_requests, tokens, writes
 from nsync.web.guests.rights import Rights

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nsync.rucio_bridge import failures
+from nsync.rucio_access import failures
 from nsync.rucio_bridge.drain.leaving import Leaving
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drift.compare import Comparison

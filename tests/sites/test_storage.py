@@ -24,7 +24,7 @@ from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.probe import DAMAGED, MISSING, RIGHT, UNREADABLE, Prober
 from nsync.preservation.verify.probe_pool import ProbePool
 from nsync.preservation.verify.request import VerifyRequest
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from tests.support.programs import storage_servers
 from tests.support.programs.storage_mocks import mock_storage
 from tests.support.programs.storage_servers import PAGE_CHECKSUMS, PUBLIC_FOLDER, SIGNED_FOLDER, S3Server

@@ -11,7 +11,7 @@ from prometheus_client.metrics import MetricWrapperBase
 from nsync import exit_codes, metrics
 from nsync.instance.option_table import OPTIONS, ConfigOption
 from nsync.monitoring.checks.table import CHECKS, Cost
-from nsync.rucio_bridge.host import database_metrics
+from nsync.rucio_access.host import database_metrics
 from tools.reference import commands, source
 from tools.reference.markdown import inline, table
 

@@ -86,7 +86,7 @@ def _imported(name: str) -> object:
 def _require_database() -> None:
     """Raises ConfigError if the database cannot be opened. Some modules of Rucio read options from
     it while they are imported, and their errors do not name the cause."""
-    from nsync.rucio_bridge.host.engine import any_engine
+    from nsync.rucio_access.host.engine import any_engine
 
     any_engine()
 

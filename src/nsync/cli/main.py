@@ -22,8 +22,8 @@ import nsync
 from nsync import exit_codes
 from nsync.cli.options import examples
 from nsync.errors import CharterChanged, NsyncError
-from nsync.rucio_bridge.host import process, release
-from nsync.rucio_bridge.host.server_file import use_server_file, why_unreadable
+from nsync.rucio_access.host import process, release
+from nsync.rucio_access.host.server_file import use_server_file, why_unreadable
 
 CONNECT_S_MAX = 10
 """Limits how long a command waits for a PostgreSQL server that does not answer, unless the URL

@@ -19,7 +19,7 @@ from nsync.cli.output import FILE, Terminal, as_json
 from nsync.cli.signing import print_states, signs_charter
 from nsync.core.charter.invitation import Invitation
 from nsync.federation.signing import Signing
-from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.rucio_access.host.sidecar import is_sidecar
 
 if TYPE_CHECKING:
     from nsync.federation.instance_setup import SiteOptions

@@ -384,7 +384,7 @@ def _read_whole(answer: Any, **_: Any) -> None:
 
 
 def _keys_in(filters: str) -> list[str]:
-    from nsync.rucio_bridge.filters.parse import parse
+    from nsync.rucio_access.filters.parse import parse
 
     return list(
         dict.fromkeys(condition.key for group in parse(filters) for condition in group if condition.key != "type")

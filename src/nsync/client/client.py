@@ -23,7 +23,7 @@ from nsync.client.upload_record import OnPublish, RecordFiles, UploadedRecord, a
 from nsync.client.upload_requests import UploadRequests
 from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError, ProtocolError
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.host import release
 
 INSTANCES = "Nsync-Instances"
 ORIGIN = "nsync_origin"

@@ -21,12 +21,12 @@ from nsync.core.catalogue.entries import Conflict, DidEntry, Entry
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Rse, ends_of, fact_of, scope_of
 from nsync.instance import config, names
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.parked import ParkedFact
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.rows import Rows
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.logs import progress

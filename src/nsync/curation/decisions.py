@@ -14,8 +14,8 @@ from nsync.core.namespace.keys import Did
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
+from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.operations.commands import Accepted
 from nsync.rucio_bridge.operations.withdrawing import Withdrawn

@@ -22,9 +22,9 @@ from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
 from nsync.records import doi
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drift.compare import Comparison, Difference
 from nsync.store import withheld
 from nsync.store.comparisons import Verdict

@@ -8,11 +8,11 @@ from nsync.clocks import wall_ms
 from nsync.errors import ConfigError
 from nsync.instance import config, names
 from nsync.instance.open import bridge_of
-from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_bridge.drift.compare import STANDINGS, Comparison, Difference
 from nsync.rucio_bridge.drift.repair import RepairResult
-from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.wording import hint
 
 

@@ -24,9 +24,9 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
 from nsync.crdt import Slot
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.content_links import CONTENT, INTO_OTHER_SCOPES, links_from
-from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.content_links import CONTENT, INTO_OTHER_SCOPES, links_from
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.store import schema
 from nsync.store.inheritance import ContentLink
 from nsync.store.sql import named_values

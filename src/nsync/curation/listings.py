@@ -19,10 +19,10 @@ from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.rucio_bridge.keeping.kept_copies import KeptFile
 from nsync.store import withheld

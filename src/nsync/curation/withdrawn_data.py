@@ -19,11 +19,11 @@ from nsync.core.namespace import checks, codec
 from nsync.core.namespace.keys import Did
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.peer_record import PeerRecord
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.operations.withdrawing import holds_shared
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.withdrawals import StatedWithdrawal

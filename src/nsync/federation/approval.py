@@ -17,7 +17,7 @@ from nsync.federation.signing import Signing, check_competing, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host.engine import get_engine
 from nsync.store import join_requests
 
 

@@ -17,12 +17,12 @@ from nsync.errors import ConfigError
 from nsync.instance import config, mirrors_option, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_access.host.naming_rules import name_problem
+from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.grants import mirror_grants
-from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.host.naming_rules import name_problem
-from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store import schema
 from nsync.store.transaction import Transaction
 from nsync.wording import choices, hint, slip_of

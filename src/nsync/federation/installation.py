@@ -15,12 +15,12 @@ from nsync.instance import config, names
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.host.engine import any_engine, get_engine
+from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_bridge.capture import audit, triggers
-from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.dry_run import DryRun, dry_run
-from nsync.rucio_bridge.host.engine import any_engine, get_engine
-from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.operations.foreign_data import BroughtData, Removed, still_public
 from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights

@@ -27,14 +27,14 @@ from nsync.files import behind_links, take_place
 from nsync.instance import config, mirrors_option, names, options, saved_charter
 from nsync.instance import systemd as services
 from nsync.instance.dialogue import Dialogue
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_access.host.release import worded
+from nsync.rucio_access.host.schema_version import unknown_schema
+from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.capture import shared_rses, triggers
 from nsync.rucio_bridge.capture.outgoing import outgoing
 from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.host.release import worded
-from nsync.rucio_bridge.host.schema_version import unknown_schema
-from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.signing import SigningKey
 from nsync.store import documents as stored
 from nsync.store import migrations

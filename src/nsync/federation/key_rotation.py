@@ -40,7 +40,7 @@ from nsync.instance import config
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host.engine import get_engine
 from nsync.signing import KEY_CHECK_S, SigningKey
 from nsync.store.logs.branches import Branches
 from nsync.store.peers import peer_table, running_nodes

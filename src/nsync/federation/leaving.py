@@ -23,9 +23,9 @@ from nsync.instance import config
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
+from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.host.schema_version import unknown_schema
 
 
 class Departure(NamedTuple):

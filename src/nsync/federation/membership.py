@@ -26,8 +26,8 @@ from nsync.federation.stored import DocumentState
 from nsync.instance import config, saved_charter
 from nsync.instance.config import egress_proxy
 from nsync.instance.dialogue import Dialogue
+from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store import join_requests, migrations
 from nsync.store.sql.transactions import writing
 

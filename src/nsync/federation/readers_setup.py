@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 from nsync.errors import ConfigError
 from nsync.instance import options
 from nsync.instance.config import READERS_CERTIFICATE, READERS_KEY, READERS_LISTEN
-from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.transport.http import tls
 
 BEHIND_PROXY = ("127.0.0.1", 8441)

@@ -34,8 +34,8 @@ from nsync.instance import config, names
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
-from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.signing import SigningKey
 from nsync.store import schema
 from nsync.store.logs.append import tip_at

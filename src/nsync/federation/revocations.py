@@ -24,7 +24,7 @@ from nsync.federation.stored import DocumentState
 from nsync.instance import config
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host.engine import get_engine
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.revoked_keys import not_in_effect
 

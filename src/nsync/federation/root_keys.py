@@ -28,7 +28,7 @@ from nsync.federation.stored import DocumentState
 from nsync.instance import config, names
 from nsync.instance.config import Settings, egress_proxy
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host.engine import get_engine
 from nsync.signing import SigningKey, verify
 from nsync.store.peer_log import PeerLog
 from nsync.transport.http.client import fetch_documents

@@ -18,7 +18,7 @@ from nsync.errors import ConfigError, NsyncError, TransportError
 from nsync.failpoints import failpoint
 from nsync.instance import options, saved_charter
 from nsync.instance.config import egress_proxy
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host.engine import get_engine
 from nsync.signing import SigningKey
 from nsync.store import documents, migrations
 from nsync.store.sql.transactions import writing

@@ -16,10 +16,10 @@ from nsync.errors import ConfigError
 from nsync.federation import stored
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host.engine import get_engine
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.signing import SigningKey
 from nsync.store import documents, restating

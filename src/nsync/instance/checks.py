@@ -13,9 +13,9 @@ from nsync.errors import ConfigError
 from nsync.instance import config
 from nsync.instance.config import PublicSettings
 from nsync.instance.state import InstanceSummary, StatusReport, has_left, read_report
+from nsync.rucio_access.host.engine import engine_problem
+from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.host.engine import engine_problem
-from nsync.rucio_bridge.host.schema_version import unknown_schema
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.rucio_bridge.keeping.kept_copies import KeptGroup
 from nsync.store import migrations

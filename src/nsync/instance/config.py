@@ -292,7 +292,7 @@ def _allowed_storage() -> tuple[str, ...]:
 
 
 def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
-    from nsync.rucio_bridge.host.naming_rules import name_problem
+    from nsync.rucio_access.host.naming_rules import name_problem
 
     found: dict[str, str] = {}
     for part in options.words("scope_map"):
@@ -394,7 +394,7 @@ def _signer(charter: Charter, name: str, key: SigningKey) -> Instance:
 def _stored_charters() -> tuple[Charter, Charter]:
     """Returns the charter in effect in Rucio's database, and the one that all documents in
     it make. The node changes to the second one as soon as it runs. Raises ConfigError."""
-    from nsync.rucio_bridge.host.engine import get_engine
+    from nsync.rucio_access.host.engine import get_engine
 
     with get_engine().connect() as connection:
         migrations.require_current(connection)
@@ -404,7 +404,7 @@ def _stored_charters() -> tuple[Charter, Charter]:
 
 def _charters(key_file: Path) -> tuple[Charter, Charter]:
     """Returns the `_stored_charters`, with what is saved beside the key. Raises ConfigError."""
-    from nsync.rucio_bridge.host.engine import get_engine
+    from nsync.rucio_access.host.engine import get_engine
 
     engine = get_engine()
     with engine.connect() as connection:
@@ -470,7 +470,7 @@ def rucio_option(section: str, option: str) -> Optional[str]:
 
 def read_config_table(section: str, option: str) -> Optional[str]:
     """Returns the value of an option; None if it has none. Raises ConfigError."""
-    from nsync.rucio_bridge.host.engine import any_engine
+    from nsync.rucio_access.host.engine import any_engine
 
     with any_engine().connect() as connection:
         if not inspect(connection).has_table("configs"):  # an unknown Rucio: the node says so (R7.7)

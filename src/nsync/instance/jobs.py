@@ -24,7 +24,7 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.clocks import wait_for_event
 from nsync.errors import CharterChanged, ConfigError
-from nsync.rucio_bridge.failures import RowsInUse
+from nsync.rucio_access.failures import RowsInUse
 
 LOG = logging.getLogger(__name__)
 

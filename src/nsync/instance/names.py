@@ -17,8 +17,8 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.records import doi
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.rows import SCOPES, Rows
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.rows import SCOPES, Rows
 from nsync.store import schema
 from nsync.store.records import index
 from nsync.store.transaction import Transaction

@@ -15,7 +15,7 @@ from rucio.common.config import Config, config_get, config_get_list, get_config
 
 from nsync.errors import ConfigError
 from nsync.instance.option_table import OPTIONS
-from nsync.rucio_bridge.host.server_file import not_set
+from nsync.rucio_access.host.server_file import not_set
 
 SECTION = "nsync"
 PORT_MAX = 65535

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 from nsync.clocks import wall_ms
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.host import release
 
 if TYPE_CHECKING:
     from nsync.store.logs.damage import OnProgress
@@ -50,7 +50,7 @@ def report(read_segments: Optional[OnProgress] = None) -> list[CheckResult]:
     release.require_supported()
     try:
         from nsync.monitoring.checks.outputs import diagnose
-        from nsync.rucio_bridge.host.engine import any_engine
+        from nsync.rucio_access.host.engine import any_engine
 
         found = diagnose(any_engine(), wall_ms(), read_segments)
     except (ImportError, AttributeError) as error:  # Rucio's modules are of two releases, and do not fit together

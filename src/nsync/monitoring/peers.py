@@ -15,7 +15,7 @@ from nsync.errors import ConfigError, NsyncError
 from nsync.instance import config
 from nsync.instance.config import PublicSettings, Settings
 from nsync.peer_record import PeerRecord
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host.engine import get_engine
 from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction

@@ -16,7 +16,7 @@ from nsync.instance.config import PublicSettings
 from nsync.instance.state import Problem, StatusReport
 from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.headline import sentence
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host.engine import get_engine
 from nsync.store.logs.progress import LogStatus
 
 

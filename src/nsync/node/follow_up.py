@@ -14,11 +14,11 @@ from nsync.preservation.copies.job import Recount
 from nsync.preservation.copies.own_holds import HoldChange
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.preservation.verify import signed_results
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import comparer
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.completeness.digests import RowDigester
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.sums import summing
 from nsync.rucio_bridge.sums.summing import Renewed, Sums

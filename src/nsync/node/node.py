@@ -34,9 +34,9 @@ from nsync.node.sidecar import queues
 from nsync.node.working import Working
 from nsync.preservation.mirrors.job import Mirroring
 from nsync.preservation.releasing import marks
+from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture.outbox_watch import Watch
-from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http

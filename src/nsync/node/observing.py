@@ -34,7 +34,7 @@ from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause, in_backgrou
 from nsync.monitoring.checks import outputs
 from nsync.node.attempts import Activity, Attempts
 from nsync.node.outage import DOES_NOT_ANSWER, TAKES_NO_WRITES, Outage, OutageLog, outage_of
-from nsync.rucio_bridge.failures import first_line
+from nsync.rucio_access.failures import first_line
 from nsync.store import backlog
 from nsync.store.logs import progress
 from nsync.store.peers import running_nodes

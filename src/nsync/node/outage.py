@@ -16,7 +16,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy.exc import DBAPIError, OperationalError
 
-from nsync.rucio_bridge.host import process
+from nsync.rucio_access.host import process
 from nsync.store.sql.engines import POOL_NAME
 
 LOG = logging.getLogger(__name__)

@@ -23,11 +23,11 @@ from nsync.instance.config import Settings
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node.attempts import Activity, Attempts
 from nsync.node.pace import Pace
+from nsync.rucio_access.host import database_metrics
+from nsync.rucio_access.tables import left_uploads
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import partitions
 from nsync.rucio_bridge.capture.outbox_watch import Watch
-from nsync.rucio_bridge.host import database_metrics
-from nsync.rucio_bridge.tables import left_uploads
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, Turn
 from nsync.store import schema, token_key
 from nsync.store.logs import progress

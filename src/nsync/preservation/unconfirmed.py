@@ -13,9 +13,9 @@ from nsync.instance.checks import Fault, Subject
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables import replica_marks
-from nsync.rucio_bridge.tables.replica_marks import MarkedReplica, is_available_sql, plain_id
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables import replica_marks
+from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_available_sql, plain_id
 from nsync.store.sql.transactions import retried
 from nsync.wording import choices, counted
 

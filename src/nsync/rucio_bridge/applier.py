@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Optional
 
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import failures
+from nsync.rucio_access import failures
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.completeness import unseen_changes
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.catalogue.net_changes import NetChanges, NoNetResult
 from nsync.store.logs import retries

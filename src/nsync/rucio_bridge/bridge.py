@@ -20,12 +20,12 @@ from nsync.core.log.heads import Head
 from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge import comparer, parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
 from nsync.rucio_bridge.changed_fields import without_their_number
 from nsync.rucio_bridge.comparer import Compared
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain import publish_limit, withdraw
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison

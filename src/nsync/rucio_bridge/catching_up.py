@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Optional
 
 from nsync.core.log.heads import Head
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import waiting_rules, waiting_states
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.collections import evaluate_attached
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store import backlog

@@ -19,10 +19,10 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.crdt import Slot, maximal
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.metadata import was_stated
+from nsync.rucio_access.tables.rows import matches
 from nsync.rucio_bridge import parked, waiting_states
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.metadata import was_stated
-from nsync.rucio_bridge.tables.rows import matches
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import query_cache

@@ -14,10 +14,10 @@ from typing import NamedTuple, Optional
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, encode_op
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.capture import gathering
 from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.completeness.inspection import Inspected, Inspector
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.store import comparisons

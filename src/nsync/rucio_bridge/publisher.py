@@ -16,21 +16,21 @@ from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
 from nsync.core.namespace.ops import ACKNOWLEDGE, Grant, decode_op, encode_op
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
+from nsync.rucio_access.database import Merging, RucioDatabase, RucioTransaction
+from nsync.rucio_access.failures import UnpublishedChanges
+from nsync.rucio_access.tables import private_values
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.capture import audit, polling, shared_rses, withdrawal_parts
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan, WithdrawalPart
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.database import Merging, RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy, outbox_is_empty
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.rucio_bridge.drain.withdraw import next_withdrawal
-from nsync.rucio_bridge.failures import UnpublishedChanges
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, offers, own_storage, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.rucio_bridge.tables import private_values
 from nsync.store import withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 
-from nsync.rucio_bridge import failures
+from nsync.rucio_access import failures
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import rows_release
 from nsync.rucio_bridge.capture import polling, triggers
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import rows_release
 from nsync.rucio_bridge.keeping import own_withdrawals
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.parked import Batch

@@ -22,13 +22,13 @@ from nsync.core.catalogue.inventory import is_compared, keeper_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact
 from nsync.core.namespace.sheets import Holder
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import opendata, scope_names
+from nsync.rucio_access.tables.parents import PublicAncestors, parents_of
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage import readable
 from nsync.rucio_bridge.sums import table as sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
-from nsync.rucio_bridge.tables import opendata, scope_names
-from nsync.rucio_bridge.tables.parents import PublicAncestors, parents_of
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.due import COMPARISONS, COUNTS, add_to_counts, recount_all

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from sqlalchemy import Connection
 
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_bridge import stale
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release, rows_release
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import released_rows

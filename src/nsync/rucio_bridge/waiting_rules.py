@@ -13,9 +13,9 @@ from rucio.db.sqla.constants import DIDReEvaluation
 from sqlalchemy import Connection
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.staging import Stage
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.staging import Stage
 from nsync.store import backlog
 from nsync.store.inheritance import reached_from
 from nsync.store.sql import named_values

@@ -15,7 +15,7 @@ from sqlalchemy import Connection, func, select, update
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Did, Fact
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
 from nsync.store import backlog, schema
 from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import is_among

@@ -25,12 +25,13 @@ from sqlalchemy.exc import DBAPIError
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import DamagedSegment
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import failures, stale
+from nsync.rucio_access import failures
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.failures import RowsInUse
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, gathering
 from nsync.rucio_bridge.catching_up import CatchingUp
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.upgrades import UpgradeMoment, Upgrader

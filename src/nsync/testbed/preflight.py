@@ -7,7 +7,7 @@ from importlib.util import find_spec
 from typing import Optional
 
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.host import release
 
 _PACKAGES = ("rucio", "gunicorn", "psutil")
 

@@ -21,9 +21,9 @@ from sqlalchemy import Connection, TextClause, text
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Replica, Rse
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.rse_names import shared_rse
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.rse_names import shared_rse
 from nsync.store.catalogue.index import name_hashes
 from nsync.store.catalogue.packed_columns import PackedColumns
 from nsync.store.catalogue.run_index import RunIndex

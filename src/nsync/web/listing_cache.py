@@ -8,7 +8,7 @@ import flask
 from rucio.common.exception import InvalidObject
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.storage import listing_cache
+from nsync.rucio_access import listing_cache
 from nsync.web import did_paths
 from nsync.web.guests.accounts import reading
 

@@ -24,7 +24,7 @@ from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.exc import DataError, StatementError
 
 from nsync.core.namespace.canonical_json import json_problem, written
-from nsync.rucio_bridge.tables.metadata import COLUMNS
+from nsync.rucio_access.tables.metadata import COLUMNS
 
 BODY_BYTES_MAX = 10 << 20
 """How long the body of a request may be. 1000 files fit, which is Rucio's own limit."""

@@ -10,7 +10,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.catalogue.entries import Entry
 from nsync.core.namespace.keys import Fact
-from nsync.rucio_bridge.tables.rows import Rows
+from nsync.rucio_access.tables.rows import Rows
 from tests.support.databases.instances import Instance, settle
 
 

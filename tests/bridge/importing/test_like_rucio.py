@@ -22,7 +22,7 @@ from nsync.importing.records import places
 from nsync.importing.writer import writing
 from nsync.importing.writer.items import ImportedFile, ImportedRse, OpenDataValues
 from nsync.records import addresses
-from nsync.rucio_bridge.tables.rse_rows import SHARED_ATTRIBUTES
+from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
 from tests.support.bridge.curating import key, set_open_data
 from tests.support.bridge.importing import HTTPS, ImportSite
 from tests.support.bridge.storage import changing, set_attribute

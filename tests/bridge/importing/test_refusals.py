@@ -10,8 +10,8 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import ImportedReplica, ImportedRse, OpenDataValues
-from nsync.rucio_bridge.database import RucioDatabase
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.host import release
 from tests.support.bridge.importing import HTTPS, ImportSite, brief
 from tests.support.databases.instances import everything
 

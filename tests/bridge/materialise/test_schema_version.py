@@ -16,9 +16,9 @@ from sqlalchemy import event, text
 
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
+from nsync.rucio_access.host import schema_version
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.dry_run import dry_run
-from nsync.rucio_bridge.host import schema_version
 from tests.support.bridge.drift import diff
 from tests.support.databases.instances import Instance, cycle, everything, settle
 
@@ -123,7 +123,7 @@ def _asked_by_nsync() -> bool:
     frame = sys._getframe(2)
     while not (found := _ASKS.search(frame.f_code.co_filename)) and frame.f_back is not None:
         frame = frame.f_back
-    return found is not None and found[0] == "/nsync/rucio_bridge/"
+    return found is not None and found[0].startswith("/nsync/")
 
 
-_ASKS = re.compile("/nsync/rucio_bridge/|/rucio/(?:core|db)/|/tests/")
+_ASKS = re.compile("/nsync/rucio_(?:bridge|access)/|/rucio/(?:core|db)/|/tests/")

@@ -15,8 +15,8 @@ from rucio.core.did import list_dids
 from sqlalchemy import select, update
 from sqlalchemy.exc import SQLAlchemyError
 
-from nsync.rucio_bridge.filters import sql
-from nsync.rucio_bridge.tables.metadata import DIDS
+from nsync.rucio_access.filters import sql
+from nsync.rucio_access.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.records.rows import document_keys
 from nsync.web.guests.accounts import reading

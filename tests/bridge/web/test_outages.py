@@ -13,7 +13,7 @@ from flask.testing import FlaskClient
 from sqlalchemy import Engine, event, text
 from sqlalchemy.exc import DBAPIError
 
-from nsync.rucio_bridge.host.engine import server_engine
+from nsync.rucio_access.host.engine import server_engine
 from nsync.web.guests import accounts
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance

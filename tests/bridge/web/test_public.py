@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_bridge.upgrades import Upgrader
 from nsync.store import schema
 from nsync.store.records import index

@@ -21,7 +21,7 @@ from rucio.core.rule import re_evaluate_did
 from rucio.db.sqla.constants import DIDReEvaluation
 
 from nsync.core.charter.verbs import VERB_SETS
-from nsync.rucio_bridge.tables.private_values import PRIVATE_COLUMNS
+from nsync.rucio_access.tables.private_values import PRIVATE_COLUMNS
 from tests.support.programs.postgres import Server
 from tests.support.web import stock_commands as lines
 from tests.support.web.stock_client import (

@@ -22,8 +22,8 @@ from rucio.core.rule import add_rule
 
 from nsync import failpoints
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant, encode_revoke
-from nsync.rucio_bridge.host.engine import searching_schema
-from nsync.rucio_bridge.tables import left_uploads
+from nsync.rucio_access.host.engine import searching_schema
+from nsync.rucio_access.tables import left_uploads
 from nsync.store import schema
 from nsync.store.transaction import Transaction
 from nsync.web.uploads import reservations

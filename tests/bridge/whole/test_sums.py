@@ -19,13 +19,13 @@ from nsync.core.catalogue.inventory import InventorySum, compared_values
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import ConfigError
 from nsync.node import follow_up
+from nsync.rucio_access.tables.rows import REPLICAS
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.sums import summing
 from nsync.rucio_bridge.sums.content import ContentReader
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.values import SHOWN, distinct_files, files_in
-from nsync.rucio_bridge.tables.rows import REPLICAS
-from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.web.public import files as file_pages
 from nsync.web.public.view import PublicView
 from tests.support.bridge import storage

@@ -18,9 +18,9 @@ import psycopg
 import pytest
 from sqlalchemy import make_url
 
+from nsync.rucio_access.host import engine
+from nsync.rucio_access.host.engine import engine_problem
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.host import engine
-from nsync.rucio_bridge.host.engine import engine_problem
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import single_instance
 from tests.support.fixed_keys import KEYS

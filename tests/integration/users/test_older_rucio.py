@@ -17,7 +17,7 @@ import pytest
 from sqlalchemy import NullPool, create_engine, text
 
 from nsync.core.namespace.storage import PRIORITY_MAX
-from nsync.rucio_bridge.host.release import TESTED
+from nsync.rucio_access.host.release import TESTED
 from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout
@@ -238,7 +238,7 @@ def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
 
 IMPORT_ALL = """
 import importlib, pkgutil, nsync, rucio.version
-for package in ("rucio_bridge", "web", "node", "importing", "preservation", "curation", "federation", "monitoring"):
+for package in "rucio_access rucio_bridge web node importing preservation curation federation monitoring".split():
     for module in pkgutil.walk_packages([f"{nsync.__path__[0]}/{package}"], f"nsync.{package}."):
         importlib.import_module(module.name)
 print(rucio.version.version_string())

@@ -31,7 +31,7 @@ from sqlalchemy import select
 from werkzeug.serving import make_server
 
 from nsync.instance.server_limits import ServerLimits
-from nsync.rucio_bridge.host.engine import searching_schema
+from nsync.rucio_access.host.engine import searching_schema
 from nsync.store import schema
 from nsync.web.limits import turns
 from nsync.web.limits.shares import READERS, GuestName, ThreadShares

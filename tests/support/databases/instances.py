@@ -29,12 +29,12 @@ from nsync.core.charter.charter import Place
 from nsync.core.log.heads import Head, Refusal
 from nsync.core.namespace.keys import Fact
 from nsync.core.namespace.ops import Statement, encode_op
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.sqlite_dialect import NsyncSQLiteDialect
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.rows import Rows
 from nsync.signing import verify
 from nsync.store import migrations, schema
 from nsync.store.catalogue.catalogue import Catalogue

@@ -17,9 +17,9 @@ from rucio.db.sqla.session import psql_convert_decimal_to_float
 from sqlalchemy import Engine, event
 from sqlalchemy.orm import sessionmaker
 
+from nsync.rucio_access.host.engine import search_schema
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.host.engine import search_schema
 from nsync.signing import verify
 from nsync.store import migrations
 from nsync.store.sql.transactions import writing

@@ -23,9 +23,9 @@ from sqlalchemy import update
 from werkzeug.test import TestResponse
 
 from nsync.core.namespace.keys import Did
+from nsync.rucio_access.tables import private_values
+from nsync.rucio_access.tables.metadata import DIDS
 from nsync.rucio_bridge.operations import withdrawing
-from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.metadata import DIDS
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance

@@ -19,7 +19,7 @@ from werkzeug.serving import make_server
 from werkzeug.test import TestResponse
 
 from nsync.instance.server_limits import NUMBER_MAX, ServerLimits
-from nsync.rucio_bridge.host.engine import server_engine, upload_engine
+from nsync.rucio_access.host.engine import server_engine, upload_engine
 from nsync.signing import SigningKey
 from nsync.store import documents, token_key
 from nsync.store.peers import running_nodes

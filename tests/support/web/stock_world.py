@@ -19,7 +19,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState, ReplicaState
 
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import Grant, encode_grant
-from nsync.rucio_bridge.tables import private_values
+from nsync.rucio_access.tables import private_values
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.web import stock_client

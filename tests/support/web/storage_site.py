@@ -23,7 +23,7 @@ from rucio.rse import rsemanager
 
 from nsync.cli.download import download
 from nsync.cli.upload import upload
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_access.tables.rse_names import ORIGIN
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.fixed_keys import GRANTS

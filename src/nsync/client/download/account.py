@@ -46,7 +46,7 @@ from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_
 from nsync.client.storage.failures import origin
 from nsync.client.storage.outages import Outages
 from nsync.records.pfn import scheme_of
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.host import release
 
 TRANSFER_S = 24 * 3600
 """Limits a transfer by one of Rucio's protocols. Their own six minutes are too few for a large

@@ -35,7 +35,7 @@ from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ProtocolError
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.host import release
 
 _SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
 """Where Rucio's client looks for its site, whose storage it reads through the LAN."""

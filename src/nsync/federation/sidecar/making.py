@@ -22,7 +22,7 @@ from nsync.errors import ConfigError, some_of
 from nsync.failpoints import failpoint
 from nsync.federation import instance_files
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.host import server_file, sidecar
+from nsync.rucio_access.host import server_file, sidecar
 from nsync.store.sql import engines
 
 _TEXT = """\

@@ -18,8 +18,8 @@ from sqlalchemy import insert, inspect
 
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.host import sidecar
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host import sidecar
+from nsync.rucio_access.host.engine import get_engine
 
 
 def make(sidecar_id: str) -> None:

@@ -14,11 +14,11 @@ from nsync.importing.records.places import ON_DEMAND
 from nsync.importing.writer.items import ImportedDid, ImportedFile
 from nsync.importing.writer.parts import AT_ROW
 from nsync.importing.writer.refusals import is_same, shared_identities
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.completeness.verdicts import current_sums
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.values import files_in
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store.records.rows import document_of
 from nsync.store.sql.queries import chunks
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nsync.importing.writer.items import ImportedFile
 from nsync.records.file_names import is_plain, name_for
-from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
+from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 
 
 def file_name(path: str, prefix: str = "") -> str:

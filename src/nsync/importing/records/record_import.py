@@ -27,9 +27,9 @@ from nsync.importing.writer.refusals import RENAME
 from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
 from nsync.records.file_lists import has_indexes, is_expanded, shortfall
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge.capture import corrections
-from nsync.rucio_bridge.database import RucioDatabase
-from nsync.rucio_bridge.host.engine import get_engine
 from nsync.store.sql.queries import chunks
 from nsync.wording import counted, size
 

@@ -21,9 +21,9 @@ from nsync.instance import names
 from nsync.instance.dialogue import Dialogue
 from nsync.records import addresses
 from nsync.records.pfn import WEB_SCHEMES
-from nsync.rucio_bridge.database import RucioDatabase
-from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
-from nsync.rucio_bridge.tables.rse_rows import LocalRse, protocol_of, protocol_rows
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.host.naming_rules import is_valid, name_problem
+from nsync.rucio_access.tables.rse_rows import LocalRse, protocol_of, protocol_rows
 from nsync.wording import choices, hint, slip_of
 
 

@@ -32,7 +32,7 @@ from nsync.importing.remote.connection import (
     UnsureAnswer,
 )
 from nsync.importing.writer.items import OpenDataValues
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.host import release
 
 DIDS_MAX = 1000
 """Limits the DIDs in one request, as Rucio's schemas do."""

@@ -22,7 +22,7 @@ from nsync.importing.remote.calls import DIDS_MAX, RucioCalls
 from nsync.importing.remote.choice import LocalScopes
 from nsync.importing.remote.reading import ReadDid
 from nsync.importing.writer.items import ImportedFile
-from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_access.database import RucioDatabase
 from nsync.store.records.rows import metadata_of
 from nsync.store.sql.queries import using_indexes
 

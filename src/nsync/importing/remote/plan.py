@@ -27,7 +27,7 @@ from nsync.importing.remote.choice import BY_RSE, BY_SCOPE, OPEN_DATA, SourceCho
 from nsync.importing.remote.connection import SourceError, SourceRefusal, UnsureAnswer
 from nsync.importing.remote.tables import SourceDid
 from nsync.importing.writer.items import DRAFT
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.host import release
 
 ASKED_MAX = 250
 """Limits the DIDs that one request of a plan names, so that several requests share the work."""

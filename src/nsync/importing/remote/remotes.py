@@ -30,8 +30,8 @@ from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import REFUSED, REMOVED, ImportOutcome
 from nsync.instance import config, systemd
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.database import RucioDatabase
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.host.engine import get_engine
 from nsync.store.peers.running_nodes import this_process
 from nsync.store.sql.transactions import StaleSnapshot, writing_unlocked
 from nsync.wording import choices, counted

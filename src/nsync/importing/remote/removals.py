@@ -17,8 +17,8 @@ from nsync.core.namespace.keys import Did
 from nsync.importing.remote.tables import Amount, SourceRecord, total
 from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.items import ImportedFile
-from nsync.rucio_bridge.database import RucioDatabase
-from nsync.rucio_bridge.tables.lookup import external, internal
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.tables.lookup import external, internal
 from nsync.store import schema
 
 WINDOW_MS = 24 * 3600 * 1000

@@ -16,10 +16,10 @@ from nsync.errors import ConfigError
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.writer.items import ImportedReplica, ImportedRse
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.naming_rules import is_valid
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.naming_rules import is_valid
+from nsync.rucio_access.tables import rse_rows
 from nsync.rucio_bridge.storage import limits
-from nsync.rucio_bridge.tables import rse_rows
 
 _MULTIRANGE = re.compile(r"&#multirange=false&nconnections=\d+$")
 """Matches what Rucio adds to an address for the attribute `simulate_multirange`."""

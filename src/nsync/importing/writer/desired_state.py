@@ -21,12 +21,12 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.errors import RejectedSegment
 from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedFile, ImportedReplica, OpenDataValues
 from nsync.importing.writer.reports import ItemRefused, ItemReport
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.naming_rules import name_problem
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.naming_rules import name_problem
+from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.tables.rows import foreign_state
 from nsync.rucio_bridge.materialise.checks import is_path_below
-from nsync.rucio_bridge.tables import metadata
-from nsync.rucio_bridge.tables.rows import foreign_state
 
 AT = "at:"
 """Comes before the id of an RSE, in the name of a replica's value: its path and state."""

@@ -44,11 +44,11 @@ from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.importing.writer.rses import RseWriter
 from nsync.importing.writer.writing import ImportWriter
 from nsync.instance import config
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.capture import corrections
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_held_back
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import StaleSnapshot, begin_writing_late, is_key_violation, retry_conflicts

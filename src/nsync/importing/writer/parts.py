@@ -24,10 +24,10 @@ from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.importing.writer.desired_state import AT, Values, Wish
 from nsync.importing.writer.items import DRAFT
-from nsync.rucio_bridge.tables.did_rows import AT_DID, DidRows
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of, utc_now
-from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.rucio_bridge.tables.staging import Stage, staged_table
+from nsync.rucio_access.tables.did_rows import AT_DID, DidRows
+from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
+from nsync.rucio_access.tables.rows import RSE_ID
+from nsync.rucio_access.tables.staging import Stage, staged_table
 from nsync.store import schema
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import using_indexes

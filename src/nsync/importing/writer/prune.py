@@ -27,8 +27,8 @@ from nsync.importing.writer.merging import MergedValues
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart
 from nsync.importing.writer.reports import ChangeKind, ItemReport
 from nsync.importing.writer.writing import ImportWriter
-from nsync.rucio_bridge.tables import opendata
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables import opendata
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
 _OWN_ROWS = {"replicas", "metadata"}

@@ -19,8 +19,8 @@ from nsync.importing.writer.desired_state import AT, MADE, Wish, can_be_stored
 from nsync.importing.writer.items import ImportedDid
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.reports import ItemRefused, ItemReport
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
 RENAME = "give it a new name"

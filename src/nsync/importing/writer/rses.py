@@ -15,14 +15,14 @@ from nsync.core.catalogue.entries import RseEntry
 from nsync.core.namespace import storage
 from nsync.errors import ConfigError
 from nsync.importing.writer.items import ImportedRse
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.naming_rules import is_valid
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.naming_rules import is_valid
+from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_access.tables.rows import RSES
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.storage import foreign_rses
 from nsync.rucio_bridge.storage.limits import protocol_problem
-from nsync.rucio_bridge.tables import rse_rows
-from nsync.rucio_bridge.tables.rows import RSES
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.sql import named_values
 
 SOURCE = "nsync_source"

@@ -34,15 +34,15 @@ from nsync.importing.writer.items import CREATED, DRAFT
 from nsync.importing.writer.merging import MergedValues, merged, with_state
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart, PartStore
 from nsync.importing.writer.reports import ChangeKind, ItemReport
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import metadata, opendata
+from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
+from nsync.rucio_access.tables.rows import RSE_ID
+from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.keeping.keeper import Keeper
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.tables import metadata, opendata
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of, utc_now
-from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.sql.lock_waits import is_lock_timeout
 from nsync.store.sql.queries import using_indexes
 

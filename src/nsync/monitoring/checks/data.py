@@ -17,11 +17,11 @@ from nsync.instance import config
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.monitoring.checks import installation
 from nsync.net import DIRECT
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import scope_names
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.outgoing import at_private_rses
 from nsync.rucio_bridge.completeness.verdicts import current_sums
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables import scope_names
 from nsync.store import documents
 from nsync.store.logs import retries
 from nsync.store.logs.branches import Branches

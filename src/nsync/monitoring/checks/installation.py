@@ -12,8 +12,8 @@ from nsync.errors import ConfigError, NsyncError, some_of
 from nsync.instance import config, options
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read
+from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.capture import partitions, triggers
-from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.store.peers import running_nodes
 from nsync.store.sql import pooler
 from nsync.transport.http import tls

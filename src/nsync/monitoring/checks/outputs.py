@@ -22,7 +22,7 @@ from nsync.instance.state import Problem, StatusReport
 from nsync.monitoring.checks.table import Cost, HealthCheck, run_checks
 from nsync.preservation.copies import checks
 from nsync.preservation.copies import tables as copies
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.host import release
 from nsync.signing import verify
 from nsync.store import comparisons, documents
 from nsync.store.logs import damage

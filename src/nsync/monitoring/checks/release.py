@@ -9,9 +9,9 @@ from sqlalchemy.orm import Session
 
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.instance.config import rucio_option
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.rows import Rows
-from nsync.rucio_bridge.tables.rse_rows import with_wan_priority_zero, without_null
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables.rows import Rows
+from nsync.rucio_access.tables.rse_rows import with_wan_priority_zero, without_null
 
 _SHARED_PLUGINS = (
     "rucio.core.did_meta_plugins.did_column_meta.DidColumnMeta",

@@ -18,18 +18,18 @@ from nsync.errors import ConfigError, some_of
 from nsync.instance import config
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables import opendata, rse_rows, scope_names
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.rows import RSE_ID, RSES, Rows
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.completeness.verdicts import current_sums
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import offers, transfers
 from nsync.rucio_bridge.sums.summing import shared_types
 from nsync.rucio_bridge.sums.table import due_parents, parents_at
 from nsync.rucio_bridge.sums.values import PRIVATE, files_in
-from nsync.rucio_bridge.tables import opendata, rse_rows, scope_names
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.rows import RSE_ID, RSES, Rows
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
 SAMPLES_MAX = 100
 """In how many datasets a file to read is looked for, at each RSE."""

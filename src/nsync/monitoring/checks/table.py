@@ -18,7 +18,7 @@ from nsync.preservation import unconfirmed
 from nsync.preservation.copies import checks as copies
 from nsync.preservation.mirrors import checks as mirrors
 from nsync.preservation.verify import checks as fixity
-from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.rucio_access.host.sidecar import is_sidecar
 
 
 class Cost(IntEnum):

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
-from nsync.rucio_bridge.host import sidecar
+from nsync.rucio_access.host import sidecar
 
 EMPTY_EVERY_S = 10.0
 """How often the queues are emptied. It costs one short statement for each table."""

@@ -16,10 +16,10 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import holds, storage
 from nsync.core.namespace.keys import Did, Replica, Rse
 from nsync.preservation.copies.reasons import CACHE, NO_GRANT, SAME_ADDRESS
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.rse_rows import LocalRse, own_entry, protocol_of, protocol_rows
 from nsync.rucio_bridge.storage import own_storage, readable
 from nsync.rucio_bridge.sums.values import AVAILABLE, SHOWN, SUSPENDED, Placement
-from nsync.rucio_bridge.tables.rse_rows import LocalRse, own_entry, protocol_of, protocol_rows
 
 _OF_A_CACHE = {("volatile", "True"), ("staging_area", "True")}
 _WORST_FIRST = (holds.UNCONFIRMED, holds.ENDING, holds.UNLOCKED, holds.NOT_HELD)

@@ -21,10 +21,10 @@ from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_bridge import stale
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums, replica_grants
-from nsync.rucio_bridge.tables.parents import PublicAncestors
 from nsync.store import comparisons, due
 from nsync.store.due import DueRow
 from nsync.store.inheritance import PUBLISH

@@ -14,7 +14,7 @@ from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.preservation.copies.definition import CopyDefinition
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.sums import table
 from nsync.rucio_bridge.sums.summing import Sums, shared_types
 from nsync.rucio_bridge.sums.values import PRIVATE, Placement, files_in

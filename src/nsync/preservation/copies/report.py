@@ -21,7 +21,7 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.holders import CombinedCopies
 from nsync.preservation.copies.staleness import Staleness, StaleReason
 from nsync.preservation.copies.tables import CopySum, PublicDataset
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
 
 
 class CopyFilter(NamedTuple):

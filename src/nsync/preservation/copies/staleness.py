@@ -12,10 +12,10 @@ from nsync.instance.config import PublicSettings
 from nsync.preservation.copies import job
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import PublicDataset
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness.verdicts import concerned_by_outbox
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
 from nsync.store import comparisons
 from nsync.wording import age
 

@@ -12,10 +12,10 @@ from sqlalchemy import Row, Table, select
 from nsync.preservation.mirrors import targets
 from nsync.preservation.mirrors.routes import TransferRoutes
 from nsync.preservation.mirrors.tables import LOCKS
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.rows import REPLICAS, RSES
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.storage import readable
-from nsync.rucio_bridge.tables.rows import REPLICAS, RSES
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
 WAIT_S = 60
 """How long work may wait for a daemon before its heartbeat is looked for."""

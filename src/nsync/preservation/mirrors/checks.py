@@ -9,8 +9,8 @@ from sqlalchemy.orm import Session
 from nsync.instance.checks import Fault, Subject
 from nsync.preservation.mirrors import progress, tables
 from nsync.preservation.mirrors.tables import MirrorProblem
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import utc_now
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import utc_now
 
 
 def blocked(subject: Subject) -> Iterator[Fault]:

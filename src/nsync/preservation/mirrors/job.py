@@ -19,7 +19,7 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import moves, plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.tables import Mirror
-from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_access.database import RucioDatabase
 from nsync.store.sql import single_statements
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried

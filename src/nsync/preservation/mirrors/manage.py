@@ -28,13 +28,13 @@ from nsync.preservation.mirrors import moves, plan, progress, refusals, rules, t
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.progress import MirrorAmounts
 from nsync.preservation.mirrors.tables import LEFT_OUT, Mirror, MirrorChoice, MirrorProblem
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.host.engine import get_engine
-from nsync.rucio_bridge.host.naming_rules import is_valid
-from nsync.rucio_bridge.host.release import worded
-from nsync.rucio_bridge.host.sidecar import is_sidecar
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_access.host.naming_rules import is_valid
+from nsync.rucio_access.host.release import worded
+from nsync.rucio_access.host.sidecar import is_sidecar
+from nsync.rucio_access.tables.lookup import utc_now
 from nsync.rucio_bridge.storage import transfers
-from nsync.rucio_bridge.tables.lookup import utc_now
 from nsync.store.peers import running_nodes
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried

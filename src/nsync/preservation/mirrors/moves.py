@@ -19,9 +19,9 @@ from sqlalchemy import Connection, Row, exists, select, update
 
 from nsync.preservation.mirrors import tables
 from nsync.preservation.mirrors.tables import DELETED, MIRRORED, OLD, RULED, RULES, Mirror, MirroredDataset
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.lookup import utc_now
-from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.lookup import utc_now
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.store import schema
 from nsync.store.sql.transactions import retried
 

@@ -40,10 +40,10 @@ from nsync.preservation.mirrors.tables import (
     MirrorChoice,
     MirroredDataset,
 )
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.lookup import external, internal
-from nsync.rucio_bridge.tables.metadata import DIDS, supports_json
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.lookup import external, internal
+from nsync.rucio_access.tables.metadata import DIDS, supports_json
 from nsync.store import schema
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.queries import using_indexes
@@ -119,7 +119,7 @@ def _within(tx: RucioTransaction, roots: Iterable[Did]) -> Iterator[PublicDatase
 
 def _matching(tx: RucioTransaction, text: str) -> list[Did]:
     """Returns the PUBLIC records and the public datasets that `nsync query --filter` finds."""
-    from nsync.rucio_bridge.filters import sql  # it imports Flask, which only a node with a filter needs
+    from nsync.rucio_access.filters import sql  # it imports Flask, which only a node with a filter needs
 
     swaps = scope_names.stored_swaps(tx.connection)
     scope: ColumnElement[str] = case(swaps, value=_PUBLIC.scope, else_=_PUBLIC.scope) if swaps else _PUBLIC.scope

@@ -26,9 +26,9 @@ from nsync.preservation.mirrors.tables import (
     MirroredDataset,
     MirrorProblem,
 )
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables import replica_marks
-from nsync.rucio_bridge.tables.visibility import is_parked
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import replica_marks
+from nsync.rucio_access.tables.visibility import is_parked
 from nsync.store import comparisons, schema
 from nsync.wording import counted, size
 

@@ -27,15 +27,15 @@ from nsync.preservation.mirrors import targets
 from nsync.preservation.mirrors.plan import FILES
 from nsync.preservation.mirrors.routes import TransferRoutes
 from nsync.preservation.mirrors.tables import Mirror, MirroredDataset, MirrorProblem, rule_options
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host.release import worded
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.release import worded
+from nsync.rucio_access.tables.lookup import internal
+from nsync.rucio_access.tables.rows import RSES
+from nsync.rucio_access.tables.rse_rows import LocalRse
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.storage import own_storage
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.values import NOT_PUBLIC, files_in
-from nsync.rucio_bridge.tables.lookup import internal
-from nsync.rucio_bridge.tables.rows import RSES
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
-from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.sql.queries import using_indexes
 from nsync.wording import counted
 

@@ -17,12 +17,12 @@ from sqlalchemy import select
 
 from nsync.errors import some_of
 from nsync.preservation.mirrors.tables import MirrorProblem
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.storage import transfers
-from nsync.rucio_bridge.tables import rse_rows
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
 
 _TOOLS = (RseAttr.FTS, RseAttr.GLOBUS_ENDPOINT_ID, RseAttr.QBITTORRENT_MANAGEMENT_ADDRESS)
 """The attributes of which both ends of a transfer need the same one."""

@@ -21,10 +21,10 @@ from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.preservation.mirrors import refusals, tables, targets
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.metadata import CONTENTS
-from nsync.rucio_bridge.tables.scope_names import in_effect, swapped
-from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.metadata import CONTENTS
+from nsync.rucio_access.tables.scope_names import in_effect, swapped
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.worker import HOLD_MS_MAX
 from nsync.store import schema
 from nsync.store.sql.transactions import is_lock_timeout, retried

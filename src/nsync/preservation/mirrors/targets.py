@@ -14,11 +14,11 @@ from sqlalchemy import select, true
 
 from nsync.errors import ConfigError, some_of
 from nsync.preservation.mirrors.tables import Mirror
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.release import worded
+from nsync.rucio_access.tables.rows import RSES
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host.release import worded
-from nsync.rucio_bridge.tables.rows import RSES
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.wording import choices, hint
 
 

@@ -12,10 +12,10 @@ from nsync.errors import ConfigError, some_of
 from nsync.preservation.mirrors import targets
 from nsync.preservation.mirrors.plan import FILES
 from nsync.preservation.mirrors.tables import Mirror, MirrorProblem
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, internal
 from nsync.rucio_bridge.capture import shared_rses
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage import offers
-from nsync.rucio_bridge.tables.lookup import external, internal
 
 _ENDS = text(f"SELECT scope, min(name), max(name) FROM {FILES} f GROUP BY scope")
 """Finds the first and last file of each scope. If a prefix covers both, it covers all between."""

@@ -16,7 +16,7 @@ from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES
 from nsync.preservation.releasing.guard import AllowedLoss, CopyGuard, risk
 from nsync.preservation.releasing.outside import Outside
 from nsync.preservation.releasing.remaining import CopyLoss
-from nsync.rucio_bridge.database import RucioDatabase
+from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_bridge.keeping import kept_copies
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
 from nsync.store.sql.transactions import retried

@@ -1,4 +1,4 @@
-"""Marks the locks that a command would end (`rucio_bridge.tables.replica_marks`).
+"""Marks the locks that a command would end (`rucio_access.tables.replica_marks`).
 
 A run has a lease, which its command renews. So if the command is killed, the copies soon count
 again. Once the rules have ended, the marks stay until Rucio's judge has removed the locks.
@@ -18,12 +18,12 @@ from nsync.core.namespace.holds import ENDING
 from nsync.errors import ConfigError
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.preservation.mirrors.tables import RULES
+from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.tables import replica_marks
+from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_about, plain_id
+from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_bridge.capture import gathering
-from nsync.rucio_bridge.database import RucioDatabase
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
-from nsync.rucio_bridge.tables import replica_marks
-from nsync.rucio_bridge.tables.replica_marks import MarkedReplica, is_about, plain_id
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import schema
 from nsync.store.sql import named_values, single_statements
 from nsync.store.sql.bound_rows import has_row

@@ -17,8 +17,8 @@ from nsync.preservation.verify.local_copies import NEVER_ASKED, FileCopy
 from nsync.preservation.verify.probe import Probed, Prober
 from nsync.preservation.verify.probe_pool import FINDINGS, ProbePool
 from nsync.preservation.verify.request import VerifyRequest
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store.peers import peer_table, running_nodes
 from nsync.store.sql.transactions import retried
 

@@ -20,11 +20,11 @@ from nsync.preservation.copies.reasons import REASONS, SAME_ADDRESS
 from nsync.preservation.releasing.marks import IS_LASTING_LOCK
 from nsync.preservation.releasing.outside import AddressedCopy, AskStorage
 from nsync.preservation.verify import local_copies
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.replica_marks import MarkedReplica, plain_id
 from nsync.rucio_bridge.storage.own_storage import normal_addresses
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.replica_marks import MarkedReplica, plain_id
 
 ENOUGH = 2
 """With how many other organisations a copy here may go without an option."""

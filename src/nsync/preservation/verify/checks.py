@@ -18,8 +18,8 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
 from nsync.preservation.verify.bad_copies import DECLARED, FOUND, HELD, UNREPAIRED, BadCopy
 from nsync.preservation.verify.local_copies import FileCopy
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables import scope_names
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import scope_names
 from nsync.wording import age
 
 READ_MAX = 1000

@@ -78,7 +78,7 @@ def _rucios_token(rse: str) -> Optional[str]:
     from rucio.core import rse as rses
     from sqlalchemy.orm import Session
 
-    from nsync.rucio_bridge.host.engine import any_engine
+    from nsync.rucio_access.host.engine import any_engine
 
     with Session(any_engine()) as session:
         rse_id = rses.get_rse_id(rse, session=session)

@@ -30,13 +30,13 @@ from sqlalchemy import or_, select
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import failpoint
 from nsync.preservation.verify.local_copies import FileCopy
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.sidecar import is_sidecar
-from nsync.rucio_bridge.tables import replica_marks, rse_rows
-from nsync.rucio_bridge.tables.lookup import utc_now
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
-from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.sidecar import is_sidecar
+from nsync.rucio_access.tables import replica_marks, rse_rows
+from nsync.rucio_access.tables.lookup import utc_now
+from nsync.rucio_access.tables.rse_rows import LocalRse
+from nsync.rucio_access.tables.scope_names import swapped
 
 ISSUER = "root"
 """Names the account that Rucio records for the declaration. Each Rucio has it."""

@@ -14,12 +14,12 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
-from nsync.rucio_bridge.tables.scope_names import swapped, swapped_sql
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.rows import RSE_ID
+from nsync.rucio_access.tables.rse_rows import LocalRse
+from nsync.rucio_access.tables.scope_names import swapped, swapped_sql
 from nsync.store.sql.queries import using_indexes
 
 SIGNED_S = 24 * 3600

@@ -30,8 +30,8 @@ from nsync.preservation.verify import bad_copies, local_copies, progress
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.plan import VerifyJob
 from nsync.preservation.verify.progress import CheckProgress, OpenRange, Verified
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store.sql.transactions import retried
 
 PAGE_FILES = 200

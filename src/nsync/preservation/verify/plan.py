@@ -20,8 +20,8 @@ from nsync.preservation.verify import local_copies, not_public, progress
 from nsync.preservation.verify.local_copies import Share
 from nsync.preservation.verify.progress import CheckProgress, Verified
 from nsync.preservation.verify.request import VerifyRequest
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store import schema
 from nsync.store.sql.transactions import retried
 from nsync.wording import choices

@@ -15,7 +15,7 @@ from nsync.core.namespace.keys import Did
 from nsync.preservation.verify import probe, request
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.probe import Probed, Prober
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.tables.rse_rows import LocalRse
 
 FINDINGS = {probe.MISSING: checks.MISSING, probe.DAMAGED: checks.DAMAGED, probe.UNREADABLE: checks.UNREADABLE}
 CAUSES = {probe.DOWN: request.DOWN, probe.REFUSED: request.REFUSED, probe.UNCHECKABLE: request.UNCHECKABLE}

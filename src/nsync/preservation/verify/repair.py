@@ -29,9 +29,9 @@ from nsync.preservation.verify.probe import Probed
 from nsync.preservation.verify.probe_pool import FINDINGS, TICK_S, ProbePool
 from nsync.preservation.verify.request import BadReplicaReport, VerifyRequest, VerifyWatcher
 from nsync.records.pfn import without_signature
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried, retry_conflicts

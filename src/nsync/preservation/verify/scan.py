@@ -25,9 +25,9 @@ from nsync.preservation.verify.probe_pool import CAUSES, FAILURES, FINDINGS, REF
 from nsync.preservation.verify.progress import CheckProgress
 from nsync.preservation.verify.repair import Repairer
 from nsync.preservation.verify.request import VerifyRequest, VerifyWatcher
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables import replica_marks
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables import replica_marks
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store.sql.transactions import retried
 
 AHEAD_PER_THREAD = 8

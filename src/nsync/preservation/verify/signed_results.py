@@ -18,9 +18,9 @@ from nsync.preservation.copies.own_holds import HoldChange
 from nsync.preservation.copies.tables import DamageReport, PublicDataset
 from nsync.preservation.verify import bad_copies, not_public, progress
 from nsync.preservation.verify.progress import Verified
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.tables.rows import Rows
 from nsync.store.logs.stamps import database_ms
 
 AGAIN_MS = 30 * 86_400_000

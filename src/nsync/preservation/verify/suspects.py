@@ -15,8 +15,8 @@ from nsync.preservation.verify import bad_copies, local_copies, progress, signed
 from nsync.preservation.verify.bad_copies import DECLARED, FOUND, HELD, UNREPAIRED, BadCopy
 from nsync.preservation.verify.pages import PAGE_FILES, Page
 from nsync.preservation.verify.plan import VerifyScope
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 

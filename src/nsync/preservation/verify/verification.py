@@ -33,8 +33,8 @@ from nsync.preservation.verify.progress import CheckProgress, OpenRun, Verified
 from nsync.preservation.verify.repair import report_of
 from nsync.preservation.verify.request import BadReplicaReport, Unchecked, VerifyReport, VerifyRequest, VerifyWatcher
 from nsync.preservation.verify.scan import Scan
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.store.sql.transactions import retried
 
 LISTED_MAX = 1000

@@ -38,12 +38,12 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import Connection, Row, delete, insert, select, update
 
 from nsync.core.namespace.keys import Did
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.audit_parts import AuditPart, MayWriteIn, Unit
 from nsync.rucio_bridge.capture.captured_tables import (
     CLOSURE,
 )
-from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import backlog, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import named_values, query_cache, running_transactions

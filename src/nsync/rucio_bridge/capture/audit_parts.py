@@ -13,6 +13,8 @@ from typing import Any, Callable, Optional
 from sqlalchemy import Row, func, insert, select, text
 
 from nsync.core.namespace.keys import Attribute, Fact, Replica, Rse, Scope, key_of, scope_of
+from nsync.rucio_access.tables.scope_names import swapped
+from nsync.rucio_access.tables.scope_rows import ScopeRows, shown_with_rows_in
 from nsync.rucio_bridge.capture.captured_tables import (
     CAPTURED,
     RANGE,
@@ -21,8 +23,6 @@ from nsync.rucio_bridge.capture.captured_tables import (
     outbox_row,
     rse_ids,
 )
-from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.rucio_bridge.tables.scope_rows import ScopeRows, shown_with_rows_in
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.long_keys import key_in, replicas_prefix

@@ -18,10 +18,10 @@ from sqlalchemy import Connection, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.replica_marks import is_protected_sql
-from nsync.rucio_bridge.tables.rse_names import FORMER
-from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables.replica_marks import is_protected_sql
+from nsync.rucio_access.tables.rse_names import FORMER
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.store.sql.bound_rows import has_row
 
 DID, ATTACHMENT, REPLICA, RSE, SCOPE, CONSTITUENT = "did", "attachment", "replica", "rse", "scope", "constituent"

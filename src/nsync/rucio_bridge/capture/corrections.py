@@ -14,10 +14,10 @@ from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract, Statement
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, names_of
 from nsync.rucio_bridge.capture import polling
 from nsync.rucio_bridge.capture.captured_tables import CORRECTED
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external, names_of
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 

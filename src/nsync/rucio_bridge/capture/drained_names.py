@@ -17,8 +17,8 @@ from nsync.core.catalogue.entries import Entry
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did, Fact, key_of
 from nsync.core.namespace.sheets import Holder, Sheet
-from nsync.rucio_bridge.tables import opendata
-from nsync.rucio_bridge.tables.parents import parents_of
+from nsync.rucio_access.tables import opendata
+from nsync.rucio_access.tables.parents import parents_of
 
 
 class DrainedNames:

@@ -18,10 +18,10 @@ from rucio.common.types import InternalScope
 from sqlalchemy import select
 
 from nsync.core.charter.charter import Charter
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.rows import SCOPES
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.accounts import account_of
-from nsync.rucio_bridge.tables.rows import SCOPES
 from nsync.store import schema
 from nsync.store.sql import named_values
 

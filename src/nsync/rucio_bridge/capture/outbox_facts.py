@@ -7,10 +7,10 @@ from typing import Optional
 
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CONSTITUENT, DID, REPLICA, RSE, SCOPE
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.scope_names import swapped
 
 
 def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) -> set[Fact]:

@@ -12,13 +12,13 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields
+from nsync.rucio_access.tables.lookup import external
+from nsync.rucio_access.tables.rows import RSE_ID
+from nsync.rucio_access.tables.visibility import Audience, all_public_sql
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.captured_tables import rse_ids
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.values import NOT_PUBLIC, distinct_files
-from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.rows import RSE_ID
-from nsync.rucio_bridge.tables.visibility import Audience, all_public_sql
 from nsync.store.sql.queries import using_indexes
 
 

@@ -37,10 +37,10 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, DateTime, TextClause, bindparam, column, text
 
 from nsync.core.namespace.keys import Fact
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.scope_rows import ScopeRows, all_scopes
 from nsync.rucio_bridge.capture import audit, shared_rses
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CapturedTable, OutboxRow, outbox_row, rse_ids
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.scope_rows import ScopeRows, all_scopes
 from nsync.store import schema
 from nsync.store.sql import named_values
 from nsync.store.sql.bulk_insert import bulk_insert

@@ -26,13 +26,13 @@ from sqlalchemy import Connection, delete, false, insert, select
 from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
+from nsync.rucio_access.host.naming_rules import is_valid
+from nsync.rucio_access.tables.rows import RSES, Rows
+from nsync.rucio_access.tables.rse_names import FORMER, ORIGIN
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.captured_tables import RSE
-from nsync.rucio_bridge.host.naming_rules import is_valid
 from nsync.rucio_bridge.storage import offers
 from nsync.rucio_bridge.storage.offers import Offer
-from nsync.rucio_bridge.tables.rows import RSES, Rows
-from nsync.rucio_bridge.tables.rse_names import FORMER, ORIGIN
 from nsync.store import schema
 from nsync.store.sql import direct
 from nsync.store.sql.watch import BY_KEY

@@ -25,7 +25,7 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
 from nsync.core.namespace.ops import Statement
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store import schema
 from nsync.store.inheritance import ContentLink
 from nsync.store.sql import query_cache

@@ -12,11 +12,11 @@ from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Replica
 from nsync.core.namespace.storage import DOWN
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.metadata import is_json
 from nsync.rucio_bridge import changed_fields, parked, waiting_states
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.rucio_bridge.sums.values import CauseCount
-from nsync.rucio_bridge.tables.metadata import is_json
 from nsync.store import comparisons as codes
 from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE, Verdict

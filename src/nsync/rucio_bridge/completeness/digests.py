@@ -17,11 +17,11 @@ from nsync.core.catalogue.inventory import InventorySum, compared_values
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, anchor_of, key_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
-from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
 from nsync.store import schema
 from nsync.store.sql.query_cache import is_known_empty
 

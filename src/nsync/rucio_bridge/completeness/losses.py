@@ -18,8 +18,8 @@ from sqlalchemy import Connection, text
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Did
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store import comparisons
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import using_indexes

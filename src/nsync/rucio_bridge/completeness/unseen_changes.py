@@ -18,12 +18,12 @@ from sqlalchemy import select, text
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Did, Replica, fact_of, key_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import replica_marks
+from nsync.rucio_access.tables.lookup import external, internal
+from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables import replica_marks
-from nsync.rucio_bridge.tables.lookup import external, internal
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store import schema
 from nsync.store.catalogue import acknowledgements
 from nsync.store.logs.op_reader import RETRACT

@@ -16,17 +16,17 @@ from sqlalchemy import select
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.inventory import is_compared
 from nsync.core.namespace.keys import Did
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
+from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable, is_lost
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.content import ContentReader
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED
-from nsync.rucio_bridge.tables.metadata import NoJsonEntry, agree
-from nsync.rucio_bridge.tables.parents import PublicAncestors
 from nsync.store import comparisons, schema
 from nsync.store.comparisons import COMPLETE, IS_DUE, Verdict
 

@@ -11,7 +11,7 @@ from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields, keys, storage
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract, Statement
-from nsync.rucio_bridge.tables import metadata
+from nsync.rucio_access.tables import metadata
 
 
 def stated_values(entry: Optional[Entry]) -> dict[str, Any]:

@@ -34,13 +34,14 @@ from nsync.core.namespace.keys import (
     did_of,
 )
 from nsync.core.namespace.ops import Assert, Retract, Statement
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.leaving import Leaving, as_withdrawn
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
@@ -49,7 +50,6 @@ from nsync.rucio_bridge.drain.sharing import Sharing, is_public
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList
 from nsync.rucio_bridge.runs.finding import RunFinder
-from nsync.rucio_bridge.tables.parents import PublicAncestors
 from nsync.store import schema, withheld
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet

@@ -20,9 +20,9 @@ from collections.abc import Collection
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Key, did_of
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.accounts import account_of
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
 _DID = ("d.scope", "d.name")

@@ -22,14 +22,14 @@ from nsync.core.namespace.keys import (
     ends_of,
 )
 from nsync.core.namespace.ops import Retract
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.archives import ARCHIVES
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.metadata import CONTENTS
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.sharing import Sharing, is_public, named_dids
-from nsync.rucio_bridge.tables.archives import ARCHIVES
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.metadata import CONTENTS
-from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.withheld import WITHDRAWN, Withheld
 

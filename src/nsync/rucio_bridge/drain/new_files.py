@@ -29,15 +29,15 @@ from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
 from nsync.errors import RejectedSegment
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.archives import ARCHIVES
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
+from nsync.rucio_access.tables.opendata import OPEN
+from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.sheet_files import FilePart, SheetCandidates
-from nsync.rucio_bridge.tables.archives import ARCHIVES
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
-from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID
-from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import withdrawn, withheld
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks, using_indexes

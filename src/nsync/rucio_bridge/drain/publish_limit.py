@@ -22,11 +22,11 @@ from sqlalchemy import Connection, select, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Scope, child_of, did_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, internal, names_of
+from nsync.rucio_access.tables.visibility import as_in_nsync
 from nsync.rucio_bridge.capture import polling, triggers, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external, internal, names_of
-from nsync.rucio_bridge.tables.visibility import as_in_nsync
 from nsync.store import schema, withheld
 from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, has_row, is_among, same

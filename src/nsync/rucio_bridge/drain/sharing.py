@@ -14,13 +14,13 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, child_of, did_of, ends_of
 from nsync.core.namespace.ops import Assert
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.did_rows import DidState
+from nsync.rucio_access.tables.rows import Excluded
 from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
-from nsync.rucio_bridge.tables.did_rows import DidState
-from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent
 from nsync.store.sql import direct

@@ -17,10 +17,10 @@ from sqlalchemy.orm import Session
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did
+from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
+from nsync.rucio_access.tables.metadata import CONTENTS, DIDS
+from nsync.rucio_access.tables.rows import Excluded
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, DID, RANGE, REPLICA, ROW_IS_THERE
-from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
-from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
-from nsync.rucio_bridge.tables.rows import Excluded
 from nsync.store.sql import direct
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, same
 from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, streamed, using_indexes

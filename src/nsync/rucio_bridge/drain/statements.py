@@ -20,13 +20,13 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.crdt import Slot
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import metadata, replica_marks
 from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.capture.outbox_facts import can_leave
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import granted_removals, withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.sharing import is_public
-from nsync.rucio_bridge.tables import metadata, replica_marks
 from nsync.store import schema, withheld
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in

@@ -10,7 +10,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Rse, Scope, fact_of, scope_of
 from nsync.core.namespace.ops import Retract
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.drain.ordering import ops_of
 from nsync.store import schema
 from nsync.store.sql.long_keys import key_in

@@ -38,20 +38,20 @@ from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, ends_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.rows import REPLICAS, matches
+from nsync.rucio_access.tables.rse_rows import shared_attributes
 from nsync.rucio_bridge import changed_fields, parked, waiting_states
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain.differences import statement_about
 from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift.packed_rows import compare_packed
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of, groups_of
-from nsync.rucio_bridge.host import release
 from nsync.rucio_bridge.materialise.checks import EntryChecks
-from nsync.rucio_bridge.tables import metadata
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.rows import REPLICAS, matches
-from nsync.rucio_bridge.tables.rse_rows import shared_attributes
 from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused

@@ -22,14 +22,14 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Rse, did_of
 from nsync.core.namespace.sheets import Holder, Location, Sheet, hashed_paths
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.archives import ARCHIVES
+from nsync.rucio_access.tables.lookup import Names, internal, look_up
+from nsync.rucio_access.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
+from nsync.rucio_access.tables.opendata import OPEN
+from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.archives import ARCHIVES
-from nsync.rucio_bridge.tables.lookup import Names, internal, look_up
-from nsync.rucio_bridge.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
-from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID
-from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.gc_pause import collector_paused

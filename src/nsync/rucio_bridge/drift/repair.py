@@ -23,15 +23,15 @@ from sqlalchemy import text
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import FILE, Attachment, Constituent, Did, Fact, Replica, Rse, ends_of, key_bytes
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.lookup import look_up, names_of
+from nsync.rucio_access.tables.opendata import OPEN
+from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, Rows, matches
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.rucio_bridge.tables.accounts import account_of
-from nsync.rucio_bridge.tables.lookup import look_up, names_of
-from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, Rows, matches
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.fact_set import FactSet
 

@@ -20,14 +20,14 @@ from sqlalchemy import Row, select, text
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, scope_of
 from nsync.core.namespace.sheets import Sheet
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, internal
+from nsync.rucio_access.tables.opendata import OPEN
+from nsync.rucio_access.tables.rows import DIDS, REPLICAS, RSE_ID
+from nsync.rucio_access.tables.rse_names import ORIGIN
+from nsync.rucio_access.tables.scope_names import swapped_sql
+from nsync.rucio_access.tables.scope_rows import ScopeRows, all_scopes
 from nsync.rucio_bridge.drift.packed_rows import LINKS, sheets_of
-from nsync.rucio_bridge.tables.lookup import external, internal
-from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.rows import DIDS, REPLICAS, RSE_ID
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.tables.scope_names import swapped_sql
-from nsync.rucio_bridge.tables.scope_rows import ScopeRows, all_scopes
 from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes

@@ -19,14 +19,14 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.core.namespace.ops import Grant
 from nsync.errors import some_of
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture import granted_scopes, triggers
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
-from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store import schema
 from nsync.store.sql.queries import using_indexes
 from nsync.store.transaction import Applied

@@ -1,2 +1,1 @@
-"""Deals with the Rucio beside which nsync runs: its engine, schema version, naming rules,
-heartbeats and metrics."""
+"""Contains the SQLite dialect, which Rucio's processes load through an installed entry point."""

@@ -15,7 +15,7 @@ from rucio.db.sqla.constants import DIDReEvaluation, DIDType
 from sqlalchemy import ColumnElement, Connection, delete, insert, select, text, update
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.tables.metadata import CONTENTS, DIDS
+from nsync.rucio_access.tables.metadata import CONTENTS, DIDS
 from nsync.store import schema
 from nsync.store.sql import query_cache
 

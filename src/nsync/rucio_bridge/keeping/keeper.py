@@ -15,12 +15,12 @@ from rucio.db.sqla.constants import DIDReEvaluation
 from sqlalchemy import Column, DateTime, MetaData, String, Table, bindparam, text
 
 from nsync.core.namespace.keys import Attachment, Did
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import Names, external, look_up, names_of, utc_now
+from nsync.rucio_access.tables.rse_names import ORIGIN
+from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
-from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of, utc_now
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.sql.bound_rows import KEYS_MAX
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import using_indexes

@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 
 from nsync.core.namespace.keys import Did, did_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import opendata
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables import opendata
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import Reason, ReasonCode

@@ -23,9 +23,13 @@ from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge import failures, waiting_rules, waiting_states
+from nsync.rucio_access import failures
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import archives, metadata, opendata
+from nsync.rucio_access.tables.private_values import OF_DRAFTS
+from nsync.rucio_access.tables.staging import Stage
+from nsync.rucio_bridge import waiting_rules, waiting_states
 from nsync.rucio_bridge.changed_fields import RowTargets
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.keeper import Keeper
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
@@ -37,9 +41,6 @@ from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
-from nsync.rucio_bridge.tables import archives, metadata, opendata
-from nsync.rucio_bridge.tables.private_values import OF_DRAFTS
-from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.gc_pause import collector_paused

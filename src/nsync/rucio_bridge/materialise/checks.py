@@ -23,18 +23,18 @@ from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Rse, scopes_in
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.naming_rules import is_valid, name_problem
+from nsync.rucio_access.tables import accounts, metadata
+from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with
+from nsync.rucio_access.tables.rows import SCOPES
+from nsync.rucio_access.tables.rse_names import rse_name
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
 from nsync.rucio_bridge.storage.limits import protocol_problem
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
-from nsync.rucio_bridge.tables import accounts, metadata
-from nsync.rucio_bridge.tables.accounts import account_of
-from nsync.rucio_bridge.tables.opendata import UNIQUE_COLUMNS, dids_with
-from nsync.rucio_bridge.tables.rows import SCOPES
-from nsync.rucio_bridge.tables.rse_names import rse_name
-from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store import schema
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.watch import BY_KEY

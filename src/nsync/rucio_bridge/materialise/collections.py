@@ -18,9 +18,9 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.fields import CONTAINER, DATASET
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.tables.lookup import look_up, names_of
-from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS
-from nsync.rucio_bridge.tables.staging import Stage
+from nsync.rucio_access.tables.lookup import look_up, names_of
+from nsync.rucio_access.tables.rows import CONTENTS, DIDS
+from nsync.rucio_access.tables.staging import Stage
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql.queries import chunks
 

@@ -20,12 +20,12 @@ from sqlalchemy.orm import Session
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Replica
-from nsync.rucio_bridge.tables import archives, returned
-from nsync.rucio_bridge.tables.lookup import external, internal
-from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS, bound_column, column_value, columns_of
-from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, foreign_state
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
-from nsync.rucio_bridge.tables.staging import Stage
+from nsync.rucio_access.tables import archives, returned
+from nsync.rucio_access.tables.lookup import external, internal
+from nsync.rucio_access.tables.metadata import COLUMNS, FLAGS, bound_column, column_value, columns_of
+from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, foreign_state
+from nsync.rucio_access.tables.rse_rows import LocalRse
+from nsync.rucio_access.tables.staging import Stage
 from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, as_letter, has_row, same
 
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")

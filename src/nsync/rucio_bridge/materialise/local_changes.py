@@ -20,12 +20,12 @@ from sqlalchemy import exists, select
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Key, Replica, scope_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.failures import UnpublishedChanges
+from nsync.rucio_access.tables.rows import matches
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.failures import UnpublishedChanges
 from nsync.rucio_bridge.materialise.parking import is_row_of
-from nsync.rucio_bridge.tables.rows import matches
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import direct

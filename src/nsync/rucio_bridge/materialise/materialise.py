@@ -20,9 +20,10 @@ from typing import Any, Optional
 
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did, Fact, key_of
-from nsync.rucio_bridge import failures, stale
+from nsync.rucio_access import failures
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTarget
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise import private_content, row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.materialise.checks import EntryChecks

@@ -18,14 +18,14 @@ from typing import Any, Optional
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, ends_of, key_bytes
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import opendata
+from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.parked import Batch
-from nsync.rucio_bridge.tables import opendata
-from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.parked_codes import BatchKind, Reason
 

@@ -17,12 +17,12 @@ from sqlalchemy.orm import Session
 from nsync.core.catalogue.entries import Entry, RseEntry
 from nsync.core.namespace.keys import Did, Fact, Rse, Scope
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.accounts import account_of, ensure_account
+from nsync.rucio_access.tables.rows import DIDS, SCOPES
+from nsync.rucio_access.tables.scope_names import store_map, stored_map, swapped
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.storage import foreign_rses, transfers
-from nsync.rucio_bridge.tables.accounts import account_of, ensure_account
-from nsync.rucio_bridge.tables.rows import DIDS, SCOPES
-from nsync.rucio_bridge.tables.scope_names import store_map, stored_map, swapped
 
 
 def map_scopes(tx: RucioTransaction, scope_map: Mapping[str, str]) -> None:

@@ -12,8 +12,8 @@ from collections.abc import Collection
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.content_links import ATTACHED, INTO_OTHER_SCOPES, links_from
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.content_links import ATTACHED, INTO_OTHER_SCOPES, links_from
 
 
 def links_to_read(tx: RucioTransaction) -> set[Fact]:

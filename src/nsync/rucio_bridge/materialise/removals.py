@@ -24,17 +24,17 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace.fields import PUBLIC
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child_of, did_of, ends_of
 from nsync.crdt import Slot
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import opendata
+from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
+from nsync.rucio_access.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
+from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import withdrawal_parts
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
-from nsync.rucio_bridge.tables import opendata
-from nsync.rucio_bridge.tables.accounts import account_of
-from nsync.rucio_bridge.tables.lookup import external, internal, look_up, names_of
-from nsync.rucio_bridge.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
-from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same

@@ -30,14 +30,14 @@ from sqlalchemy.exc import DBAPIError, OperationalError
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica, did_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.failures import RowsInUse
+from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.tables.lookup import Names, internal, names_of
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
 from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.failures import RowsInUse
 from nsync.rucio_bridge.materialise.collections import CLOSED_ABOVE
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, edge_rows
-from nsync.rucio_bridge.tables import metadata
-from nsync.rucio_bridge.tables.lookup import Names, internal, names_of
 from nsync.store.catalogue.changed_runs import ChangedRun
 from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, same

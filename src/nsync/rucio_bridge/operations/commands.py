@@ -13,11 +13,12 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import scope_of
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import scope_names
 from nsync.rucio_bridge import parked, stale
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
 from nsync.rucio_bridge.changed_fields import without_their_number
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.drain.statements import disputed_dids
 from nsync.rucio_bridge.keeping import containers
@@ -26,7 +27,6 @@ from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.tables import scope_names
 from nsync.store.parked_codes import BatchKind, Reason
 from nsync.store.sql.giving_way import giving_way
 from nsync.store.transaction import Applied

@@ -22,14 +22,14 @@ from sqlalchemy import Connection, select, text
 from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables import archives, metadata
+from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.metadata import CONTENTS
+from nsync.rucio_access.tables.rows import DIDS
+from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.tables import archives, metadata
-from nsync.rucio_bridge.tables.accounts import account_of
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.metadata import CONTENTS
-from nsync.rucio_bridge.tables.rows import DIDS
-from nsync.rucio_bridge.tables.staging import Stage
 from nsync.store.sql.transactions import retried
 
 COLLECTIONS_MAX, DIDS_MAX, LINKS_MAX = 100, 5000, 10_000

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, did_of
 from nsync.errors import ConfigError
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import archives, metadata
+from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import parked, stale
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.tables import archives, metadata
-from nsync.rucio_bridge.tables.staging import Stage
 
 
 def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:

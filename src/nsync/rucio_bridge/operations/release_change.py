@@ -17,14 +17,14 @@ from sqlalchemy.exc import DBAPIError
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release, rows_release
+from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_access.tables.lookup import external
+from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import audit, shared_rses, triggers
 from nsync.rucio_bridge.changed_fields import ChangedFields, fields_of
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release, rows_release
-from nsync.rucio_bridge.tables import rse_rows
-from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.opendata import OPEN
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.lock_waits import is_lock_timeout
 

@@ -12,16 +12,16 @@ from sqlalchemy import select, text
 from nsync.core.namespace.keys import Did, did_of
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.errors import ConfigError, some_of
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.host.sidecar import is_sidecar
+from nsync.rucio_access.tables import opendata
+from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import polling, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
-from nsync.rucio_bridge.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.drain.sharing import is_public
-from nsync.rucio_bridge.host.sidecar import is_sidecar
 from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.tables import opendata
-from nsync.rucio_bridge.tables.lookup import names_of
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import children_by_parent, reached_from

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from nsync.core.namespace.keys import Did, did_of
 from nsync.core.namespace.runs import RunTopic
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.store import withdrawn, withheld
 
 

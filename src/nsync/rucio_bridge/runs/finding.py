@@ -20,15 +20,15 @@ from nsync.core.namespace.ops import Assert, Statement, checked_op
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import hashed_paths
 from nsync.errors import RejectedSegment
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import replica_marks
+from nsync.rucio_access.tables.lookup import external
+from nsync.rucio_access.tables.metadata import COLUMNS, agree, of_json, shared_values, supports_json
+from nsync.rucio_access.tables.paths import PathRule
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
-from nsync.rucio_bridge.tables import replica_marks
-from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.metadata import COLUMNS, agree, of_json, shared_values, supports_json
-from nsync.rucio_bridge.tables.paths import PathRule
-from nsync.rucio_bridge.tables.scope_names import swapped
 from nsync.store.catalogue.packed_columns import PackedColumns
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused

@@ -11,11 +11,11 @@ from sqlalchemy import Connection, delete, text
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields, runs
+from nsync.rucio_access.tables.lookup import external
+from nsync.rucio_access.tables.metadata import COLUMNS, FLAGS
+from nsync.rucio_access.tables.rows import RSE_ID
 from nsync.rucio_bridge.capture.captured_tables import DID, REPLICA
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
-from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.metadata import COLUMNS, FLAGS
-from nsync.rucio_bridge.tables.rows import RSE_ID
 from nsync.store import schema
 from nsync.store.sql import direct
 from nsync.store.sql.bound_rows import KeyedSql, has_row, is_among

@@ -15,10 +15,10 @@ from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact
 from nsync.core.namespace.sheets import extremes
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_bridge.runs import files
-from nsync.rucio_bridge.tables import metadata
-from nsync.rucio_bridge.tables.lookup import internal
 from nsync.store.catalogue.changed_runs import ChangedRun
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql.bound_rows import BoundQuery

@@ -17,10 +17,10 @@ from sqlalchemy import text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, did_of
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import Names, names_of
+from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_bridge.sums.values import RangeSums, files_in
-from nsync.rucio_bridge.tables.lookup import Names, names_of
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store.sql import direct
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
 from nsync.store.sql.watch import BY_KEY

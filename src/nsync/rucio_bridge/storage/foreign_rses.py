@@ -17,9 +17,9 @@ from nsync.core.catalogue.entries import RseEntry
 from nsync.core.namespace import storage
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.rse_names import ORIGIN, rse_name
-from nsync.rucio_bridge.tables.rse_rows import (
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables.rse_names import ORIGIN, rse_name
+from nsync.rucio_access.tables.rse_rows import (
     DOWNTIME,
     PRIORITIES,
     PROTOCOLS,

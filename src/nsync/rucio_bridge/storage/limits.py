@@ -12,7 +12,7 @@ from nsync.core.catalogue.entries import RseEntry
 from nsync.core.namespace import codec, fields, storage
 from nsync.core.namespace.ops import OP_BYTES_MAX
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
+from nsync.rucio_access.tables.rse_rows import LocalRse
 
 PROTOCOL_CLASS = re.compile(r"rucio\.rse\.protocols\.[a-z0-9_]+\.[A-Z][A-Za-z0-9_]*")
 """The classes that a peer may name as the implementation of a protocol. Rucio imports them by

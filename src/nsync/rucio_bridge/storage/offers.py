@@ -13,12 +13,12 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection
 
+from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_access.tables.lookup import internal, look_up
+from nsync.rucio_access.tables.paths import PathRule
+from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID, Rows
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.storage import limits
-from nsync.rucio_bridge.tables import rse_rows
-from nsync.rucio_bridge.tables.lookup import internal, look_up
-from nsync.rucio_bridge.tables.paths import PathRule
-from nsync.rucio_bridge.tables.rows import REPLICAS, RSE_ID, Rows
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.sql import named_values
 
 _NAME = "lent RSEs"  # a stored name

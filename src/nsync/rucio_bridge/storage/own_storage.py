@@ -27,10 +27,10 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
+from nsync.rucio_access.tables.rows import RSES, Rows
+from nsync.rucio_access.tables.rse_names import ORIGIN
+from nsync.rucio_access.tables.rse_rows import PROTOCOLS, protocol_of, protocol_rows
 from nsync.rucio_bridge.storage import settings
-from nsync.rucio_bridge.tables.rows import RSES, Rows
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.tables.rse_rows import PROTOCOLS, protocol_of, protocol_rows
 
 BATCH = "foreign RSEs at this site's storage"
 """How the table of parked facts names the RSEs that a later change here has parked."""

@@ -6,11 +6,11 @@ import json
 
 from sqlalchemy import Connection, text
 
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.host import release
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables.rows import Rows
+from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_bridge.storage import settings
-from nsync.rucio_bridge.tables.rows import Rows
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
 from nsync.store.peers import freshness
 from nsync.store.peers.freshness import LEFT, SILENT
 from nsync.store.sql import named_values

@@ -8,10 +8,10 @@ from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy import Connection, select, update
 
 from nsync.core.namespace.keys import Did, Replica
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables.lookup import external, utc_now
-from nsync.rucio_bridge.tables.rows import REPLICAS
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import external, utc_now
+from nsync.rucio_access.tables.rows import REPLICAS
+from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 

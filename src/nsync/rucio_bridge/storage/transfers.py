@@ -24,10 +24,10 @@ from rucio.db.sqla import models
 from sqlalchemy import ColumnElement, Table, delete, exists, false, insert, literal, select, true, update
 from sqlalchemy.orm import Session
 
+from nsync.rucio_access.tables.lookup import utc_now
+from nsync.rucio_access.tables.rse_names import ORIGIN
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.storage import settings
-from nsync.rucio_bridge.tables.lookup import utc_now
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.tables.rse_rows import LocalRse
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 

@@ -16,12 +16,12 @@ from typing import Any, NamedTuple, Optional
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Attachment, Did, Replica
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.did_rows import DidRows
+from nsync.rucio_access.tables.lookup import Names, external, look_up, names_of
+from nsync.rucio_access.tables.replica_marks import is_about, is_protected_sql
+from nsync.rucio_access.tables.visibility import Audience, is_shared_sql
 from nsync.rucio_bridge.sums.values import AVAILABLE, BAD, PRIVATE, SHOWN, SUSPENDED, Placement, StoredAt
-from nsync.rucio_bridge.tables.did_rows import DidRows
-from nsync.rucio_bridge.tables.lookup import Names, external, look_up, names_of
-from nsync.rucio_bridge.tables.replica_marks import is_about, is_protected_sql
-from nsync.rucio_bridge.tables.visibility import Audience, is_shared_sql
 from nsync.store.catalogue import acknowledgements
 from nsync.store.sql.bound_rows import BoundQuery, BoundRows, KeyedSql, has_row, same
 

@@ -15,7 +15,9 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import Names, names_of
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.sums import table
 from nsync.rucio_bridge.sums.content import ChildDid, ContentReader
 from nsync.rucio_bridge.sums.table import SummedRange
@@ -29,8 +31,6 @@ from nsync.rucio_bridge.sums.values import (
     RangeSums,
     joined,
 )
-from nsync.rucio_bridge.tables.lookup import Names, names_of
-from nsync.rucio_bridge.tables.visibility import Audience
 from nsync.store import schema
 from nsync.store.logs.grants import HomeGrants
 from nsync.store.sql.bound_rows import among_dids

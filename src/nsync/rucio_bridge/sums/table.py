@@ -12,11 +12,11 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, or_, select, text, update
 
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, did_of
-from nsync.rucio_bridge.database import RucioTransaction
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import Names, external, internal, names_of
 from nsync.rucio_bridge.sums import values
 from nsync.rucio_bridge.sums.content import FIRST, Span
 from nsync.rucio_bridge.sums.values import RangeSums
-from nsync.rucio_bridge.tables.lookup import Names, external, internal, names_of
 from nsync.store import schema
 from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, same

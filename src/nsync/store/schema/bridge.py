@@ -43,7 +43,7 @@ scope_name = Table(
     sqlite_with_rowid=False,
 )
 """The foreign scopes that have another name in this Rucio
-(rucio_bridge.tables.scope_names)."""
+(rucio_access.tables.scope_names)."""
 
 lent = Table("nsync_lent", metadata, Column("rse_id", String(32), primary_key=True), sqlite_with_rowid=False)
 """The RSEs whose replicas this instance shares, by their ids without dashes
@@ -84,7 +84,7 @@ returned = Table(
     sqlite_with_rowid=False,
 )
 """Replicas of this instance that a restored database had lost, and peers have sent back, by Rucio's
-names (rucio_bridge.tables.returned)."""
+names (rucio_access.tables.returned)."""
 
 replica_mark = Table(
     "nsync_replica_mark",
@@ -98,7 +98,7 @@ replica_mark = Table(
     Index("nsync_replica_mark_file", "scope", "name"),
 )
 """Own replicas that must not be counted on, by Rucio's names
-(rucio_bridge.tables.replica_marks)."""
+(rucio_access.tables.replica_marks)."""
 
 audit = Table(
     "nsync_audit",

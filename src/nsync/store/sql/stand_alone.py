@@ -42,7 +42,7 @@ AFTER_FORK = (
 
 
 def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
-    """Opens a stand-alone database. Rucio's is opened by rucio_bridge.host.engine.
+    """Opens a stand-alone database. Rucio's is opened by rucio_access.host.engine.
 
     `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. What is
     committed to a SQLite file survives a power cut. With `only_writer`, no second process may open

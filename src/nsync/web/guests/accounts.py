@@ -32,7 +32,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError, NotAuthorised
-from nsync.rucio_bridge.host.engine import server_engine
+from nsync.rucio_access.host.engine import server_engine
 from nsync.store import documents, migrations, token_key
 from nsync.store.sql import lock_waits, named_values
 from nsync.store.token_key import TokenKey

@@ -7,7 +7,7 @@ from typing import NamedTuple, Optional
 
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.host.engine import get_engine
+from nsync.rucio_access.host.engine import get_engine
 from nsync.store.sql.transactions import reading, writing
 from nsync.web.guests import accounts
 from nsync.wording import hint

@@ -27,9 +27,9 @@ from sqlalchemy import select
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.host.engine import searching_schema
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_access.host.engine import searching_schema
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.store.transaction import Transaction
 from nsync.web.guests import accounts as guests
 from nsync.web.guests import request_filter

@@ -13,9 +13,9 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import exists, select
 
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.naming_rules import name_problem
-from nsync.rucio_bridge.tables.opendata import OPEN
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.naming_rules import name_problem
+from nsync.rucio_access.tables.opendata import OPEN
 from nsync.web.guests.rights import Call, DidName, dids_in
 from nsync.web.guests.taking_back import with_ancestors
 

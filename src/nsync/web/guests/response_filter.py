@@ -13,9 +13,9 @@ from itertools import islice
 from typing import Any, Callable
 from xml.sax.saxutils import unescape
 
-from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
-from nsync.rucio_bridge.tables.private_values import IDENTITY_COLUMNS, PRIVATE_COLUMNS, PrivateKeys
+from nsync.rucio_access.tables import private_values
+from nsync.rucio_access.tables.metadata import COLUMNS, DIDS
+from nsync.rucio_access.tables.private_values import IDENTITY_COLUMNS, PRIVATE_COLUMNS, PrivateKeys
 from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.rights import DidName, Rights
 

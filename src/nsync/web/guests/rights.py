@@ -34,9 +34,9 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.ops import Grant
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.tables.scope_names import stored_swaps
-from nsync.rucio_bridge.tables.visibility import is_shared
+from nsync.rucio_access.tables.rse_names import ORIGIN
+from nsync.rucio_access.tables.scope_names import stored_swaps
+from nsync.rucio_access.tables.visibility import is_shared
 from nsync.store import schema
 from nsync.store.sql.queries import CHUNK
 from nsync.store.transaction import Transaction

@@ -14,8 +14,8 @@ from rucio.rse import rsemanager
 from sqlalchemy import select
 from werkzeug.datastructures import ImmutableMultiDict
 
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.tables.rse_rows import SHARED_ATTRIBUTES
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
 from nsync.web.guests import content
 from nsync.web.guests.rights import Call, DidName, NotSeen, dids_in, is_on
 from nsync.web.guests.writes import is_stock_upload, no_quota

@@ -18,8 +18,8 @@ from rucio.db.sqla.constants import DIDType, ReplicaState
 from sqlalchemy import ColumnElement, exists, func, or_, select
 from sqlalchemy.orm import aliased
 
-from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.opendata import OPEN
+from nsync.rucio_access.tables import private_values
+from nsync.rucio_access.tables.opendata import OPEN
 from nsync.web.guests.rights import Call, DidName, Rights, conditions_for, dids_in
 from nsync.web.malformed import LIFETIME_S_MAX
 

@@ -15,9 +15,9 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, ReplicaState
 from sqlalchemy import exists, select
 
-from nsync.rucio_bridge.host import release
-from nsync.rucio_bridge.host.naming_rules import name_problem
-from nsync.rucio_bridge.tables.metadata import COLUMNS, DIDS
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.naming_rules import name_problem
+from nsync.rucio_access.tables.metadata import COLUMNS, DIDS
 from nsync.web.guests import record_uploads, taking_back
 from nsync.web.guests.rights import Call, DidName, dids_in, objects_in
 from nsync.web.malformed import is_plain

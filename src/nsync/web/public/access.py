@@ -24,8 +24,8 @@ from sqlalchemy.exc import DBAPIError, TimeoutError
 
 from nsync.errors import ConfigError
 from nsync.instance import server_limits
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.store import documents, migrations, token_key
 from nsync.store.records import index
 from nsync.web.guests import accounts

@@ -17,6 +17,8 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.records.file_lists import shortfall
+from nsync.rucio_access.tables.lookup import external
+from nsync.rucio_access.tables.visibility import Audience, Located, is_withdrawn_sql
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.sums.values import (
     NOT_PUBLIC,
@@ -28,8 +30,6 @@ from nsync.rucio_bridge.sums.values import (
     amount_in,
     distinct_files,
 )
-from nsync.rucio_bridge.tables.lookup import external
-from nsync.rucio_bridge.tables.visibility import Audience, Located, is_withdrawn_sql
 from nsync.store import comparisons, schema
 from nsync.store.peers import running_nodes
 from nsync.store.records.documents import shortfalls

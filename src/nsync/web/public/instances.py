@@ -10,7 +10,7 @@ from typing import Any, Optional
 from sqlalchemy import Connection, func, select
 
 from nsync.core.charter.charter import Charter, organisation_of
-from nsync.rucio_bridge.tables.scope_names import stored_swaps
+from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import backlog, schema
 from nsync.store.logs import progress
 from nsync.store.peers import peer_table, running_nodes

@@ -20,8 +20,8 @@ from sqlalchemy import select
 from nsync.core.namespace.keys import Did
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
 from nsync.records.true_names import as_keys
-from nsync.rucio_bridge.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.tables.visibility import Audience, is_parked
+from nsync.rucio_access.tables.rse_names import ORIGIN
+from nsync.rucio_access.tables.visibility import Audience, is_parked
 from nsync.web.guests.rights import DidName
 from nsync.web.inner import ask_rucio
 from nsync.web.public import access, instances, records

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records.true_names import TrueNames, may_have_true_name
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.visibility import Located
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.visibility import Located
 from nsync.store.records.documents import published_documents
 from nsync.web.public.view import PublicView
 

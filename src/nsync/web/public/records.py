@@ -20,9 +20,9 @@ from nsync.records.description import describe
 from nsync.records.facets import FACETS
 from nsync.records.relations import relations_in
 from nsync.records.search_text import SearchText
-from nsync.rucio_bridge.filters import sql
-from nsync.rucio_bridge.tables.metadata import DIDS
-from nsync.rucio_bridge.tables.visibility import Audience, Finds, as_in_rucio, is_parked
+from nsync.rucio_access.filters import sql
+from nsync.rucio_access.tables.metadata import DIDS
+from nsync.rucio_access.tables.visibility import Audience, Finds, as_in_rucio, is_parked
 from nsync.store import schema
 from nsync.store.records import counts, index, ranking, rows
 from nsync.store.sql.name_patterns import matches

@@ -15,7 +15,7 @@ from typing import Any, Callable
 import flask
 from rucio.common.exception import InvalidObject
 
-from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.web.guests import accounts
 from nsync.web.guests.rights import DidName
 from nsync.web.public import access, files, instances, lookup, pages, records

@@ -18,10 +18,10 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.fields import SUSPENDED
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.database import RucioTransaction
-from nsync.rucio_bridge.tables import scope_names
-from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.rucio_bridge.tables.visibility import Audience
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.scope_names import swapped
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.store import documents, schema, token_key
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.web.guests import accounts

@@ -19,9 +19,9 @@ from nsync.core.namespace.keys import Did
 from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.reasons import rank
 from nsync.records.true_names import as_keys
-from nsync.rucio_bridge.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.tables.rse_names import ORIGIN, SHARED_NAME, shared_rse
-from nsync.rucio_bridge.tables.scope_names import swapped
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, shared_rse
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.store import schema
 from nsync.web.public.view import PublicView
 

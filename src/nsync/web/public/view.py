@@ -1,5 +1,5 @@
 """Holds what one request for records reads with: its transaction, its audience and its names for
-scopes. `rucio_bridge.tables.visibility` decides what the audience sees."""
+scopes. `rucio_access.tables.visibility` decides what the audience sees."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from nsync.core.charter.charter import Charter
 from nsync.core.namespace.fields import DATASET, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.records.tombstones import tombstone_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import internal
+from nsync.rucio_access.tables.scope_names import swapped
+from nsync.rucio_access.tables.visibility import Audience, Located, Visibility
 from nsync.rucio_bridge.completeness.verdicts import current_sums
-from nsync.rucio_bridge.database import RucioTransaction
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.tables.lookup import internal
-from nsync.rucio_bridge.tables.scope_names import swapped
-from nsync.rucio_bridge.tables.visibility import Audience, Located, Visibility
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.rows import document_of, metadata_of
 

@@ -20,10 +20,10 @@ from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
-from nsync.rucio_bridge.tables import private_values, scope_names
-from nsync.rucio_bridge.tables.metadata import COLUMNS, DID_META, supports_json
-from nsync.rucio_bridge.tables.opendata import DOIS, OPEN
-from nsync.rucio_bridge.tables.visibility import Audience, Visibility, is_parked
+from nsync.rucio_access.tables import private_values, scope_names
+from nsync.rucio_access.tables.metadata import COLUMNS, DID_META, supports_json
+from nsync.rucio_access.tables.opendata import DOIS, OPEN
+from nsync.rucio_access.tables.visibility import Audience, Visibility, is_parked
 from nsync.store import schema
 from nsync.store.inheritance import Inheritance
 from nsync.store.parked_codes import ReasonCode

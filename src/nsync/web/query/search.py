@@ -9,10 +9,10 @@ from collections.abc import Iterator, Mapping
 from rucio.common.types import InternalScope
 from sqlalchemy import select
 
-from nsync.rucio_bridge.filters import sql
-from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.metadata import DIDS, supports_json
-from nsync.rucio_bridge.tables.scope_names import stored_swaps
+from nsync.rucio_access.filters import sql
+from nsync.rucio_access.tables import private_values
+from nsync.rucio_access.tables.metadata import DIDS, supports_json
+from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.web.guests.rights import Rights, is_on
 
 

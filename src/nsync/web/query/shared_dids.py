@@ -16,8 +16,8 @@ from sqlalchemy import ColumnElement, Select, and_, bindparam, exists, select
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.ops import Grant
-from nsync.rucio_bridge.filters.sql import TYPES, Groups, where
-from nsync.rucio_bridge.tables.metadata import DIDS
+from nsync.rucio_access.filters.sql import TYPES, Groups, where
+from nsync.rucio_access.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.sql.name_patterns import matches_later, parameters, prefix_range
 from nsync.web.guests.accounts import QUERY_S_MAX

@@ -24,9 +24,9 @@ from rucio.gateway.replica import list_replicas
 from sqlalchemy import Select, String, case, func, select, type_coerce
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.tables.opendata import OPEN
-from nsync.rucio_bridge.tables.scope_names import stored_swaps
-from nsync.rucio_bridge.tables.visibility import is_shared
+from nsync.rucio_access.tables.opendata import OPEN
+from nsync.rucio_access.tables.scope_names import stored_swaps
+from nsync.rucio_access.tables.visibility import is_shared
 from nsync.web.did_paths import did_in
 from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.response_filter import LINES

@@ -33,9 +33,9 @@ from rucio.common.exception import (
 from nsync.core.namespace import fields
 from nsync.errors import ConfigError
 from nsync.records import doi
-from nsync.rucio_bridge.filters import sql
-from nsync.rucio_bridge.tables import private_values
-from nsync.rucio_bridge.tables.scope_names import stored_swaps
+from nsync.rucio_access.filters import sql
+from nsync.rucio_access.tables import private_values
+from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store.peers.freshness import ages_s
 from nsync.web import did_paths
 from nsync.web.guests import accounts, tokens

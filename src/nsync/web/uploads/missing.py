@@ -10,8 +10,8 @@ from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOpera
 from rucio.db.sqla.constants import DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.tables.lookup import look_up
-from nsync.rucio_bridge.tables.metadata import checksum
+from nsync.rucio_access.tables.lookup import look_up
+from nsync.rucio_access.tables.metadata import checksum
 from nsync.web.uploads import rse_errors
 from nsync.web.uploads.request import Upload, UploadedFiles
 

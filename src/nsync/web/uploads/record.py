@@ -25,9 +25,9 @@ from nsync.core.namespace.canonical_json import normal_json, written
 from nsync.core.namespace.keys import Did
 from nsync.errors import RejectedSegment
 from nsync.records.file_lists import ADDED
-from nsync.rucio_bridge.tables import opendata, private_values
-from nsync.rucio_bridge.tables.metadata import supports_json
-from nsync.rucio_bridge.tables.scope_names import stored_swaps
+from nsync.rucio_access.tables import opendata, private_values
+from nsync.rucio_access.tables.metadata import supports_json
+from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import documents, schema
 from nsync.store.catalogue import withdrawals
 from nsync.store.transaction import Transaction

@@ -20,7 +20,7 @@ from rucio.gateway.permission import has_permission
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.tables.scope_names import stored_swaps
+from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import documents, token_key
 from nsync.store.transaction import Transaction
 from nsync.web.guests.rights import DidName

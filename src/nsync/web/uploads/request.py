@@ -12,7 +12,7 @@ from rucio.common.exception import InvalidObject
 from rucio.common.schema import validate_schema
 
 from nsync.errors import some_of
-from nsync.rucio_bridge.host.naming_rules import is_valid, name_problem
+from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.store.sql.queries import chunks
 from nsync.web import malformed
 

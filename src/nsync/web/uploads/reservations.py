@@ -14,8 +14,8 @@ from rucio.db.sqla import models
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.tables import left_uploads
-from nsync.rucio_bridge.tables.lookup import look_up
+from nsync.rucio_access.tables import left_uploads
+from nsync.rucio_access.tables.lookup import look_up
 from nsync.store import schema
 from nsync.store.sql.queries import chunks
 from nsync.web.uploads.missing import Missing

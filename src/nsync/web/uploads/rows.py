@@ -25,7 +25,7 @@ from rucio.db.sqla.constants import RuleState
 from sqlalchemy import BigInteger, Column, String, insert, select, true
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.tables.staging import Stage, as_column_value, same_key, staged_table
+from nsync.rucio_access.tables.staging import Stage, as_column_value, same_key, staged_table
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import Upload, UploadedFiles
 

@@ -12,7 +12,7 @@ from rucio.db.sqla import models
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from nsync.rucio_bridge.tables.rse_names import ORIGIN, SHARED_NAME, shared_rse
+from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, shared_rse
 from nsync.wording import hint
 
 _RSE, _ATTRIBUTE = models.RSE, models.RSEAttrAssociation

@@ -43,7 +43,7 @@ from sqlalchemy.exc import DatabaseError, TimeoutError
 from sqlalchemy.orm import Session
 
 from nsync.failpoints import failpoint
-from nsync.rucio_bridge.host.engine import upload_engine
+from nsync.rucio_access.host.engine import upload_engine
 from nsync.store.sql import lock_waits
 from nsync.store.sql.queries import using_indexes
 from nsync.web.guests.request_filter import refusal

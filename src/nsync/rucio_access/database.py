@@ -1,0 +1,249 @@
+"""Begins transactions on the database that Rucio and nsync share.
+
+Each step is one transaction: the logs, the catalogue and Rucio's rows change together. Nothing is
+kept in memory between two transactions, so the process may end at any moment.
+
+Each transaction that writes gives way to Rucio (`store.sql.lock_waits`): it fails if a lock is not
+free within a moment. So its caller runs it by `retry_conflicts`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cached_property
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Engine
+from sqlalchemy.orm import Session, sessionmaker
+
+from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.charter.charter import Charter, Instance
+from nsync.core.namespace.keys import Did, Fact
+from nsync.errors import ConfigError
+from nsync.rucio_access.host import release, rows_release
+from nsync.rucio_access.host.schema_version import unknown_schema
+from nsync.rucio_access.tables import private_values, scope_names
+from nsync.rucio_access.tables.private_values import PrivateKeys
+from nsync.rucio_access.tables.rows import Rows
+from nsync.rucio_access.tables.visibility import Audience, Visibility
+from nsync.store.backlog import StoredBacklog
+from nsync.store.backlog import load as load_backlog
+from nsync.store.inheritance import AnyLink, Inheritance
+from nsync.store.peer_log import require_charter
+from nsync.store.sql import lock_waits
+from nsync.store.sql.own_connection import OwnConnection
+from nsync.store.sql.transactions import begin_writing, reading
+from nsync.store.transaction import Transaction
+
+LOG = logging.getLogger(__name__)
+
+_BEGIN_UNLOCKED = (
+    "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB';"
+    " SET LOCAL lock_timeout = 0; LOCK TABLE nsync_imported IN {mode} MODE; {limit}"
+)
+"""Begins a transaction that writes Rucio's rows without the write lock. Its lock on the table shows
+it to writers. Imports wait for each other by it, and a preview waits for nobody."""
+_IMPORT, _PREVIEW = "SHARE ROW EXCLUSIVE", "ROW SHARE"
+_IS_BESIDE_IMPORT = """
+    SELECT EXISTS (
+        SELECT FROM pg_locks WHERE relation = 'nsync_imported'::regclass AND pid <> pg_backend_pid()
+        AND granted AND mode IN ('ShareRowExclusiveLock', 'RowShareLock')
+        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    )"""
+
+
+class Merging(NamedTuple):
+    """What a transaction needs in order to overwrite no unpublished change (`Publisher.merge`)."""
+
+    has_triggers: bool
+    examined: Mapping[Fact, Optional[Entry]]
+    """Rows as a drain has just read them. All that can be published of them is published."""
+
+
+class RucioTransaction(Transaction):
+    """Reads and writes the logs, the catalogue and Rucio's rows, within one transaction."""
+
+    def __init__(self, session: Session, charter: Charter, me: Instance) -> None:
+        super().__init__(session.connection(), charter)
+        self.session = session
+        self.me = me
+        self.rows = Rows(session, me.name, self.shared_records)
+        """Reads Rucio's rows as catalogue entries."""
+        self._private: Optional[PrivateKeys] = None
+        self.has_snapshot = True
+        """Whether Rucio's rows stay as they were when the transaction began."""
+        self.merging: Optional[Merging] = None
+
+    @cached_property
+    def backlog(self) -> StoredBacklog:
+        """Returns what the node has still to apply. While it applies, it sets this itself."""
+        return load_backlog(self.connection)
+
+    @property
+    def inheritance(self) -> Inheritance:
+        """Returns what decides which links pass an open-data state on."""
+        return Inheritance(self, self.me)
+
+    def visibility(self, audience: Audience) -> Visibility:
+        """Returns what decides which DIDs an audience sees."""
+        return Visibility(
+            self.session,
+            audience,
+            self.passing_for_readers if audience is Audience.READER else self.inheritance.passing,
+        )
+
+    def passing_for_readers(self, links: Collection[AnyLink]) -> set[AnyLink]:
+        """Returns the links that pass a state on (R5.9), without those that the rest of a lagging
+        log may take back (R7.21)."""
+        passing = self.inheritance.passing(links)
+        return passing - self.backlog.new_links(self.catalogue, passing) if passing else passing
+
+    def may_write_in(self, scope: Optional[str]) -> bool:
+        """Tells whether this instance may state more than its replicas in a scope."""
+        if scope is None:
+            return False
+        return self.charter.is_home(self.me, scope) or scope in self.catalogue.rulings.granted_scopes(self.me, scope)
+
+    def shared_records(self, dids: Collection[Did]) -> dict[Did, int]:
+        """Returns the shared record ids of `dids` while this Rucio cannot tell its own (R7.11)."""
+        if release.keeps_record_ids() and not rows_release.is_marked(self.connection):
+            return {}
+        entries = self.catalogue.entries(dids)
+        return {
+            did: one.record for did in dids if isinstance(one := entries.get(did), DidEntry) and one.record is not None
+        }
+
+    @property
+    def private(self) -> PrivateKeys:
+        """Returns the keys of metadata that never leave this Rucio."""
+        if self._private is None:
+            self._private = private_values.stored(self.connection)
+        return self._private
+
+    def is_beside_import(self) -> bool:
+        """Tells whether an import or a preview has a transaction open on PostgreSQL. Unlike those
+        of Rucio, it can hold rows for minutes."""
+        return bool(self.connection.exec_driver_sql(_IS_BESIDE_IMPORT).scalar_one())
+
+    def forget(self) -> None:
+        super().forget()
+        self.rows, self._private = Rows(self.session, self.me.name, self.shared_records), None
+
+
+class RucioDatabase:
+    """Begins transactions for one instance."""
+
+    def __init__(self, engine: Engine, charter: Charter, me: Instance) -> None:
+        self.engine = engine
+        self.charter = charter
+        self.me = me
+        self.writers = OwnConnection(engine)
+        """Hands out the connections that write Rucio's rows."""
+        self._sessions = sessionmaker(bind=engine)
+        self.unknown_schema: Optional[str] = None
+        """Why nsync writes no rows into this Rucio, as last logged; None while it does."""
+
+    @contextmanager
+    def quick_read(self) -> Iterator[RucioTransaction]:
+        """Begins a short transaction that only reads, without a lock and without the scope map.
+        It ends with COMMIT, because after a ROLLBACK psycopg drops all prepared statements."""
+        with self._in_one_moment() as session:
+            yield self._transaction(session)
+
+    @contextmanager
+    def writing(self) -> Iterator[RucioTransaction]:
+        """Begins a transaction for settings and for nsync's own tables. An error rolls it back."""
+        with self._sessions.begin() as session:
+            begin_writing(session.connection())
+            require_charter(session.connection(), self.charter)
+            yield self._transaction(session)
+
+    @contextmanager
+    def writing_rucio(self, changes_charter: bool = False, snapshot: bool = True) -> Iterator[RucioTransaction]:
+        """Begins a transaction that reads and writes Rucio's rows. An error rolls it back.
+
+        With `snapshot` it sees each transaction of Rucio whole or not at all, as a drain must. But
+        it cannot write a row that Rucio has touched since, even only its access time. So whatever
+        writes many existing rows runs without one, and locks them.
+
+        `changes_charter`: it may put another charter in effect, so it does not check that this
+        process knows the present one.
+        """
+        with self._in_one_moment() as session:
+            begin_writing(session.connection(), snapshot)  # the session's transaction, which it then commits
+            if not changes_charter:
+                require_charter(session.connection(), self.charter)
+            with scope_names.in_effect(session.connection()):
+                tx = self._transaction(session)
+                tx.has_snapshot = snapshot or self.engine.dialect.name == "sqlite"
+                yield tx
+
+    @contextmanager
+    def writing_known_rucio(self, otherwise: str, snapshot: bool = True) -> Iterator[RucioTransaction]:
+        """Begins the same transaction for an operator's command. Raises ConfigError if Rucio's
+        schema is unknown; its text begins with `otherwise`."""
+        with self.writing_rucio(snapshot=snapshot) as tx:
+            self.require_known(tx, otherwise)
+            yield tx
+
+    @contextmanager
+    def importing(self) -> Iterator[RucioTransaction]:
+        """Begins a transaction on PostgreSQL that writes Rucio's rows as its users do, without the
+        write lock. It waits for other imports, and then sees one snapshot. An error rolls it back.
+        """
+        with self._in_one_moment() as session:
+            session.connection().exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_IMPORT, limit=lock_waits.limit()))
+            tx = self._transaction(session)
+            self.require_known(tx, "nothing was imported")
+            yield tx
+
+    @contextmanager
+    def previewing(self, otherwise: str) -> Iterator[RucioTransaction]:
+        """Begins a transaction that may write rows but no log, and is always rolled back. Only on
+        SQLite does it take the write lock. Raises ConfigError as `writing_known_rucio` does."""
+        with self._in_one_moment() as session:
+            connection = session.connection()
+            if connection.dialect.name == "postgresql":
+                connection.exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_PREVIEW, limit=lock_waits.limit()))
+            else:
+                begin_writing(connection)
+            require_charter(connection, self.charter)
+            with scope_names.in_effect(connection):
+                tx = self._transaction(session)
+                self.require_known(tx, otherwise)
+                yield tx
+            session.rollback()
+
+    @contextmanager
+    def reading(self) -> Iterator[RucioTransaction]:
+        """Begins a transaction that sees one moment of the whole database and delays no writer.
+        Nothing that it writes stays."""
+        with (
+            reading(self.engine) as connection,
+            scope_names.in_effect(connection),
+            self._sessions(bind=connection) as session,
+        ):
+            yield self._transaction(session)
+
+    def require_known(self, tx: Transaction, otherwise: str) -> None:
+        """Raises ConfigError if Rucio's schema is unknown; its text begins with `otherwise`."""
+        if not self.is_known(tx):
+            raise ConfigError(f"{otherwise}: {self.unknown_schema}")
+
+    def is_known(self, tx: Transaction) -> bool:
+        """Tells whether this Rucio has the schema that nsync is made for."""
+        reason = unknown_schema(tx.connection)
+        if reason is not None and reason != self.unknown_schema:
+            LOG.error("%s", reason)
+        self.unknown_schema = reason
+        return reason is None
+
+    @contextmanager
+    def _in_one_moment(self) -> Iterator[Session]:
+        with self.writers.connect() as connection, self._sessions(bind=connection) as session, session.begin():
+            yield session
+
+    def _transaction(self, session: Session) -> RucioTransaction:
+        return RucioTransaction(session, self.charter, self.me)

@@ -1,0 +1,121 @@
+"""Checks Rucio's columns at the start and in each transaction, so that nsync writes only into
+tables that it is tested with (R7.7).
+
+It does not ask for the revision of the schema: databases made by Rucio's own images have an empty
+`alembic_version`.
+
+On PostgreSQL it reads the catalogue. A query would lock each table that it names until its
+transaction ends, and a migration of Rucio would wait for that, or end in a deadlock.
+"""
+
+from __future__ import annotations
+
+from typing import Optional
+
+from sqlalchemy import Connection
+from sqlalchemy.exc import DBAPIError
+
+from nsync.rucio_access.host import release
+from nsync.store.sql import direct
+from nsync.store.sql.watch import BY_KEY
+
+COLUMNS = {
+    "account_map": "account identity identity_type",
+    "accounts": "account account_type status",
+    "archive_contents": "adler32 bytes child_name child_scope created_at guid length md5 name scope updated_at",
+    "archive_contents_history": "adler32 bytes child_name child_scope created_at guid length md5 name scope updated_at",
+    "bad_replicas": "name rse_id scope state",
+    "collection_replicas": (
+        "available_bytes available_replicas_cnt bytes created_at did_type length name rse_id scope state updated_at"
+    ),
+    "configs": "opt section value",
+    "contents": (
+        "adler32 bytes child_name child_scope child_type created_at did_type events guid md5 name rule_evaluation scope"
+        " updated_at"
+    ),
+    "contents_history": (
+        "adler32 bytes child_name child_scope child_type created_at deleted_at did_created_at did_type events guid md5 "
+        "name rule_evaluation scope updated_at"
+    ),
+    "dataset_locks": "bytes length name rse_id scope updated_at",
+    "did_meta": "created_at did_type meta name scope updated_at",
+    "dids": (
+        "account adler32 availability bytes campaign closed_at constituent created_at datatype did_type events"
+        " expired_at guid hidden is_archive is_new is_open length lumiblocknr md5 monotonic name obsolete panda_id"
+        " phys_group prod_step project provenance purge_replicas run_number scope stream_name suppressed task_id"
+        " transient updated_at version"
+    ),
+    "dids_followed": "name scope",
+    "dids_opendata": "created_at name scope state updated_at",
+    "dids_opendata_doi": "created_at doi name scope updated_at",
+    "dids_opendata_meta": "created_at meta name scope updated_at",
+    "dids_opendata_record": "created_at name record_id scope updated_at",
+    "distances": "created_at dest_rse_id distance src_rse_id updated_at",
+    "locks": "name rse_id rule_id scope state",
+    "replicas": "adler32 bytes created_at lock_cnt md5 name path rse_id scope state tombstone updated_at",
+    "requests": "dest_rse_id name scope state",
+    "rse_attr_map": "created_at key rse_id updated_at value",
+    "rse_protocols": (
+        "created_at delete_lan delete_wan extended_attributes hostname impl port prefix read_lan read_wan rse_id scheme"
+        " third_party_copy_read third_party_copy_write updated_at write_lan write_wan"
+    ),
+    "rses": "availability_read deleted deterministic id rse rse_type staging_area updated_at volatile",
+    "rules": "account deleted_at expires_at id locked name scope",
+    "scopes": "account scope updated_at",
+    "sources": "name rse_id scope",
+    "updated_dids": "created_at id name rule_evaluation_action scope updated_at",
+    "virtual_placements": "name scope",
+}
+"""All columns of Rucio that nsync names in its own SQL, by table. `rules.deleted_at` is for Rucio's
+core: it shows that the database was migrated to the installed release."""
+
+_COLUMNS = release.own_columns(COLUMNS)
+
+_NAMED = " OR ".join(
+    f"EXISTS (SELECT {columns.replace(' ', ', ')} FROM {table} WHERE FALSE)" for table, columns in _COLUMNS.items()
+)
+"""Names all columns and reads no row, so SQLite refuses it if one is missing."""
+
+_WANTED = ", ".join(f"('{table}', '{{{columns.replace(' ', ',')}}}')" for table, columns in _COLUMNS.items())
+_FIRST_MISFIT = f"""
+    SELECT name, found IS NOT NULL, CAST(wanted AS text[]), present FROM (
+        SELECT name, found, wanted, ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = found AND attnum > 0)
+        FROM (VALUES {_WANTED}) w (name, wanted), to_regclass(name) found OFFSET 0
+    ) t (name, found, wanted, present)
+    WHERE NOT (CAST(wanted AS name[]) <@ present AND has_any_column_privilege(found, 'SELECT')) LIMIT 1 {BY_KEY}"""
+"""Finds a table that is missing, lacks a column, or may not be read."""
+
+
+def unknown_schema(connection: Connection) -> Optional[str]:
+    """Says why nsync must not write rows into this database; None if it has all the columns."""
+    if connection.dialect.name != "postgresql":
+        try:
+            direct.run(connection, f"SELECT {_NAMED}")
+        except DBAPIError as error:
+            if not str(error.orig).startswith("no such"):
+                raise
+            return _other_tables(str(error.orig))
+        return None
+    for table, exists, wanted, present in direct.tuples(connection, _FIRST_MISFIT):
+        if not exists:
+            return _other_tables(f'relation "{table}" does not exist')
+        if missing := [column for column in wanted if column not in present]:
+            return _other_tables(f'column "{missing[0]}" of {table} does not exist')
+        return (
+            f"the database role lacks a right on Rucio's own tables (permission denied for table {table}); their owner"
+            " must run 'GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA … TO …' again. Until then nsync"
+            " exchanges logs, but writes no rows"
+        )
+    return None
+
+
+def _other_tables(problem: str) -> str:
+    if release.is_untested():
+        tested, fix = release.TESTED[-1], f"install an nsync that knows Rucio {release.installed()}"
+    else:
+        tested = release.installed()
+        fix = "after an upgrade of Rucio run its 'alembic upgrade head', or else correct [database] in rucio.cfg"
+    return (
+        f"Rucio's tables are not those of release {tested}, as nsync knows them ({problem}); {fix}. Until then nsync"
+        " exchanges logs, but writes no rows"
+    )

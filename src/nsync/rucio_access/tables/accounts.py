@@ -1,0 +1,75 @@
+"""Names and checks the accounts that own the data of other instances here: `nsync-<instance>`. They
+are made when they are first needed.
+
+An operator may change such an account if that does no harm. A suspended account can still own data.
+A deleted one is brought back when it is needed: `rucio-admin data import` deletes every account
+that is not in its file. One of a person must be corrected by the operator first.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Optional
+
+from rucio.common.types import InternalAccount
+from rucio.core.account import add_account, update_account
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import AccountStatus, AccountType
+from sqlalchemy import Row, bindparam, select
+from sqlalchemy.orm import Session
+
+from nsync.rucio_access.host.naming_rules import is_valid
+from nsync.store.sql.watch import BY_KEY
+
+_ACCOUNTS, _HELD = models.Account, models.IdentityAccountAssociation
+_READ = (
+    select(_ACCOUNTS.account_type, _ACCOUNTS.status)
+    .where(_ACCOUNTS.account == bindparam("account"))
+    .suffix_with(BY_KEY)
+)
+
+
+def account_of(instance: str) -> str:
+    """Returns the name of the account that owns here what `instance` shares."""
+    return f"nsync-{instance}"
+
+
+def ensure_account(session: Session, instance: str) -> InternalAccount:
+    """Returns the account that owns here what `instance` shares. Makes it if it is missing, and
+    brings it back if it was deleted."""
+    account = InternalAccount(account_of(instance))
+    if (row := read_account(session, instance)) is None:
+        add_account(account, AccountType.SERVICE, None, session=session)
+    elif row.status == AccountStatus.DELETED:
+        update_account(account, "status", AccountStatus.ACTIVE, session=session)
+    return account
+
+
+def read_account(session: Session, instance: str) -> Optional[Row[Any]]:
+    """Returns the type and status of the account of `instance`; None if there is none."""
+    return session.execute(_READ, {"account": InternalAccount(account_of(instance))}).first()
+
+
+def account_problem(session: Session, instance: str, row: Optional[Row[Any]]) -> Optional[str]:
+    """Says why the account of `instance` cannot own anything here, and what to do; None if it can,
+    or can be made. `row` is what `read_account` returns."""
+    account = InternalAccount(account_of(instance))
+    wrong = _not_made(account) if row is None else _not_used(session, account, row.account_type)
+    return (
+        None if wrong is None else f"account {account.external!r}, which is to own here what {instance} shares, {wrong}"
+    )
+
+
+def _not_made(account: InternalAccount) -> Optional[str]:
+    if is_valid("account", account.external):
+        return None
+    return "is not allowed by this Rucio's schema (policy package); let it take the name"
+
+
+def _not_used(session: Session, account: InternalAccount, account_type: AccountType) -> Optional[str]:
+    if account_type == AccountType.SERVICE:
+        return None
+    held = session.execute(select(_HELD.identity, _HELD.identity_type).where(_HELD.account == account)).first()
+    if held is None:
+        return None
+    remove = f"rucio account identity remove --type {held.identity_type.name} --id '{held.identity}' {account.external}"
+    return f'is a {account_type.name} account that {held.identity!r} acts as; take its identities away: "{remove}"'

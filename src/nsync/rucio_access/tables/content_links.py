@@ -1,0 +1,31 @@
+"""Reads the links from many collections to their content."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from itertools import islice
+
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.rucio_access.tables.lookup import Search, external, look_up_all, names_of
+
+PART_LINKS = 1000
+"""How many links are yielded at once."""
+
+_PARENT = ("c.scope", "c.name")
+_LINK = "c.scope, c.name, c.child_scope, c.child_name"
+INTO_OTHER_SCOPES = (  # two ranges of the index, between which most links lie
+    Search(_LINK, "(SELECT * FROM contents WHERE child_scope < scope) c", _PARENT),
+    Search(_LINK, "(SELECT * FROM contents WHERE child_scope > scope) c", _PARENT),
+)
+ATTACHED = (Search(_LINK, "contents c", _PARENT),)
+CONTENT = (*ATTACHED, Search(_LINK, "archive_contents c", _PARENT))
+
+
+def links_from(session: Session, searches: tuple[Search, ...], parents: Collection[Did]) -> Iterator[list[Attachment]]:
+    """Yields the rows that `searches` find, in parts. A constituent comes as an attachment with
+    the same ends."""
+    rows = look_up_all(session, searches, list(map(names_of, parents)), many=True)
+    while part := list(islice(rows, PART_LINKS)):
+        yield [Attachment(Did(external(row[0]), row[1]), Did(external(row[2]), row[3])) for row in part]

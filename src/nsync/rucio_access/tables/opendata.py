@@ -1,0 +1,220 @@
+"""Reads and writes open data: the state, the names that only one DID may have (DOI and record id),
+and the document.
+
+All names that change are released before any is written, so two DIDs can exchange theirs within one
+transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from functools import cache
+from typing import Any, Callable, NamedTuple, Optional
+
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import Connection, bindparam, text
+from sqlalchemy.orm import Session
+
+from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.opendata import UniqueName, unique_name
+from nsync.core.namespace import fields, keys
+from nsync.core.namespace.keys import Did, Fact
+from nsync.rucio_access.host import release
+from nsync.rucio_access.tables.lookup import external, names_of
+from nsync.rucio_access.tables.metadata import differences, supports_json
+from nsync.store.sql.bound_rows import BoundQuery, as_letter, same
+from nsync.store.sql.queries import chunks
+
+OPEN = models.OpenDataDid.__table__
+DOIS = models.OpenDataDOI.__table__
+DOCUMENTS = models.OpenDataMeta.__table__
+
+DOCUMENTS_MAX = 50
+"""How many documents one statement writes. Each can have megabytes."""
+
+STATES = {OpenDataDIDState.PUBLIC.value: keys.PUBLIC, OpenDataDIDState.SUSPENDED.value: keys.SUSPENDED}
+"""The states of the catalogue by the values of Rucio's column. A draft counts as no state."""
+_LETTERS = {state: letter for letter, state in STATES.items()}
+
+
+_PUBLIC = """
+    SELECT o.scope, o.name,
+        (SELECT CAST(d.did_type AS TEXT) FROM dids d WHERE d.scope = o.scope AND d.name = o.name) AS kind
+    FROM dids_opendata o WHERE o.state = 'P'
+    """
+"""Looks up the type of each PUBLIC DID. For a join, PostgreSQL may read all private DIDs."""
+
+
+def public_among(entries: Mapping[Fact, Optional[Entry]]) -> dict[Did, str]:
+    """Returns the PUBLIC DIDs among some entries or rows, each with its type."""
+    return {
+        did: entry.identity.type
+        for did, entry in entries.items()
+        if isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC and isinstance(did, Did)
+    }
+
+
+def public_dids(connection: Connection) -> dict[Did, str]:
+    """Returns the DIDs that are PUBLIC in this Rucio, each with its type."""
+    return {Did(external(scope), name): kind for scope, name, kind in connection.execute(text(_PUBLIC))}
+
+
+def count_marked_datasets(connection: Connection) -> int:
+    """Returns how many datasets have the state PUBLIC themselves in this Rucio."""
+    return int(connection.execute(text(f"SELECT count(*) FROM ({_PUBLIC}) p WHERE kind = 'D'")).scalar_one())
+
+
+class UniqueColumn(NamedTuple):
+    """Names a field whose values only one DID may have, and the column in which Rucio keeps it."""
+
+    field: str
+    table: str
+    column: str
+
+
+_UNIQUE = (UniqueColumn(fields.DOI, DOIS.name, "doi"), UniqueColumn(fields.RECORD, release.RECORD_TABLE, "record_id"))
+UNIQUE_COLUMNS = tuple(column for column in _UNIQUE if release.has_table(column.table))
+"""Those that this Rucio has."""
+
+
+def changed(wanted: Mapping[Fact, Optional[Entry]], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> list[Fact]:
+    """Returns the facts whose open data must be written, and those that release a name when they
+    go."""
+    written = [
+        fact
+        for fact, entry in wanted.items()
+        if isinstance(entry, DidEntry)
+        and (_open(entry) != _NOTHING or fact in actual)
+        and _differ(entry, _row_of(fact, actual))
+    ]
+    return written + [
+        fact for fact in gone if any(getattr(actual[fact], column.field, None) is not None for column in UNIQUE_COLUMNS)
+    ]
+
+
+def release_names(
+    session: Session,
+    desired: Mapping[Fact, Optional[Entry]],
+    actual: Mapping[Fact, Entry],
+    is_home: Callable[[Did], bool],
+) -> None:
+    """Deletes the names of foreign DIDs that have them no more, so that others can take them. A
+    local DID keeps the name that local users gave it."""
+    for column in UNIQUE_COLUMNS:
+        gone = [
+            names_of(did)
+            for did, entry, row in _dids(desired, actual)
+            if getattr(row, column.field, None) not in (None, getattr(entry, column.field, None)) and not is_home(did)
+        ]
+        _deleting(column.table).run(session.connection(), gone)
+
+
+def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
+    """Writes the state, names and document of DIDs whose rows exist."""
+    moved = [(did, entry, row or _EMPTY) for did, entry, row in _dids(desired, actual) if entry is not None]
+    stated = {did: _LETTERS[entry.opendata] for did, entry, row in moved if entry.opendata not in (None, row.opendata)}
+    # A DID that was removed and made again is no longer PUBLIC, though its row has stayed.
+    ended = [did for did, entry, row in moved if entry.opendata is None and row.opendata == fields.PUBLIC]
+    _put(session, OPEN.name, "state", {**stated, **dict.fromkeys(ended, OpenDataDIDState.DRAFT.value)})
+    add_drafts(session, [did for did, entry, _ in moved if entry.opendata is None and _open(entry) != _NOTHING])
+    for column in UNIQUE_COLUMNS:
+        names = [(did, getattr(entry, column.field), getattr(row, column.field, None)) for did, entry, row in moved]
+        _put(session, column.table, column.column, {did: new for did, new, was in names if new not in (None, was)})
+    if supports_json(session):
+        _put_documents(session, moved)
+
+
+def add_drafts(session: Session, dids: Collection[Did]) -> None:
+    """Makes drafts of those DIDs that are no open data yet. Rucio cannot turn open data into a
+    draft again."""
+    _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.DRAFT.value), replaces=False)
+
+
+def suspend(session: Session, dids: Collection[Did]) -> None:
+    """Suspends open data, and changes nothing else of them."""
+    _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.SUSPENDED.value))
+
+
+def make_public(session: Session, dids: Collection[Did]) -> None:
+    """Makes open data PUBLIC, and changes nothing else of them."""
+    _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.PUBLIC.value))
+
+
+def _put_documents(session: Session, moved: Collection[tuple[Did, DidEntry, Optional[DidEntry]]]) -> None:
+    changed = [(did, entry) for did, entry, row in moved if fields.OPENDATA_META in differences(entry, row or _EMPTY)]
+    for some in chunks(changed, DOCUMENTS_MAX):
+        kept = {did: entry.opendata_meta for did, entry in some if entry.opendata_meta is not None}
+        _put(session, DOCUMENTS.name, "meta", kept)
+    delete_documents(session, [did for did, entry in changed if entry.opendata_meta is None])
+
+
+def delete_documents(session: Session, dids: Collection[Did]) -> None:
+    """Deletes the open-data documents of some DIDs."""
+    _deleting(DOCUMENTS.name).run(session.connection(), list(map(names_of, dids)))
+
+
+def _put(session: Session, table: str, column: str, values: Mapping[Did, Any], replaces: bool = True) -> None:
+    rows = [(*names_of(did), value) for did, value in values.items()]
+    _putting(table, column, replaces).run(session.connection(), rows)
+
+
+@cache
+def _putting(table: str, column: str, replaces: bool) -> BoundQuery:
+    value = {"state": as_letter(OPEN.c.state, "s.given"), "meta": "CAST(s.given AS jsonb)"}.get(column, "s.given")
+    otherwise = f"UPDATE SET {column} = excluded.{column}, updated_at = :now" if replaces else "NOTHING"
+    return BoundQuery(
+        ("scope", "name", "given bigint" if column == "record_id" else "given"),
+        lambda sql: (
+            f"INSERT INTO {table} (scope, name, {column}, created_at, updated_at)"
+            f" SELECT s.scope, s.name, {value}, :now, :now FROM {sql.rows}"
+            f" WHERE TRUE ON CONFLICT (scope, name) DO {otherwise}"  # SQLite needs a WHERE before it
+        ),
+    )
+
+
+@cache
+def _deleting(table: str) -> BoundQuery:
+    return BoundQuery(("scope", "name"), lambda sql: sql.delete(table, same("t", "scope", "name")))
+
+
+def dids_with(session: Session, column: UniqueColumn, values: Collection[Any]) -> dict[Any, Did]:
+    """Returns the DIDs that have the `values` in this Rucio, by value."""
+    found = {}
+    for chunk in chunks(sorted(values)):
+        query = text(f"SELECT {column.column}, scope, name FROM {column.table} WHERE {column.column} IN :chunk")
+        for value, scope, of in session.execute(query.bindparams(bindparam("chunk", expanding=True)), {"chunk": chunk}):
+            found[value] = Did(external(scope), of)
+    return found
+
+
+def dids_with_any_case(session: Session, column: UniqueColumn, values: Collection[Any]) -> dict[UniqueName, Did]:
+    """Does the same by the rules of the merge, in which letter case does not count (R6.6)."""
+    compared = column._replace(column=f"upper({column.column})") if column.field == fields.DOI else column
+    found = dids_with(session, compared, {unique_name(column.field, value)[1] for value in values})
+    return {(column.field, value): did for value, did in found.items()}
+
+
+def _dids(
+    desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]
+) -> Iterator[tuple[Did, Optional[DidEntry], Optional[DidEntry]]]:
+    for fact, entry in desired.items():
+        if isinstance(fact, Did) and (entry is None or isinstance(entry, DidEntry)):
+            yield fact, entry, _row_of(fact, actual)
+
+
+def _row_of(fact: Fact, actual: Mapping[Fact, Entry]) -> Optional[DidEntry]:
+    row = actual.get(fact)
+    return row if isinstance(row, DidEntry) else None
+
+
+def _open(entry: DidEntry) -> tuple[Any, ...]:
+    return entry.opendata, entry.doi, entry.record, entry.opendata_meta
+
+
+_NOTHING = (None, None, None, None)
+_EMPTY = DidEntry(keys.Identity(keys.FILE), "", None, None, None)
+
+
+def _differ(entry: DidEntry, row: Optional[DidEntry]) -> bool:
+    return row is None or _open(entry)[:3] != _open(row)[:3] or fields.OPENDATA_META in differences(entry, row)

@@ -1,0 +1,84 @@
+"""Tells which values of a shared DID stay in this Rucio on purpose (R7.2).
+
+These are the keys that `[nsync] private_metadata` names, and the document, DOI and record id of a
+DID that is not public yet. The keys are stored in the database, so that Rucio's server hides the
+same ones from guests.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Connection
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace import fields
+from nsync.core.namespace.canonical_json import written
+from nsync.rucio_access.tables.metadata import COLUMNS, DIDS, FLAGS
+from nsync.store.sql import named_values
+
+IDENTITY_COLUMNS = {
+    "scope",
+    "name",
+    "did_type",
+    "is_open",
+    "bytes",
+    "length",
+    "md5",
+    "adler32",
+    "closed_at",
+    "is_archive",
+}
+PRIVATE_COLUMNS = {column.name for column in DIDS.c} - IDENTITY_COLUMNS - {*COLUMNS, *FLAGS, *fields.METADATA}
+"""The columns of a DID that concern only this instance, such as the account and the expiry
+date."""
+
+OF_DRAFTS = (fields.DOI, fields.RECORD, fields.OPENDATA_META)
+"""The fields that wait until a DID is PUBLIC."""
+
+_STORED = "private metadata"
+
+
+class PrivateKeys(NamedTuple):
+    """Names metadata columns, JSON keys, and top-level keys of open-data documents. `*` stands for
+    any text."""
+
+    patterns: tuple[str, ...] = ()
+
+    def has(self, key: str) -> bool:
+        """Tells whether `key` never leaves."""
+        return any(key == pattern or fnmatchcase(key, pattern) for pattern in self.patterns)
+
+    def public_values(self, row: DidEntry) -> dict[str, Optional[str]]:
+        """Returns the fields of `row` that have something private, each with what may leave."""
+        found: dict[str, Optional[str]] = {}
+        if self.patterns:
+            found.update((field, None) for field, _ in row.meta if self.has(field.removeprefix(fields.JSON_PREFIX)))
+            if row.opendata_meta is not None and (document := self._document(row.opendata_meta)) != row.opendata_meta:
+                found[fields.OPENDATA_META] = document
+        if row.opendata is None:
+            found.update((field, None) for field in OF_DRAFTS if getattr(row, field) is not None)
+        return found
+
+    def _document(self, text: str) -> str:
+        with suppress(ValueError, RecursionError, AttributeError):  # such a document is withheld
+            return written({key: value for key, value in json.loads(text).items() if not self.has(key)})
+        return text
+
+
+def stored(connection: Connection) -> PrivateKeys:
+    """Returns the keys that are in effect."""
+    return PrivateKeys(tuple(json.loads(named_values.read(connection, _STORED) or b"[]")))
+
+
+def store(connection: Connection, patterns: Collection[str]) -> bool:
+    """Stores these keys, which then take effect. Tells whether they are others than before."""
+    wanted = tuple(sorted(set(patterns)))
+    if wanted == stored(connection).patterns:
+        return False
+    named_values.write(connection, _STORED, json.dumps(wanted).encode())
+    return True

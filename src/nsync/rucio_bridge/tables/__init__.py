@@ -1,5 +1,0 @@
-"""Reads Rucio's tables as catalogue entries."""
-
-from nsync.rucio_bridge.host import release
-
-release.require_supported()  # the modules here name tables that an older Rucio lacks
