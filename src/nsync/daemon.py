@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from nsync.instance.config import ReadersPort, Settings
     from nsync.net import EgressProxy
     from nsync.node.node import Node
-    from nsync.rucio_bridge.capture.polling import PollingSettings
+    from nsync.rucio_bridge.capture import PollingSettings
     from nsync.rucio_bridge.storage.settings import StorageSettings
     from nsync.transport.gossip import SyncReport
 
@@ -56,7 +56,7 @@ __all__ = [
 
 _MODULE_OF = {
     "EgressProxy": "nsync.net",
-    "PollingSettings": "nsync.rucio_bridge.capture.polling",
+    "PollingSettings": "nsync.rucio_bridge.capture",
     "ReadersPort": "nsync.instance.config",
     "Settings": "nsync.instance.config",
     "StorageSettings": "nsync.rucio_bridge.storage.settings",

@@ -23,8 +23,8 @@ from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.withdrawn_data import WithdrawalHolder, WithdrawalReport
-    from nsync.rucio_bridge.keeping.kept_copies import KeptFile
-    from nsync.rucio_bridge.operations.withdrawing import Withdrawn
+    from nsync.rucio_bridge.keeping import KeptFile
+    from nsync.rucio_bridge.operations import Withdrawn
 
 _STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or in other open data"
 

@@ -16,8 +16,7 @@ from nsync.core.catalogue.readings import shown
 
 if TYPE_CHECKING:
     from nsync.curation.drift import Differences
-    from nsync.rucio_bridge.drift.compare import Difference
-    from nsync.rucio_bridge.drift.repair import RepairResult
+    from nsync.rucio_bridge.drift import Difference, RepairResult
 
 LISTED_MAX = 1000
 """Limits the differences that are listed without --all. All are counted."""

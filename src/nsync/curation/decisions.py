@@ -15,10 +15,9 @@ from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
 from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.operations import withdrawing
-from nsync.rucio_bridge.operations.commands import Accepted
-from nsync.rucio_bridge.operations.withdrawing import Withdrawn
+from nsync.rucio_bridge.operations import Accepted, Withdrawn
 
 # ---- parked batches
 
@@ -58,10 +57,10 @@ def withdraw(did: Did, dialogue: Dialogue, undo: bool = False, reason: str = "")
     """Takes a DID of this organisation out of the shared namespace, or with `undo` ends that."""
     bridge = _bridge_for(did, dialogue)
     if undo:
-        return withdrawing.undo(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note)
+        return operations.undo(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note)
     if reason:
         dialogue.warn("the reason stays in the logs of all members for ever, also after --undo")
-    return withdrawing.withdraw(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note, reason)
+    return operations.withdraw(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note, reason)
 
 
 def _bridge_for(did: Did, dialogue: Dialogue) -> Bridge:

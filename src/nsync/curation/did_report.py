@@ -24,8 +24,8 @@ from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
-from nsync.rucio_bridge.drift.compare import Comparison, Difference
+from nsync.rucio_bridge.completeness import CurrentVerdicts
+from nsync.rucio_bridge.drift import Comparison, Difference
 from nsync.store import withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.logs.progress import believed_heads

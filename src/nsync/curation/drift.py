@@ -11,8 +11,7 @@ from nsync.instance.open import bridge_of
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.schema_version import unknown_schema
-from nsync.rucio_bridge.drift.compare import STANDINGS, Comparison, Difference
-from nsync.rucio_bridge.drift.repair import RepairResult
+from nsync.rucio_bridge.drift import STANDINGS, Comparison, Difference, RepairResult
 from nsync.wording import hint
 
 

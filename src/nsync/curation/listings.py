@@ -22,9 +22,9 @@ from nsync.instance.open import snapshot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.schema_version import unknown_schema
-from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
-from nsync.rucio_bridge.keeping import kept_copies
-from nsync.rucio_bridge.keeping.kept_copies import KeptFile
+from nsync.rucio_bridge import keeping
+from nsync.rucio_bridge.completeness import CurrentVerdicts
+from nsync.rucio_bridge.keeping import KeptFile
 from nsync.store import withheld
 from nsync.store.sql.transactions import reading
 from nsync.store.withheld import Withheld
@@ -83,6 +83,6 @@ def kept_files(did: Optional[Did], dialogue: Dialogue) -> Iterator[KeptFile]:
     with reading(get_engine()) as connection:
         if did is not None and (text := names.no_did(connection, charter, did)):
             dialogue.warn(text)
-        for file in kept_copies.listing(connection):
+        for file in keeping.listing(connection):
             if did is None or str(did) in (file.did, file.rule_did, file.taken_from, file.dataset):
                 yield file

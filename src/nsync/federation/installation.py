@@ -18,10 +18,10 @@ from nsync.instance.open import bridge_of
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.engine import any_engine, get_engine
 from nsync.rucio_access.host.schema_version import unknown_schema
+from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.capture import audit, triggers
-from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.dry_run import DryRun, dry_run
-from nsync.rucio_bridge.operations.foreign_data import BroughtData, Removed, still_public
+from nsync.rucio_bridge.operations import BroughtData, Removed, still_public
 from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
@@ -101,7 +101,7 @@ def allow(what: str) -> bool:
             missing = names.no_scope(tx.connection, tx.charter, scope)
         if missing:
             raise ConfigError(f"{missing}; 'nsync did withheld' lists what is held back")
-        return publish_limit.allow(tx, Did(scope, name) if colon else Scope(scope))
+        return operations.allow(tx, Did(scope, name) if colon else Scope(scope))
 
 
 def rebuild() -> int:

@@ -32,8 +32,7 @@ from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.release import worded
 from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_access.host.sidecar import is_sidecar
-from nsync.rucio_bridge.capture import shared_rses, triggers
-from nsync.rucio_bridge.capture.outgoing import outgoing
+from nsync.rucio_bridge.capture import count_outgoing, shared_rses, triggers
 from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
 from nsync.signing import SigningKey
 from nsync.store import documents as stored
@@ -232,8 +231,8 @@ class InstanceSetup:
         if kept := [name for name in has if not name.startswith(self.wanted.scopes)]:
             self.dialogue.note(f"{self.wanted.organisation} keeps {', '.join(kept)}: no scope prefix can be removed")
         with Session(self.engine) as session:
-            found = outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
-            at_once = outgoing(session, has, config.rse_expression()) if waits else found
+            found = count_outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
+            at_once = count_outgoing(session, has, config.rse_expression()) if waits else found
             mistyped = shared_rses.mistyped(session, config.rse_expression())
             new = [scope for scope in self.wanted.scopes if scope not in has]
             idle = [] if is_sidecar() else list(_idle_prefixes(new, names.rucio_scopes(session.connection())))

@@ -19,8 +19,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge import stale
-from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.bridge import Bridge, RowWriter
 from nsync.signing import SigningKey
 from nsync.store import documents, restating
 from nsync.store.logs import stamps

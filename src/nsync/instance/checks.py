@@ -15,9 +15,9 @@ from nsync.instance.config import PublicSettings
 from nsync.instance.state import InstanceSummary, StatusReport, has_left, read_report
 from nsync.rucio_access.host.engine import engine_problem
 from nsync.rucio_access.host.schema_version import unknown_schema
+from nsync.rucio_bridge import keeping
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.keeping import kept_copies
-from nsync.rucio_bridge.keeping.kept_copies import KeptGroup
+from nsync.rucio_bridge.keeping import KeptGroup
 from nsync.store import migrations
 
 NAMED_MAX = 5
@@ -142,7 +142,7 @@ class Subject:
     @cached_property
     def kept(self) -> list[KeptGroup]:
         """Returns what rules keep although it has left their collections."""
-        return kept_copies.groups(self.connection)
+        return keeping.groups(self.connection)
 
     @property
     def is_polled(self) -> bool:

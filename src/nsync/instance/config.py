@@ -24,7 +24,7 @@ from nsync.instance import mirrors_option, options, saved_charter, server_limits
 from nsync.instance.option_table import BULK, POLLED_AUDIT_INTERVAL, REPLICA_INTERVAL_S
 from nsync.instance.options import PORT_MAX, SECTION
 from nsync.net import DIRECT, EgressProxy, read_proxy
-from nsync.rucio_bridge.capture.polling import PollingSettings
+from nsync.rucio_bridge.capture import PollingSettings
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.signing import AbsentKey, SigningKey
 from nsync.store import documents, migrations

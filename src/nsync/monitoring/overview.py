@@ -28,7 +28,7 @@ from nsync.preservation.copies.report import CopyOverview
 from nsync.preservation.copies.staleness import Staleness
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE, first_reason
+from nsync.rucio_bridge.completeness import FIX_UNREADABLE_HERE, first_reason
 from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.parked_codes import ReasonCode

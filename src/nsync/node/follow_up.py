@@ -16,13 +16,11 @@ from nsync.preservation.copies.tables import PublicDataset
 from nsync.preservation.verify import signed_results
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import comparer
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.bridge import Bridge, WorkReport, count_ops
 from nsync.rucio_bridge.comparer import Compared
-from nsync.rucio_bridge.completeness.digests import RowDigester
+from nsync.rucio_bridge.completeness import RowDigester
 from nsync.rucio_bridge.storage import dataset_replicas
-from nsync.rucio_bridge.sums import summing
-from nsync.rucio_bridge.sums.summing import Renewed, Sums
-from nsync.rucio_bridge.worker import WorkReport, count_ops
+from nsync.rucio_bridge.sums import Renewed, Sums, save_renewed
 from nsync.store.sql import query_cache
 from nsync.store.sql.transactions import retried
 
@@ -95,6 +93,6 @@ def _record_numbers(bridge: Bridge, found: FollowUp, now_ms: int) -> None:
 
 
 def _save_numbers(tx: RucioTransaction, found: FollowUp, now_ms: int) -> None:
-    dataset_replicas.write(tx, summing.save(tx, found.renewed, now_ms))
+    dataset_replicas.write(tx, save_renewed(tx, found.renewed, now_ms))
     if found.recount is not None:
         counting.record(tx, found.recount, now_ms)

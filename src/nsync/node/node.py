@@ -36,7 +36,7 @@ from nsync.preservation.mirrors.job import Mirroring
 from nsync.preservation.releasing import marks
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.bridge import WorkReport
-from nsync.rucio_bridge.capture.outbox_watch import Watch
+from nsync.rucio_bridge.capture import Watch
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http

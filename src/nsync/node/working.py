@@ -25,10 +25,8 @@ from nsync.node.attempts import Activity, Attempts
 from nsync.node.pace import Pace
 from nsync.rucio_access.host import database_metrics
 from nsync.rucio_access.tables import left_uploads
-from nsync.rucio_bridge.bridge import Bridge, WorkReport
-from nsync.rucio_bridge.capture import partitions
-from nsync.rucio_bridge.capture.outbox_watch import Watch
-from nsync.rucio_bridge.worker import HOLD_MS_MAX, Turn
+from nsync.rucio_bridge.bridge import HOLD_MS_MAX, Bridge, Turn, WorkReport
+from nsync.rucio_bridge.capture import Watch, audit_lost_partitions
 from nsync.store import schema, token_key
 from nsync.store.logs import progress
 from nsync.store.sql import sequences, single_statements
@@ -224,7 +222,7 @@ class Working:
         a partition of one of Rucio's tables is gone."""
         with self._bridge.database.writing() as tx:
             token_key.renew(tx.connection, self._settings.me.author, self._settings.key.sign, wall_ms() // 1000)
-            partitions.audit_if_gone(tx.connection)
+            audit_lost_partitions(tx.connection)
 
     def _end_left_uploads(self) -> None:
         """Ends the uploads that were begun and never finished."""

@@ -40,14 +40,14 @@ from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, released_rows
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.rucio_bridge.worker import IDLE, Turn, Worker, WorkReport, count_ops
+from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkReport, count_ops
 from nsync.store import documents, schema
 from nsync.store.peer_log import PeerLog
 from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied
 
-__all__ = ["Bridge", "WorkReport"]
+__all__ = ["HOLD_MS_MAX", "Bridge", "Publisher", "RowWriter", "Turn", "WorkReport", "count_ops"]
 
 
 class Bridge:

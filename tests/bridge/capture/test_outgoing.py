@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from rucio.core.rse import del_rse_attribute, get_rse_id
 
-from nsync.rucio_bridge.capture.outgoing import NotShared, outgoing
+from nsync.rucio_bridge.capture.outgoing import NotShared, count_outgoing
 from tests.support.databases.instances import EXPRESSION
 from tests.support.databases.prepared import single_instance
 
@@ -23,10 +23,10 @@ def test_public_files_that_nobody_else_can_read_are_counted(
             atlas.add_files(scope, ["f1", "f2"])
         atlas.publish_dataset("atlas", "d1", files=3)
         with atlas.session() as session:
-            found = outgoing(session, ["atlas"], EXPRESSION)
+            found = count_outgoing(session, ["atlas"], EXPRESSION)
             assert (found.collections, found.files, found.scopes) == (1, 3, ("atlas",))
             assert found.shared_at == ("DISK",) and found.not_shared == ()
-            assert outgoing(session, ["cms"], EXPRESSION).files == 0
+            assert count_outgoing(session, ["cms"], EXPRESSION).files == 0
             del_rse_attribute(get_rse_id("DISK", session=session), "OpenData", session=session)
-            found = outgoing(session, ["atlas"], EXPRESSION)
+            found = count_outgoing(session, ["atlas"], EXPRESSION)
             assert found.shared_at == () and found.not_shared == (NotShared("DISK", 3),)

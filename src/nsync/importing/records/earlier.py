@@ -17,8 +17,8 @@ from nsync.importing.writer.refusals import is_same, shared_identities
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.completeness.verdicts import current_sums
-from nsync.rucio_bridge.sums.values import files_in
+from nsync.rucio_bridge.completeness import current_sums
+from nsync.rucio_bridge.sums import files_in
 from nsync.store.records.rows import document_of
 from nsync.store.sql.queries import chunks
 

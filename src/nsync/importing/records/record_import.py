@@ -29,7 +29,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.records.file_lists import has_indexes, is_expanded, shortfall
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.engine import get_engine
-from nsync.rucio_bridge.capture import corrections
+from nsync.rucio_bridge.own_rows import still_in_use
 from nsync.store.sql.queries import chunks
 from nsync.wording import counted, size
 
@@ -284,7 +284,7 @@ class RecordImport:
             yield "--allow-corrections matches nothing: no shared file was replaced"
         if self._replaced and not options.dry_run:
             with self._database.quick_read() as tx:
-                holders = corrections.still_in_use(tx, self._replaced).values()
+                holders = still_in_use(tx, self._replaced).values()
             if others := sorted({str(did) for dids in holders for did in dids}):
                 yield (
                     f"a corrected file still has its old size or checksum in {some_of(others)}; correct it there too."

@@ -26,7 +26,7 @@ from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import name_problem
 from nsync.rucio_access.tables import metadata
 from nsync.rucio_access.tables.rows import foreign_state
-from nsync.rucio_bridge.materialise.checks import is_path_below
+from nsync.rucio_bridge.own_rows import is_path_below
 
 AT = "at:"
 """Comes before the id of an RSE, in the name of a replica's value: its path and state."""

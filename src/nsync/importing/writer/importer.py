@@ -47,8 +47,7 @@ from nsync.instance import config
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge.capture import corrections
-from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_held_back
+from nsync.rucio_bridge.own_rows import PublishLimit, as_held_back, undo_corrections, withdraw_corrected
 from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import StaleSnapshot, begin_writing_late, is_key_violation, retry_conflicts
@@ -244,8 +243,8 @@ class _Import:
         """Withdraws the files that others have replaced. A file that is only dropped never is."""
         if corrected := [item for item in items if item.replaced]:
             listed = {Did(file.scope, file.name): item.did for item in corrected for file in item.files}
-            corrections.undo(self._tx, listed)
-            corrections.withdraw(self._tx, {old: item.did for item in corrected for old in item.replaced}, wall_ms())
+            undo_corrections(self._tx, listed)
+            withdraw_corrected(self._tx, {old: item.did for item in corrected for old in item.replaced}, wall_ms())
 
     def _note_held_back(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> None:
         """Notes the PUBLIC items that the node will not share because of `[nsync] publish_max`."""

@@ -39,10 +39,7 @@ from nsync.rucio_access.tables import metadata, opendata
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
 from nsync.rucio_access.tables.rows import RSE_ID
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge.keeping.keeper import Keeper
-from nsync.rucio_bridge.materialise.collections import CollectionWriter
-from nsync.rucio_bridge.materialise.inserts import Inserts
-from nsync.rucio_bridge.materialise.removals import Removal
+from nsync.rucio_bridge.own_rows import CollectionWriter, Inserts, Keeper, Removal
 from nsync.store.sql.lock_waits import is_lock_timeout
 from nsync.store.sql.queries import using_indexes
 

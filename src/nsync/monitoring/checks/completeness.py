@@ -11,7 +11,7 @@ from shlex import quote
 
 from nsync.core.namespace.keys import Did
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
-from nsync.rucio_bridge.completeness import losses
+from nsync.rucio_bridge import completeness
 from nsync.store import comparisons, withheld
 from nsync.store.catalogue import rules_version
 from nsync.store.comparisons import WITHOUT_BYTES
@@ -80,7 +80,7 @@ def _is_known_loss(subject: Subject, name: str, cause: str) -> bool:
 
 def erased(subject: Subject) -> Iterator[Fault]:
     """Finds the PUBLIC collections that a user or a daemon has erased here lately."""
-    found = losses.erased(subject.connection, subject.now_ms)
+    found = completeness.erased(subject.connection, subject.now_ms)
     for did, ms in islice(found.items(), NAMED_MAX):
         yield Fault(
             f"{did} was PUBLIC, and was erased from this Rucio {age((subject.now_ms - ms) // 1000)} ago. If no user"
@@ -88,7 +88,7 @@ def erased(subject: Subject) -> Iterator[Fault]:
             " rule"
         )
     if (more := len(found) - NAMED_MAX) > 0:
-        at_least = "at least " if len(found) == losses.ERASED_MAX else ""
+        at_least = "at least " if len(found) == completeness.ERASED_MAX else ""
         text = f"{at_least}{more} more were erased; the node's log names them"
         yield Fault(text, things=more, is_rest=True)
 

@@ -19,9 +19,8 @@ from nsync.monitoring.checks import installation
 from nsync.net import DIRECT
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
-from nsync.rucio_bridge.capture import shared_rses
-from nsync.rucio_bridge.capture.outgoing import at_private_rses
-from nsync.rucio_bridge.completeness.verdicts import current_sums
+from nsync.rucio_bridge.capture import at_private_rses, shared_rses
+from nsync.rucio_bridge.completeness import current_sums
 from nsync.store import documents
 from nsync.store.logs import retries
 from nsync.store.logs.branches import Branches

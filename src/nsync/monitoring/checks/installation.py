@@ -13,7 +13,7 @@ from nsync.instance import config, options
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_access.host.sidecar import is_sidecar
-from nsync.rucio_bridge.capture import partitions, triggers
+from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers import running_nodes
 from nsync.store.sql import pooler
 from nsync.transport.http import tls
@@ -53,8 +53,7 @@ def bare_partitions(subject: Subject) -> Iterator[Fault]:
     """Finds partitions that were made after the triggers."""
     if subject.is_polled or triggers.missing(subject.connection):
         return
-    lacking = partitions.installation(subject.connection, triggers.wanted(subject.connection))
-    if names := sorted({name for name, _ in lacking}):
+    if names := triggers.partitions_without(subject.connection):
         yield Fault(
             "an SQL statement that names one of these partitions is not captured, as they lack triggers:"
             f" {some_of(names)}",

@@ -25,11 +25,9 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import RSE_ID, RSES, Rows
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
-from nsync.rucio_bridge.completeness.verdicts import current_sums
+from nsync.rucio_bridge.completeness import current_sums
 from nsync.rucio_bridge.storage import offers, transfers
-from nsync.rucio_bridge.sums.summing import shared_types
-from nsync.rucio_bridge.sums.table import due_parents, parents_at
-from nsync.rucio_bridge.sums.values import PRIVATE, files_in
+from nsync.rucio_bridge.sums import PRIVATE, due_parents, files_in, parents_at, shared_types
 
 SAMPLES_MAX = 100
 """In how many datasets a file to read is looked for, at each RSE."""

@@ -8,7 +8,7 @@ from shlex import quote
 
 from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.keeping.kept_copies import COUNT_MAX, KeptGroup, changesets_of_files
+from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files
 from nsync.rucio_bridge.parked import Batch
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches

@@ -19,9 +19,8 @@ from nsync.preservation.copies.reasons import FOUND_BAD, rank
 from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.visibility import Audience, Located
-from nsync.rucio_bridge.completeness.verdicts import current_sums
-from nsync.rucio_bridge.sums.summing import Sums, shared_types
-from nsync.rucio_bridge.sums.values import SHOWN, FileSum, Placement, by_placement, files_in
+from nsync.rucio_bridge.completeness import current_sums
+from nsync.rucio_bridge.sums import SHOWN, FileSum, Placement, Sums, by_placement, files_in, shared_types
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.peers.freshness import LEFT, SILENT
 from nsync.store.transaction import Transaction

@@ -19,7 +19,7 @@ from nsync.preservation.copies.reasons import CACHE, NO_GRANT, SAME_ADDRESS
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse, own_entry, protocol_of, protocol_rows
 from nsync.rucio_bridge.storage import own_storage, readable
-from nsync.rucio_bridge.sums.values import AVAILABLE, SHOWN, SUSPENDED, Placement
+from nsync.rucio_bridge.sums import AVAILABLE, SHOWN, SUSPENDED, Placement
 
 _OF_A_CACHE = {("volatile", "True"), ("staging_area", "True")}
 _WORST_FIRST = (holds.UNCONFIRMED, holds.ENDING, holds.UNLOCKED, holds.NOT_HELD)

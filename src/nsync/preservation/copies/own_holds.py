@@ -15,9 +15,7 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.preservation.copies.definition import CopyDefinition
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.sums import table
-from nsync.rucio_bridge.sums.summing import Sums, shared_types
-from nsync.rucio_bridge.sums.values import PRIVATE, Placement, files_in
+from nsync.rucio_bridge.sums import PRIVATE, Placement, Sums, files_in, rse_ids_of, shared_types
 
 
 class HoldChange(NamedTuple):
@@ -37,7 +35,7 @@ def changes(sums: Sums, dids: Collection[Did], public: Collection[Did] = ()) -> 
     if not dids or not shared or tx.me.is_closed:
         return []
     definition = CopyDefinition(tx)
-    spreads, earlier = _spreads(sums, dids, public), table.rse_ids_of(tx.connection, dids)
+    spreads, earlier = _spreads(sums, dids, public), rse_ids_of(tx.connection, dids)
     by_id: dict[tuple[str, Did], str] = {}
     for did in dids:
         by_id.update(((rse_id, did), holds.NOT_HELD) for rse_id in earlier[did] if rse_id in shared)

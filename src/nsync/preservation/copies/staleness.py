@@ -15,7 +15,7 @@ from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.completeness.verdicts import concerned_by_outbox
+from nsync.rucio_bridge.completeness import concerned_by_outbox
 from nsync.store import comparisons
 from nsync.wording import age
 

@@ -34,8 +34,7 @@ from nsync.rucio_access.tables.rows import RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.storage import own_storage
-from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.sums.values import NOT_PUBLIC, files_in
+from nsync.rucio_bridge.sums import NOT_PUBLIC, Sums, files_in
 from nsync.store.sql.queries import using_indexes
 from nsync.wording import counted
 

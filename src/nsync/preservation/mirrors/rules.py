@@ -25,7 +25,7 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.metadata import CONTENTS
 from nsync.rucio_access.tables.scope_names import in_effect, swapped
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.worker import HOLD_MS_MAX
+from nsync.rucio_bridge.bridge import HOLD_MS_MAX
 from nsync.store import schema
 from nsync.store.sql.transactions import is_lock_timeout, retried
 

@@ -17,8 +17,8 @@ from nsync.preservation.releasing.guard import AllowedLoss, CopyGuard, risk
 from nsync.preservation.releasing.outside import Outside
 from nsync.preservation.releasing.remaining import CopyLoss
 from nsync.rucio_access.database import RucioDatabase
-from nsync.rucio_bridge.keeping import kept_copies
-from nsync.rucio_bridge.keeping.kept_copies import LockChoice
+from nsync.rucio_bridge import keeping
+from nsync.rucio_bridge.keeping import LockChoice
 from nsync.store.sql.transactions import retried
 from nsync.wording import counted
 
@@ -97,16 +97,16 @@ def release_kept(
     @retried
     def release() -> int:
         with database.writing_known_rucio(refusal) as tx:
-            locks = kept_copies.locks_of(tx.session, dids)
+            locks = keeping.locks_of(tx.session, dids)
             if guard.marks.add_within(tx.connection, locks) and not last_too:
                 raise ConfigError(f"{refusal}: more files were taken out of the collection meanwhile; run this again")
-            files = kept_copies.release(tx.session, dids)
+            files = keeping.release(tx.session, dids)
             rules.end_emptied(tx, {choice.rule_id for choice in locks})
             return files
 
     with database.reading() as tx:
         database.require_known(tx, refusal)
-        choices = kept_copies.locks_of(tx.session, dids)
+        choices = keeping.locks_of(tx.session, dids)
     loss = guard.prepare(choices)
     try:
         return Released(release(), loss.last)

@@ -23,8 +23,8 @@ from nsync.preservation.releasing.marks import ENDED_LEASE_MS, ReleaseMarks
 from nsync.preservation.releasing.outside import Outside
 from nsync.preservation.releasing.remaining import CopyLoss, RemainingCopies
 from nsync.rucio_access.database import RucioDatabase
-from nsync.rucio_bridge.keeping.kept_copies import LockChoice
-from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.keeping import LockChoice
+from nsync.rucio_bridge.sums import Sums
 from nsync.store import schema
 from nsync.store.sql.queries import chunks
 from nsync.wording import counted, size

@@ -22,8 +22,8 @@ from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_about, plain_id
 from nsync.rucio_access.tables.rse_names import ORIGIN
-from nsync.rucio_bridge.capture import gathering
-from nsync.rucio_bridge.keeping.kept_copies import LockChoice
+from nsync.rucio_bridge import capture
+from nsync.rucio_bridge.keeping import LockChoice
 from nsync.store import schema
 from nsync.store.sql import named_values, single_statements
 from nsync.store.sql.bound_rows import has_row
@@ -112,7 +112,7 @@ class ReleaseMarks:
         """Lets the node sign that these replicas are not held."""
         with self._database.writing() as tx, using_indexes(tx.connection):
             replica_marks.set_hold_state(tx.connection, ENDING, f"t.run = :run AND {_LOSES_PROTECTION}", run=self._id)
-            gathering.request_publication(tx.connection)
+            capture.request_publication(tx.connection)
 
     def keep_alive(self) -> None:
         """Renews the lease if it is time."""
@@ -133,7 +133,7 @@ class ReleaseMarks:
         """Removes the marks, so that the copies count again."""
         with self._database.writing() as tx:
             _forget(tx.connection, self._id)
-            gathering.request_publication(tx.connection)
+            capture.request_publication(tx.connection)
 
 
 def _forget(connection: Connection, run: str) -> None:

@@ -24,7 +24,7 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, plain_id
 from nsync.rucio_bridge.storage.own_storage import normal_addresses
-from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.sums import Sums
 
 ENOUGH = 2
 """With how many other organisations a copy here may go without an option."""

@@ -14,7 +14,7 @@ from nsync.preservation.copies import tables as copies
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.keeping import containers
+from nsync.rucio_bridge.keeping import KEPT_SCOPE, keepings
 from nsync.store import schema
 
 
@@ -25,7 +25,7 @@ def datasets(tx: RucioTransaction) -> dict[Did, str]:
     is_listed = exists().where(public.scope == mirrored.scope, public.name == mirrored.name)
     of_mirrors = select(mirrored.scope, mirrored.name).where(mirrored.rule_id.is_not(None), ~is_listed)
     roots = {Did(*names) for query in (suspended, of_mirrors) for names in tx.connection.execute(query)}
-    roots.update(Did(containers.KEPT_SCOPE, keeping.container) for keeping in containers.keepings(tx.connection))
+    roots.update(Did(KEPT_SCOPE, keeping.container) for keeping in keepings(tx.connection))
     found = _datasets_in(tx, roots)
     return {did: found[did] for did in among(tx, found)}
 
@@ -47,9 +47,9 @@ def named(tx: RucioTransaction, typed: str, not_public: dict[Did, str]) -> dict[
         return {}
     did = Did(selection.common_scope(tx, scope), name)
     related = {*_datasets_in(tx, [did]), *tx.rows.ancestors_of([did])}
-    for keeping in containers.keepings(tx.connection):
+    for keeping in keepings(tx.connection):
         if Did(external(keeping.scope), keeping.name) == did:
-            related.add(Did(containers.KEPT_SCOPE, keeping.dataset))
+            related.add(Did(KEPT_SCOPE, keeping.dataset))
     return {dataset: not_public[dataset] for dataset in related & not_public.keys()}
 
 

@@ -1,1 +1,16 @@
 """Notices which rows users of this Rucio have changed: by triggers, polls and audits."""
+
+from nsync.rucio_bridge.capture.gathering import request_publication
+from nsync.rucio_bridge.capture.outbox_watch import Watch
+from nsync.rucio_bridge.capture.outgoing import at_private_rses, count_outgoing
+from nsync.rucio_bridge.capture.partitions import audit_lost_partitions
+from nsync.rucio_bridge.capture.polling import PollingSettings
+
+__all__ = [
+    "PollingSettings",
+    "Watch",
+    "at_private_rses",
+    "audit_lost_partitions",
+    "count_outgoing",
+    "request_publication",
+]

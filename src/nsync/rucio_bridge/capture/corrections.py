@@ -31,7 +31,7 @@ FileRecords = Mapping[Did, Did]
 # ---- in an import
 
 
-def withdraw(tx: RucioTransaction, replaced: FileRecords, now_ms: int) -> None:
+def withdraw_corrected(tx: RucioTransaction, replaced: FileRecords, now_ms: int) -> None:
     """Withdraws those replaced files that were shared, unless they are `still_in_use`."""
     files = replaced.keys() - withdrawn.among(tx.connection, replaced) - still_in_use(tx, replaced).keys()
     shared = {file: replaced[file] for file, about in tx.catalogue.about(files).items() if about.claims}
@@ -54,7 +54,7 @@ def still_in_use(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[
     return found
 
 
-def undo(tx: RucioTransaction, listed: FileRecords) -> None:
+def undo_corrections(tx: RucioTransaction, listed: FileRecords) -> None:
     """Shares files again that a correction has withdrawn, and that a later one has brought back.
     What the operator has withdrawn stays so."""
     if not (files := withdrawn.among(tx.connection, listed)):

@@ -48,7 +48,7 @@ class Outgoing(NamedTuple):
         return f"{what}{where}; replicas at {', '.join(self.shared_at) or 'no RSE, because none is shared'}"
 
 
-def outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outgoing:
+def count_outgoing(session: Session, prefixes: Sequence[str], expression: str) -> Outgoing:
     """Returns what is public in the scopes that begin with one of `prefixes`, with everything in
     it. `expression` selects the RSEs that are shared. It reads all these files, since it runs
     before nsync has tables."""

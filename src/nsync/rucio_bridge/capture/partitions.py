@@ -48,7 +48,7 @@ def installation(
                 yield partition, trigger.statement_for(partition)
 
 
-def audit_if_gone(connection: Connection) -> None:
+def audit_lost_partitions(connection: Connection) -> None:
     """Requests a full audit if a partition is gone since the last call."""
     names = [name for _, name, _ in _partitions(connection)]
     known = json.loads(named_values.read(connection, _KNOWN) or b"[]")

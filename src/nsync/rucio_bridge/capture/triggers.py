@@ -77,6 +77,12 @@ def installed(connection: Connection) -> Mapping[str, str]:
     return {name: sql for name, sql in connection.execute(query, {"prefix": PREFIX + "%"})}
 
 
+def partitions_without(connection: Connection) -> list[str]:
+    """Returns the names of the partitions that lack a needed trigger."""
+    lacking = partitions.installation(connection, wanted(connection))
+    return sorted({partition for partition, _ in lacking})
+
+
 def missing(connection: Connection) -> list[str]:
     """Returns the names of needed triggers that are missing or switched off."""
     there = installed(connection)

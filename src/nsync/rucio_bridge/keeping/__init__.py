@@ -13,3 +13,30 @@ files, and no quota is counted twice. It moves back when nothing is kept any mor
     keeper.py       finds the files that a changeset takes away from rules, or gives back
     kept_copies.py  lists what is kept, and lets it go
 """
+
+from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, keepings
+from nsync.rucio_bridge.keeping.kept_copies import (
+    COUNT_MAX,
+    KeptFile,
+    KeptGroup,
+    LockChoice,
+    changesets_of_files,
+    groups,
+    listing,
+    locks_of,
+    release,
+)
+
+__all__ = [
+    "COUNT_MAX",
+    "KEPT_SCOPE",
+    "KeptFile",
+    "KeptGroup",
+    "LockChoice",
+    "changesets_of_files",
+    "groups",
+    "keepings",
+    "listing",
+    "locks_of",
+    "release",
+]

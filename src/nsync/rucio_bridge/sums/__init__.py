@@ -9,3 +9,46 @@ content   reads Rucio's rows; no other code reads all files of a collection for 
 table     marks, loads and saves the rows
 summing   answers with stored sums, and reads the ranges that have none
 """
+
+from nsync.rucio_bridge.sums.content import SPANS, Span, links_sql
+from nsync.rucio_bridge.sums.summing import Renewed, Sums, replica_grants, save_renewed, shared_types
+from nsync.rucio_bridge.sums.table import SummedRange, due_parents, parents_at, rse_ids_of
+from nsync.rucio_bridge.sums.values import (
+    AVAILABLE,
+    NOT_PUBLIC,
+    PRIVATE,
+    SHOWN,
+    SUSPENDED,
+    FileSum,
+    Placement,
+    amount_in,
+    by_placement,
+    distinct_files,
+    files_in,
+)
+
+__all__ = [
+    "AVAILABLE",
+    "NOT_PUBLIC",
+    "PRIVATE",
+    "SHOWN",
+    "SPANS",
+    "SUSPENDED",
+    "FileSum",
+    "Placement",
+    "Renewed",
+    "Span",
+    "SummedRange",
+    "Sums",
+    "amount_in",
+    "by_placement",
+    "distinct_files",
+    "due_parents",
+    "files_in",
+    "links_sql",
+    "parents_at",
+    "replica_grants",
+    "rse_ids_of",
+    "save_renewed",
+    "shared_types",
+]

@@ -255,7 +255,7 @@ def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
     yield last
 
 
-def save(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Did, list[RangeSums]]:
+def save_renewed(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Did, list[RangeSums]]:
     """Stores what the node has read. Returns the new sums of the datasets among it.
 
     Only shared parents keep rows, since the changes of others are not captured.

@@ -18,8 +18,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.visibility import as_in_nsync, as_in_rucio
-from nsync.rucio_bridge.sums.content import SPANS, Span, links_sql
-from nsync.rucio_bridge.sums.table import SummedRange
+from nsync.rucio_bridge.sums import SPANS, Span, SummedRange, links_sql
 from nsync.store.sql.queries import using_indexes
 from nsync.web.public import storage
 from nsync.web.public.paths import true_names

@@ -19,8 +19,8 @@ from nsync.preservation.copies.tables import PublicDataset
 from nsync.records.file_lists import shortfall
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.visibility import Audience, Located, is_withdrawn_sql
-from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.sums.values import (
+from nsync.rucio_bridge import completeness
+from nsync.rucio_bridge.sums import (
     NOT_PUBLIC,
     PRIVATE,
     SHOWN,
@@ -178,7 +178,7 @@ def _lost_here(view: PublicView, did: Did) -> int:
     me = view.sums.tx.me
     own = {found: kind for found, kind in view.collections_in(did).items() if view.charter.is_home(me, found.scope)}
     counts = {found: sum(sums.links for sums in ranges) for found, ranges in view.sums.of(own).items()}
-    return sum(losses.lost(view.session, counts).values()) if counts else 0
+    return sum(completeness.lost(view.session, counts).values()) if counts else 0
 
 
 def _inventory(view: PublicView, did: Did) -> Optional[fields.Inventory]:

@@ -20,8 +20,8 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience, Located, Visibility
-from nsync.rucio_bridge.completeness.verdicts import current_sums
-from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.completeness import current_sums
+from nsync.rucio_bridge.sums import Sums
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.rows import document_of, metadata_of
 

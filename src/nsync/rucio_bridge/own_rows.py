@@ -1,0 +1,26 @@
+"""Gives an import what it needs to write the rows of this instance's own data.
+
+An import writes many rows at once, as the bridge does for the data of other instances, so it uses
+the same writers. It also obeys the publish limit, and withdraws the files that a source corrects.
+"""
+
+from nsync.rucio_bridge.capture.corrections import still_in_use, undo_corrections, withdraw_corrected
+from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_held_back
+from nsync.rucio_bridge.keeping.keeper import Keeper
+from nsync.rucio_bridge.materialise.checks import is_path_below
+from nsync.rucio_bridge.materialise.collections import CollectionWriter
+from nsync.rucio_bridge.materialise.inserts import Inserts
+from nsync.rucio_bridge.materialise.removals import Removal
+
+__all__ = [
+    "CollectionWriter",
+    "Inserts",
+    "Keeper",
+    "PublishLimit",
+    "Removal",
+    "as_held_back",
+    "is_path_below",
+    "still_in_use",
+    "undo_corrections",
+    "withdraw_corrected",
+]
