@@ -30,7 +30,7 @@ from nsync.core.namespace.ops import (
     encode_op,
     encode_revoke,
 )
-from nsync.core.namespace.sheets import Holder, Location, Sheet, encode_sheet
+from nsync.core.namespace.sheets import Location, Sheet, SheetParent, encode_sheet
 from nsync.signing import SigningKey
 from tests.support.stores.memory_instance import MemoryInstance
 
@@ -322,7 +322,7 @@ def sheets(draw: st.DrawFn, who: str) -> bytes:
     scope = who if who in SCOPES and draw(st.integers(0, 5)) else draw(st.sampled_from((*SCOPES, UNOWNED)))
     names = sorted(draw(st.sets(st.sampled_from(["f1", "f2", "f3", "f4", "f5"]), min_size=1, max_size=4)))
     kinds = st.sampled_from([fields.ATTACHMENT, fields.ATTACHMENT, fields.CONSTITUENT])
-    holder = st.builds(Holder, kinds, st.just(scope), st.sampled_from(["d1", "d2", "c1", "f6"]))
+    holder = st.builds(SheetParent, kinds, st.just(scope), st.sampled_from(["d1", "d2", "c1", "f6"]))
     paths = draw(st.none() | st.just(tuple(f"p/{name}" for name in names)))
     sizes = draw(st.sampled_from([(1,), (1, 2)]))
     values = {

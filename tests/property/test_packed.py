@@ -15,7 +15,7 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Constituent, Did, Identity, Key, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_ops, encode_op
-from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
+from nsync.core.namespace.sheets import Location, SheetParent, encode_sheet, make_sheet
 from nsync.curation.provenance import did_history, statement_reports
 from nsync.store.logs import op_reader
 from nsync.store.transaction import Transaction
@@ -36,7 +36,7 @@ Step = tuple[Any, ...]
 
 def sheet(*names: str, scope: str = "atlas", kinds: Sequence[int] = (fields.ATTACHMENT,), of: str = "d1") -> bytes:
     """Returns a sheet of files in the dataset `of` and at an RSE."""
-    holders, places = [Holder(kind, scope, of) for kind in kinds], [Location("atlas", "DISK", None)]
+    holders, places = [SheetParent(kind, scope, of) for kind in kinds], [Location("atlas", "DISK", None)]
     return encode_sheet(make_sheet(scope, holders, places, names, {"bytes": (1,), "adler32": (b"1234",)}))
 
 

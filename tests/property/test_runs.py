@@ -14,7 +14,7 @@ from nsync.core.namespace import fields, runs
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import ACKNOWLEDGE, VERBS, Assert, Retract, Statement, encode_op
 from nsync.core.namespace.runs import RunTopic, common_topic, ops_of_run
-from nsync.core.namespace.sheets import Holder, Location, encode_sheet, make_sheet
+from nsync.core.namespace.sheets import Location, SheetParent, encode_sheet, make_sheet
 from nsync.store.catalogue import run_index
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
@@ -44,7 +44,7 @@ def says(who: str, *ops: Any, machine: int = 0) -> Step:
 
 def sheet(names: Sequence[str]) -> bytes:
     columns = {"bytes": (1,), "adler32": (b"1234",), "datatype": ("RAW",)}
-    holders, places = [Holder(fields.ATTACHMENT, "atlas", "d1")], [Location("atlas", "DISK", None)]
+    holders, places = [SheetParent(fields.ATTACHMENT, "atlas", "d1")], [Location("atlas", "DISK", None)]
     return encode_sheet(make_sheet("atlas", holders, places, names, columns))
 
 
@@ -209,7 +209,7 @@ def test_random_runs_are_shown_by_the_rules(monkeypatch: pytest.MonkeyPatch) -> 
         rng = random.Random(seed)
         monkeypatch.setattr(rebuild, "PART_OPS", rng.choice((1, 4096)))
         monkeypatch.setattr(run_check, "PART_OPS", rng.choice((1, 256)))
-        monkeypatch.setattr(run_index, "BLOCKS_KEPT", rng.choice((1, 4096)))
+        monkeypatch.setattr(run_index, "CACHED_BLOCKS_MAX", rng.choice((1, 4096)))
         with disposed(memory_engine()) as engine:
             try:
                 check_also_rebuilt(engine, list(random_steps(rng)), rng)

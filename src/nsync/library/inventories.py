@@ -14,7 +14,7 @@ from typing import Any, Optional, Union
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.catalogue.inventory import InventorySum, added, is_compared, keeper_of, values_as_in_rucio
+from nsync.core.catalogue.inventory import InventorySum, added, inventory_author, is_compared, values_as_in_rucio
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Inventory
@@ -65,7 +65,7 @@ def outdated(tx: Transaction, me: Instance, scopes: Sequence[str], cursor: Optio
 
 def _is_kept(catalogue: Catalogue, me: Instance, did: Did, entry: Any) -> bool:
     """Tells whether `me` states the inventory of a DID."""
-    return is_compared(entry) and keeper_of(catalogue.charter, did, entry) == me.name
+    return is_compared(entry) and inventory_author(catalogue.charter, did, entry) == me.name
 
 
 # ---- anew
@@ -128,7 +128,7 @@ class _Difference:
             elif isinstance(fact, (Attachment, Constituent)):
                 self._flipped ^= {fact}
         for sheet in record.sheets(self._catalogue):
-            keys = ((*holder, sheet.scope, name) for holder in sheet.holders for name in sheet.names)
+            keys = ((*holder, sheet.scope, name) for holder in sheet.parents for name in sheet.names)
             self._of_new_files.update(link for link in map(key_of, keys) if isinstance(link, (Attachment, Constituent)))
         return True
 

@@ -193,7 +193,7 @@ def _sheet(scope: str, names: Sequence[str], files: Sequence[_File]) -> sheets.S
                 sheets.Location(instance, rse, None if values == sheets.hashed_paths(scope, names) else values)
             )
         elif tag != fields.ATTRIBUTE:
-            holders.append(sheets.Holder(*topic))
+            holders.append(sheets.SheetParent(*topic))
         elif not _is_json(topic):
             columns[named[0]] = values
     return sheets.make_sheet(scope, holders, places, names, columns)

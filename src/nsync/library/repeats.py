@@ -127,7 +127,7 @@ def _batches(ops: Sequence[bytes]) -> Iterator[list[bytes]]:
 
 def _parents(op: bytes) -> list[Did]:
     if is_sheet(op):
-        return [holder.did for holder in read_sheet(stored_op(op)).holders]
+        return [holder.did for holder in read_sheet(stored_op(op)).parents]
     return [key.parent for key, _ in packing.stated_in(op) if isinstance(key, Attachment)]
 
 

@@ -137,7 +137,7 @@ def _to_do(problems: Sequence[Problem]) -> list[str]:
     counts: dict[str, int] = {}
     for problem in problems:
         counts[problem.code] = counts.get(problem.code, 0) + problem.things
-    said = [CHECKS[code].words(count) for code, count in counts.items()]
+    said = [CHECKS[code].describe(count) for code, count in counts.items()]
     return [f"to do: {', '.join(said)}"] if said else []
 
 

@@ -66,7 +66,7 @@ def _to_do(count: int) -> Cell:
 
 def _own_changes(here: InstanceSummary) -> Cell:
     if stop := next((problem for problem in here.problems if problem.code in _STOP_CHANGES), None):
-        return Cell(CHECKS[stop.code].words(stop.things), BAD)
+        return Cell(CHECKS[stop.code].describe(stop.things), BAD)
     if here.waiting:
         return Cell("1 waits" if here.waiting == 1 else f"{here.waiting} wait", WAITS)
     return Cell("up to date", GOOD) if _is_connected(here) else _NOT_KNOWN

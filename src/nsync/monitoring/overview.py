@@ -276,7 +276,7 @@ class _Grouping:
                 by_kind.setdefault((problem.code, () if are_notes else (problem.who or self.me,)), []).append(problem)
         for (code, who), its in by_kind.items():
             cases = {problem.text: Case("", [("", problem.text)], command=problem.command) for problem in its}
-            self.groups[ProblemKind(code, who, CHECKS[code].words(sum(problem.things for problem in its)))] = cases
+            self.groups[ProblemKind(code, who, CHECKS[code].describe(sum(problem.things for problem in its)))] = cases
 
 
 def _case(key: Key, lines: Sequence[tuple[str, str]]) -> Case:

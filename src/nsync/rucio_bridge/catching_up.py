@@ -150,7 +150,7 @@ class CatchingUp:
 
 def _free_scopes(tx: RucioTransaction) -> frozenset[str]:
     scopes = tx.backlog.waiting_scopes
-    return scopes - tx.backlog.held_up(tx.catalogue, scopes) if scopes else scopes
+    return scopes - tx.backlog.blocked_scopes(tx.catalogue, scopes) if scopes else scopes
 
 
 def _positions(branches: Branches) -> dict[bytes, _Position]:

@@ -18,10 +18,10 @@ from collections.abc import Collection, Iterable, Sequence
 from sqlalchemy import select, text
 
 from nsync.core.catalogue.entries import DidEntry, values_without_inventory
-from nsync.core.catalogue.inventory import is_compared, keeper_of
+from nsync.core.catalogue.inventory import inventory_author, is_compared
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact
-from nsync.core.namespace.sheets import Holder
+from nsync.core.namespace.sheets import SheetParent
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata, scope_names
 from nsync.rucio_access.tables.parents import PublicAncestors, parents_of
@@ -45,7 +45,7 @@ def mark_changes(tx: RucioTransaction) -> None:
     changes, marks = tx.catalogue.changes, _Marks(tx)
     for files in changes.sheets:
         sheet, _ = tx.catalogue.packed.read_sheet(files)
-        marks.add_sheet(sheet.scope, sheet.holders, sheet.names)
+        marks.add_sheet(sheet.scope, sheet.parents, sheet.names)
     for run in changes.runs:
         names, *_ = run.columns()
         marks.ranges.add_files(run.topic.scope, names)
@@ -91,7 +91,7 @@ class _Marks:
         self.ranges.add(facts)
         self.holders.add(facts)
 
-    def add_sheet(self, scope: str, holders: Sequence[Holder], names: Sequence[str]) -> None:
+    def add_sheet(self, scope: str, holders: Sequence[SheetParent], names: Sequence[str]) -> None:
         """Does the same for files whose shared holders are all known."""
         dids = [holder.did for holder in holders]
         self.ranges.add_sheet(scope, dids, names)
@@ -109,7 +109,7 @@ class _Marks:
                 and values_without_inventory(was) == values_without_inventory(entry)
             ):
                 others.remove(did)
-                if entry.inventory is None or keeper_of(tx.charter, did, entry) != tx.me.name:
+                if entry.inventory is None or inventory_author(tx.charter, did, entry) != tx.me.name:
                     self._with_new_inventory.add(did)
         self.add_facts(others)
         self.public.update(opendata.public_among(part))

@@ -28,7 +28,7 @@ def postpone(tx: RucioTransaction, stage: Stage) -> None:
     """Takes the evaluations that must wait out of `stage`."""
     attached = {(scope, name) for scope, name, action in stage.reevaluated if action == _ATTACH}
     filled = {Did(external(scope), name) for scope, name in attached - stage.new_collections}
-    scopes = tx.backlog.held_up(tx.catalogue, (did.scope for did in filled)) if filled else set()
+    scopes = tx.backlog.blocked_scopes(tx.catalogue, (did.scope for did in filled)) if filled else set()
     waiting = _under_rules(tx, {did for did in filled if did.scope in scopes}) if scopes else set()
     if waiting:
         stage.reevaluated -= {(*names_of(did), _ATTACH) for did in waiting}

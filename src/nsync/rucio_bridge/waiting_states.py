@@ -38,7 +38,7 @@ def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[
         if isinstance(did, Did) and isinstance(row := rows.get(did), DidEntry)
         if target.opendata == fields.PUBLIC != row.opendata
     }
-    scopes = tx.backlog.held_up(tx.catalogue, (did.scope for did in new)) if new else set()
+    scopes = tx.backlog.blocked_scopes(tx.catalogue, (did.scope for did in new)) if new else set()
     is_own = tx.applying is not None and tx.charter.name_of(tx.applying) == tx.me.name
     noted = []
     for did, found in new.items():

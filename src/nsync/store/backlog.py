@@ -58,7 +58,7 @@ class StoredBacklog(NamedTuple):
         applied = applied_seqs(branches) if self.lags else {}
         return {author: lag for author, lag in self.lags.items() if applied.get(author, 0) < lag.target}
 
-    def held_up(self, catalogue: Catalogue, scopes: Iterable[str]) -> set[str]:
+    def blocked_scopes(self, catalogue: Catalogue, scopes: Iterable[str]) -> set[str]:
         """Returns those of `scopes` in which the author of a lagging log may take data back."""
         lagging = self.lagging(catalogue.branches)
         if not lagging:

@@ -37,7 +37,7 @@ def upgrade(connection: Connection, drop: Collection[str] = ()) -> None:
 
 def _losses(connection: Connection) -> dict[str, str]:
     """Returns what counts here and would be void, each with a text that says how to keep it."""
-    held = documents.held_without_anchor(connection)
+    held = documents.in_effect_without_anchor(connection)
     if held is None:
         return {}
     known, losses = documents.known(connection), {}

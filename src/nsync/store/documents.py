@@ -122,7 +122,7 @@ def put_in_effect(connection: Connection, organisation: str) -> Charter:
 # ---- databases of releases without an anchor (`charter_upgrade`)
 
 
-def held_without_anchor(connection: Connection) -> Optional[KnownDocuments]:
+def in_effect_without_anchor(connection: Connection) -> Optional[KnownDocuments]:
     """Returns the documents in effect, if such a release has put them in effect."""
     text = None if named_values.read(connection, _READ_AT) else named_values.read(connection, _READ_BY)
     return None if text is None else _unanchored(text, _joined(connection))
@@ -137,7 +137,7 @@ def store_first_anchor(connection: Connection) -> None:
     """Stores the anchor of such a database. If that changes the charter, the node has to put it in
     effect, like a new document."""
     found = known(connection)
-    if held_without_anchor(connection) is not None and found.anchor is not None:
+    if in_effect_without_anchor(connection) is not None and found.anchor is not None:
         store(connection, found)
         if found.charter().hash == hash_in_effect(connection):
             put_in_effect(connection, found.anchor.organisation)

@@ -46,9 +46,9 @@ class DueRow(NamedTuple):
 class DueQueue:
     """Marks, takes and saves the rows of one table."""
 
-    def __init__(self, table: Table, saved_ms: str, result: Sequence[str], keeps_outdated: bool) -> None:
+    def __init__(self, table: Table, saved_ms: str, result: Sequence[str], stores_outdated: bool) -> None:
         """`saved_ms` is the column with the time of the last save. `result` lists the columns that
-        `save` writes, as `BoundQuery` takes them. `keeps_outdated` says whether a result is stored
+        `save` writes, as `BoundQuery` takes them. `stores_outdated` says whether a result is stored
         although its row was marked in the meantime."""
         self._table = table
         self._saved_ms = table.c[saved_ms]
@@ -58,7 +58,7 @@ class DueQueue:
 
         by_key = same("t", *_KEY)
         if_unchanged = f"{by_key} AND {is_unchanged('t')}"
-        if keeps_outdated:
+        if stores_outdated:
             saved_rows, due = by_key, f"CASE WHEN {is_unchanged(table.name)} THEN 0 ELSE 1 END"
         else:
             saved_rows, due = if_unchanged, "0"
@@ -115,13 +115,13 @@ COMPARISONS = DueQueue(
     schema.comparison,
     saved_ms="compared_ms",
     result=("state", "cause", "text", "fix", "files bigint"),
-    keeps_outdated=False,  # no verdict is shown while a collection is due
+    stores_outdated=False,  # no verdict is shown while a collection is due
 )
 COUNTS = DueQueue(
     schema.dataset,
     saved_ms="counted_ms",
     result=("type", "home", "files bigint", "bytes bigint", "copies bigint", "holdings", "reports", "spoilt bigint"),
-    keeps_outdated=True,  # or else a dataset that changes all the time would never have a count
+    stores_outdated=True,  # or else a dataset that changes all the time would never have a count
 )
 
 

@@ -46,9 +46,8 @@ from nsync.store.logs.deps import ChangesetEnd, dependable, note_early
 from nsync.store.logs.stamps import signing_ms
 from nsync.store.logs.waiting import StoredChangeset, WaitingChangesets, has_seen
 from nsync.store.records import index as record_index
-from nsync.store.update.charter_change import adopt
 from nsync.store.update.rebuild import rebuild
-from nsync.store.update.updater import Updater
+from nsync.store.update.updater import Updater, adopt
 
 _OP = schema.op.c
 

@@ -23,7 +23,7 @@ from nsync.store.sql.query_cache import is_known_empty
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
 NO_HOME, NO_GRANT, REVOKED, REOPENED, WITHDRAWN = "no-home", "no-grant", "revoked", "reopened", "withdrawn"
 TOO_MANY = "too-many"
-"""What `[nsync] publish_max` holds back. These rows stay until `drain.publish_limit` removes
+"""What `[nsync] publish_max` has paused. These rows stay until `drain.publish_limit` removes
 them."""
 
 FIXES = {
@@ -142,10 +142,10 @@ def add(connection: Connection, found: Iterable[Withheld]) -> None:
         connection.execute(insert(schema.withheld), rows)
 
 
-def forget(connection: Connection, facts: Collection[Fact], held_back: bool = False) -> None:
-    """Deletes rows of `facts`: with `held_back` those with the code TOO_MANY, otherwise the
+def forget(connection: Connection, facts: Collection[Fact], paused: bool = False) -> None:
+    """Deletes rows of `facts`: with `paused` those with the code TOO_MANY, otherwise the
     others."""
-    has_code = _WITHHELD.code == TOO_MANY if held_back else _WITHHELD.code != TOO_MANY
+    has_code = _WITHHELD.code == TOO_MANY if paused else _WITHHELD.code != TOO_MANY
     for keys in chunks(sorted(map(key_column, facts))):
         connection.execute(delete(schema.withheld).where(has_code, is_among(connection, _WITHHELD.key, keys)))
 

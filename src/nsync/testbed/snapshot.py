@@ -25,7 +25,7 @@ from nsync.rucio_access.host import release
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rse_names import shared_rse
 from nsync.store.catalogue.index import name_hashes
-from nsync.store.catalogue.packed_columns import PackedColumns
+from nsync.store.catalogue.packed_files import PackedColumns
 from nsync.store.catalogue.run_index import RunIndex
 from nsync.store.logs.op_reader import OpReader
 from nsync.store.sql.long_keys import key_column
@@ -173,7 +173,7 @@ def _in_sheets(connection: Connection, instance: str) -> Iterator[bytes]:
         for sheet in PackedColumns(
             reader, RunIndex(connection, reader, name_hashes(connection)), scope, files
         ).sheets():
-            rses = [Rse(instance, place.rse) for place in sheet.places if place.instance == instance]
+            rses = [Rse(instance, place.rse) for place in sheet.locations if place.instance == instance]
             yield from (key_column(Replica(Did(scope, name), rse)) for rse in rses for name in sheet.names)
 
 

@@ -121,7 +121,7 @@ def test_schemas_have_locks_of_their_own(postgres_url: str) -> None:
 def test_what_sees_one_moment_sees_the_one_when_its_turn_came(postgres_url, monkeypatch, plans_kept_s) -> None:
     """Half of the writers read a snapshot of the database. Each writer adds one to the number that
     it finds, also one that discards its plans."""
-    monkeypatch.setattr(transactions, "PLANS_KEPT_S_MAX", plans_kept_s)
+    monkeypatch.setattr(transactions, "PLAN_AGE_S_MAX", plans_kept_s)
     engines = [open_store(postgres_url) for _ in range(4)]
     create_tables(engines[0])
     with writing(engines[0]) as connection:

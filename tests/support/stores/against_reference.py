@@ -105,7 +105,7 @@ def check(engine: Engine, steps: Sequence[tuple[Any, ...]], rng: random.Random) 
         mock.patch.object(derive, "CHANGED_KEYS_MAX", rng.choice((1, 3, 8192))),
         mock.patch("nsync.store.update.deriver.PART_LINKS", rng.choice((1, 8192))),
         mock.patch("nsync.store.update.affected.PART_OPS", rng.choice((1, 8192))),
-        mock.patch("nsync.store.catalogue.did_names.POSITIONS_KEPT", 2 if len(steps) % 2 else 8192),
+        mock.patch("nsync.store.catalogue.did_names.CACHED_POSITIONS_MAX", 2 if len(steps) % 2 else 8192),
     ):
         found = deliver(engine, story, rng)
     wanted = expected(story, rng)

@@ -50,7 +50,7 @@ def is_compared(entry: Optional[Entry]) -> bool:
     return isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC and entry.closed is not None
 
 
-def keeper_of(charter: Charter, did: Did, entry: DidEntry) -> Optional[str]:
+def inventory_author(charter: Charter, did: Did, entry: DidEntry) -> Optional[str]:
     """Returns the instance that states the inventory: the one of the home that made the collection,
     or else the first one of the home."""
     names = sorted(

@@ -22,9 +22,10 @@ ENDING = "ending"
 UNCONFIRMED = "unconfirmed"
 """Their rows have come back from a log or a backup, and nobody has found the bytes since."""
 NOT_HELD = "not-held"
-"""The RSE has no shared file of the dataset. It also stands for each word of a later release."""
+"""The RSE has no shared file of the dataset. It also stands for each hold state of a later
+release."""
 
-WORDS = (HELD, UNLOCKED, ENDING, UNCONFIRMED, NOT_HELD)
+STATES = (HELD, UNLOCKED, ENDING, UNCONFIRMED, NOT_HELD)
 
 
 def hold_key(rse: Rse, did: Did) -> Attribute:
@@ -37,13 +38,13 @@ def digest_in(key: Any) -> Optional[str]:
     return checks.digest_in(key, PREFIX)
 
 
-def hold_value(word: str) -> tuple[str]:
+def hold_value(state: str) -> tuple[str]:
     """Returns the value to assert. Later versions may add parts at its end."""
-    return (word,)
+    return (state,)
 
 
-def word_in(value: Any) -> str:
-    """Returns the word that a statement has as its value."""
-    if type(value) is tuple and value and value[0] in WORDS:
+def state_in(value: Any) -> str:
+    """Returns the hold state that a statement has as its value."""
+    if type(value) is tuple and value and value[0] in STATES:
         return str(value[0])
     return NOT_HELD

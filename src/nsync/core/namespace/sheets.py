@@ -58,7 +58,7 @@ _zstd = cache(_Zstd)
 """Returns these contexts. The library is loaded only when a sheet is met."""
 
 
-class Holder(NamedTuple):
+class SheetParent(NamedTuple):
     """Names a collection or an archive that holds all files of a sheet. `kind` is
     fields.ATTACHMENT or fields.CONSTITUENT."""
 
@@ -90,8 +90,10 @@ class Sheet(NamedTuple):
     """Holds what is stated about the files `names`, which are sorted."""
 
     scope: str
-    holders: Sequence[Holder]
-    places: Sequence[Location]
+    parents: Sequence[SheetParent]
+    """The protocol's specification calls them `holders`."""
+    locations: Sequence[Location]
+    """The protocol's specification calls them `places`."""
     same: Mapping[str, Any]
     """The fields that have one value for all files."""
     names: Sequence[str]
@@ -106,12 +108,12 @@ class Sheet(NamedTuple):
         stated: dict[Wire, Any] = {
             (fields.DID, scope, name): (fields.FILE, *(found.pop(field, None) for field in fields.FILE_IDENTITY))
         }
-        for holder in self.holders:
-            stated[(*holder, scope, name)] = True
+        for parent in self.parents:
+            stated[(*parent, scope, name)] = True
         (hashed,) = hashed_paths(scope, [name])
-        for place in self.places:
-            path = hashed if place.paths is None else place.paths[index]
-            stated[fields.REPLICA, scope, name, place.instance, place.rse] = path
+        for location in self.locations:
+            path = hashed if location.paths is None else location.paths[index]
+            stated[fields.REPLICA, scope, name, location.instance, location.rse] = path
         for field in sorted(found):
             stated[fields.ATTRIBUTE, field, fields.DID, scope, name] = found[field]
         return stated
@@ -120,10 +122,12 @@ class Sheet(NamedTuple):
         """Returns the sheet of some of the files."""
         return make_sheet(
             self.scope,
-            self.holders,
+            self.parents,
             [
-                place if place.paths is None else place._replace(paths=tuple(place.paths[i] for i in indexes))
-                for place in self.places
+                location
+                if location.paths is None
+                else location._replace(paths=tuple(location.paths[i] for i in indexes))
+                for location in self.locations
             ],
             [self.names[index] for index in indexes],
             {
@@ -135,8 +139,8 @@ class Sheet(NamedTuple):
 
 def make_sheet(
     scope: str,
-    holders: Sequence[Holder],
-    places: Sequence[Location],
+    parents: Sequence[SheetParent],
+    locations: Sequence[Location],
     names: Sequence[str],
     columns: Mapping[str, Sequence[Any]],
 ) -> Sheet:
@@ -145,7 +149,7 @@ def make_sheet(
     same = {field: column[0] for field, column in columns.items() if _is_uniform(column)}
     varying = {field: tuple(column) for field, column in columns.items() if field not in same}
     stated = {field: value for field, value in same.items() if value is not None}
-    return Sheet(scope, tuple(holders), tuple(places), stated, tuple(names), varying)
+    return Sheet(scope, tuple(parents), tuple(locations), stated, tuple(names), varying)
 
 
 def _is_uniform(column: Sequence[Any]) -> bool:
@@ -174,14 +178,14 @@ def extremes(column: Sequence[Any]) -> tuple[Any, Any]:
 def encode_sheet(sheet: Sheet) -> bytes:
     """Returns the bytes of `sheet`. Raises RejectedSegment if no peer would accept it."""
     varying = tuple(sorted(sheet.columns))
-    paths = (place.paths for place in sheet.places if place.paths is not None)
+    paths = (location.paths for location in sheet.locations if location.paths is not None)
     columns = codec.pack((sheet.names, *(sheet.columns[field] for field in varying), *paths))
     head = (
         SHEET_KIND,
         len(sheet.names),
         sheet.scope,
-        tuple(map(tuple, sheet.holders)),
-        tuple((place.instance, place.rse, place.paths is None) for place in sheet.places),
+        tuple(map(tuple, sheet.parents)),
+        tuple((location.instance, location.rse, location.paths is None) for location in sheet.locations),
         tuple(sorted(sheet.same.items())),
         varying,
     )
@@ -194,13 +198,13 @@ def encode_sheet(sheet: Sheet) -> bytes:
 
 def read_sheet(op: Wire) -> Sheet:
     """Returns the sheet that the array `op` holds. `check_sheet` has accepted it before."""
-    _, _, scope, holders, places, same, varying, body = op
+    _, _, scope, parents, locations, same, varying, body = op
     names, *columns = _read_columns(body)
     paths = iter(columns[len(varying) :])
     return Sheet(
         scope,
-        tuple(Holder._make(holder) for holder in holders),
-        tuple(Location(instance, rse, None if follows else next(paths)) for instance, rse, follows in places),
+        tuple(SheetParent._make(parent) for parent in parents),
+        tuple(Location(instance, rse, None if follows else next(paths)) for instance, rse, follows in locations),
         dict(same),
         names,
         dict(zip(varying, columns)),
@@ -242,12 +246,12 @@ def check_sheet(op: Wire) -> None:
     require(
         len(op) == 8 and type(op[1]) is int and 0 < op[1] <= FILES_MAX, op[:2], f"a sheet of 1 to {FILES_MAX} files"
     )
-    _, _, scope, holders, places, same, varying, body = op
+    _, _, scope, parents, locations, same, varying, body = op
     check_text(scope, "scope", SCOPE_CHARS_MAX)
-    for kind, of, name in _arrays(holders, (int, str, str), LINKS_MAX):
+    for kind, of, name in _arrays(parents, (int, str, str), LINKS_MAX):
         require(kind in (fields.ATTACHMENT, fields.CONSTITUENT), kind, "a kind of holder")
         check_key((fields.DID, of, name))
-    for instance, rse, _ in _arrays(places, (str, str, bool), LINKS_MAX):
+    for instance, rse, _ in _arrays(locations, (str, str, bool), LINKS_MAX):
         check_key((fields.RSE, instance, rse))
     for field, value in _arrays(same, (str, None), len(_CHECKS)):
         _check_values(field, (value,))
@@ -257,10 +261,10 @@ def check_sheet(op: Wire) -> None:
     once = known and list(varying) == sorted(set(varying).difference(stated))
     require(once, varying, "a sorted array of fields that all files can have, each stated once")
     require(SIZE in (*stated, *varying), varying, "the fields of files: they have a size")
-    names, *columns = _checked_columns(body, op[1], 1 + len(varying) + sum(not follows for *_, follows in places))
+    names, *columns = _checked_columns(body, op[1], 1 + len(varying) + sum(not follows for *_, follows in locations))
     _check_texts(names, "name", NAME_CHARS_MAX)
     require(all(map(str.__lt__, names, names[1:])), names[:2], "sorted names")
-    require(not any(of == scope and name in names for _, of, name in holders), holders, "holders of other files")
+    require(not any(of == scope and name in names for _, of, name in parents), parents, "holders of other files")
     for field, column in zip(varying, columns):
         _check_values(field, column)
     for column in columns[len(varying) :]:

@@ -15,7 +15,7 @@ from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers import running_nodes
-from nsync.store.sql import pooler
+from nsync.store.sql import engines
 from nsync.transport.http import tls
 from nsync.transport.http.client import fetch_documents
 
@@ -63,7 +63,7 @@ def bare_partitions(subject: Subject) -> Iterator[Fault]:
 
 def behind_pooler(subject: Subject) -> Iterator[Fault]:
     """Finds a connection pooler, behind which Rucio's own daemons may fail."""
-    if pooler.is_pooled(subject.connection):
+    if engines.is_pooled(subject.connection):
         yield Fault(
             "a connection pooler is in front of the database, so nsync prepares no statements. Rucio's daemons do: in"
             " transaction mode they need PgBouncer 1.21 or newer, with max_prepared_statements"

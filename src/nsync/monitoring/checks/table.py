@@ -65,7 +65,7 @@ class HealthCheck(NamedTuple):
             problems.append(Problem(self.code, fault.text, command, fault.things, fault.who, fault.is_rest))
         return problems
 
-    def words(self, count: int) -> str:
+    def describe(self, count: int) -> str:
         """Says in a few words that `count` such things are wrong."""
         return self.several.format(count) if count > 1 and self.several else self.one
 

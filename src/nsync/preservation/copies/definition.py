@@ -102,7 +102,7 @@ class CopyDefinition:
         catalogue = self._tx.catalogue
         reader, slots = SlotReader(catalogue.rulings), catalogue.slots(wanted) if wanted else {}
         stated = {pair: reader.value(key, slots.get(key, ())) for key, pair in wanted.items()}
-        return {pair: holds.word_in(slot.value) for pair, slot in stated.items() if slot is not None}
+        return {pair: holds.state_in(slot.value) for pair, slot in stated.items() if slot is not None}
 
     def words(
         self, spreads: Mapping[Did, Collection[Placement]], datasets_of: Mapping[Did, Collection[Did]]

@@ -73,7 +73,7 @@ def _without_repeats(tx: RucioTransaction, found: list[HoldChange]) -> list[Hold
         said, shown = last.get(key), reader.value(key, slots[key])
         if said is None or shown is None or said.dot.author != shown.dot.author:
             continue
-        if holds.word_in(said.value) == change.word and said.dot.seq >= tx.branches.by_id[shown.dot.branch].first:
+        if holds.state_in(said.value) == change.word and said.dot.seq >= tx.branches.by_id[shown.dot.branch].first:
             repeats.add(change)
     return [change for change in found if change not in repeats]
 

@@ -16,7 +16,7 @@ from sqlalchemy import Connection
 from nsync.core.catalogue.entries import Entry
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did, Fact, key_of
-from nsync.core.namespace.sheets import Holder, Sheet
+from nsync.core.namespace.sheets import Sheet, SheetParent
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.parents import parents_of
 
@@ -28,7 +28,7 @@ class DrainedNames:
         self._connection = connection
         self._facts: list[bytes] = []
         self._retracted: list[bytes] = []
-        self._sheets: list[tuple[str, Sequence[Holder], bytes]] = []
+        self._sheets: list[tuple[str, Sequence[SheetParent], bytes]] = []
         self._runs: list[tuple[str, bytes]] = []
         self.public: dict[Did, str] = {}
         """The types of the DIDs among the single facts whose rows are PUBLIC."""
@@ -53,7 +53,7 @@ class DrainedNames:
 
     def add_sheet(self, sheet: Sheet) -> None:
         """Adds the files whose rows were read as this sheet."""
-        self._sheets.append((sheet.scope, sheet.holders, _compressed(sheet.names)))
+        self._sheets.append((sheet.scope, sheet.parents, _compressed(sheet.names)))
 
     def add_run(self, scope: str, names: Collection[str], of_replicas: bool) -> None:
         """Adds packed files of which the columns were read, or the replicas at one RSE."""
@@ -69,7 +69,7 @@ class DrainedNames:
         """Yields the DIDs that leave the namespace, in parts."""
         return map(_facts_in, self._retracted)
 
-    def sheets(self) -> Iterator[tuple[str, Sequence[Holder], Sequence[str]]]:
+    def sheets(self) -> Iterator[tuple[str, Sequence[SheetParent], Sequence[str]]]:
         """Yields the scope, the shared holders and the files of each sheet."""
         for scope, holders, names in self._sheets:
             yield scope, holders, _items_in(names)

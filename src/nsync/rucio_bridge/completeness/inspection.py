@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry
-from nsync.core.catalogue.inventory import added, is_compared, keeper_of
+from nsync.core.catalogue.inventory import added, inventory_author, is_compared
 from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Inventory
@@ -66,7 +66,7 @@ class Inspector:
         tx = self.tx
         if not is_compared(entry) and not is_compared(row):
             return Inspected(None)
-        keeper = keeper_of(tx.charter, root, entry) if isinstance(entry, DidEntry) else None
+        keeper = inventory_author(tx.charter, root, entry) if isinstance(entry, DidEntry) else None
         causes, home = Causes(), keeper or tx.me.name
         if not isinstance(entry, DidEntry) or not is_compared(entry):
             if any(row.code == withheld.TOO_MANY for row in withheld.of(tx.connection, [root])):

@@ -62,7 +62,7 @@ def _doubt_own_rows(tx: RucioTransaction, author: bytes, seqs: range) -> None:
         replica_marks.mark_unconfirmed(tx.connection, replica_marks.by_row(tx.rows, own))
         stale.mark_facts(tx, own)
         let_go.update(
-            digest for key, value in part if (digest := holds.digest_in(key)) and holds.word_in(value) != holds.HELD
+            digest for key, value in part if (digest := holds.digest_in(key)) and holds.state_in(value) != holds.HELD
         )
     # No deletion is stated while a file is not shared, or without a grant. But the word is.
     if let_go:

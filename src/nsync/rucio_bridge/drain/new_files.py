@@ -27,7 +27,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, key_of
 from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
-from nsync.core.namespace.sheets import FILES_MAX, Holder, Location, Sheet, encode_sheet, hashed_paths, make_sheet
+from nsync.core.namespace.sheets import FILES_MAX, Location, Sheet, SheetParent, encode_sheet, hashed_paths, make_sheet
 from nsync.errors import RejectedSegment
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.archives import ARCHIVES
@@ -53,7 +53,7 @@ file of it."""
 class _SheetGroup(NamedTuple):
     """Holds what the files of one sheet have in common, besides which of their fields are empty."""
 
-    holders: tuple[Holder, ...]
+    holders: tuple[SheetParent, ...]
     """Their shared collections and archives."""
     rse_ids: tuple[str, ...]
     is_new: bool
@@ -208,8 +208,8 @@ class NewFiles:
         except RejectedSegment:
             return False  # `drain` finds out which file it is
         self._samples.update(samples)
-        self.holders.update(holder.did for holder in sheet.holders)
-        datasets = (holder.did for holder in sheet.holders if holder.kind == fields.ATTACHMENT)
+        self.holders.update(holder.did for holder in sheet.parents)
+        datasets = (holder.did for holder in sheet.parents if holder.kind == fields.ATTACHMENT)
         self._attached.update(dict.fromkeys(datasets, len(sheet.names)))
         return True
 
@@ -235,16 +235,16 @@ class NewFiles:
                 found[field] = values
         return names, found
 
-    def _read_holders(self, part: FilePart) -> dict[str, Optional[tuple[Holder, ...]]]:
+    def _read_holders(self, part: FilePart) -> dict[str, Optional[tuple[SheetParent, ...]]]:
         """Returns the shared collections and archives that hold each file; None if it is not known
         yet whether one of them is shared."""
-        found: dict[str, Optional[tuple[Holder, ...]]] = {}
+        found: dict[str, Optional[tuple[SheetParent, ...]]] = {}
         content: dict[tuple[int, str, str], list[str]] = defaultdict(list)
         for kind, table in ((fields.ATTACHMENT, CONTENTS), (fields.CONSTITUENT, ARCHIVES)):
             for name, in_scope, in_name in part.read(table, "c.scope", "c.name", file="c.child_"):
                 if name in part.positions:
                     content[kind, in_scope, in_name].append(name)
-        by_holder = {Holder(kind, external(scope), name): names for (kind, scope, name), names in content.items()}
+        by_holder = {SheetParent(kind, external(scope), name): names for (kind, scope, name), names in content.items()}
         sharing = self._sharing({holder.did for holder in by_holder})
         for holder, names in sorted(by_holder.items()):
             is_shared, this_holder = sharing[holder.did], (holder,)
@@ -361,7 +361,7 @@ def unchanged_files(
     if not files:
         return
     for sheet in tx.catalogue.packed.columns(rows[0].scope, files).sheets():
-        shown = sheet._replace(places=tuple(place for place in sheet.places if place.instance == tx.me.name))
+        shown = sheet._replace(locations=tuple(place for place in sheet.locations if place.instance == tx.me.name))
         number, _ = index_of[shown.names[0]]
         if shown == rows[number]:
             yield from shown.names

@@ -241,7 +241,7 @@ def passing_scopes(tx: RucioTransaction, scopes: Iterable[str], files_max: int) 
         for scope in wanted - _shared_scopes(connection):
             if [scope] not in allowed and connection.execute(beyond, {"scope": internal(scope)}).first():
                 too_large.add(scope)
-    withheld.forget(connection, list(map(Scope, held_scopes(connection))), held_back=True)
+    withheld.forget(connection, list(map(Scope, held_scopes(connection))), paused=True)
     _list(connection, map(Scope, too_large), files_max)
     return wanted - too_large
 
@@ -278,7 +278,7 @@ def allow(tx: RucioTransaction, fact: Union[Scope, Did]) -> bool:
     if isinstance(fact, Scope):
         _add_allowed(connection, [[fact.scope]])
         if fact in held:
-            withheld.forget(connection, [fact], held_back=True)
+            withheld.forget(connection, [fact], paused=True)
             triggers.share(connection, _shared_scopes(connection) | {fact.scope})
         return fact in held
     passing = {did for did in held if isinstance(did, Did) and (did == fact or fact in tx.rows.ancestors_of([did]))}
@@ -304,7 +304,7 @@ def _list(connection: Connection, facts: Iterable[Fact], files_max: int) -> None
 
 def _let_go(tx: RucioTransaction, dids: Collection[Did]) -> None:
     """Takes DIDs off the list, and captures what a drain needs to share them."""
-    withheld.forget(tx.connection, dids, held_back=True)
+    withheld.forget(tx.connection, dids, paused=True)
     polling.capture_again(tx.connection, {*dids, *tx.rows.links_of(dids)}, tx.me.name)
     # A drain follows a shared collection only from the PUBLIC ones above it.
     shown = set(dids).intersection(tx.catalogue.entries(dids))

@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Rse, did_of
-from nsync.core.namespace.sheets import Holder, Location, Sheet, hashed_paths
+from nsync.core.namespace.sheets import Location, Sheet, SheetParent, hashed_paths
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.archives import ARCHIVES
 from nsync.rucio_access.tables.lookup import Names, internal, look_up
@@ -103,8 +103,8 @@ class _FileRows:
         with avoiding_plans(tx.connection, "seqscan", "bitmapscan"):
             self._ranges = NameRanges(tx.session, internal(scope), [sheet.names for sheet in sheets])
             self._plain, self._columns = self._read_files()
-            self._held = self._read_links({holder for sheet in sheets for holder in sheet.holders})
-            self._replicas = self._read_replicas({place.key for sheet in sheets for place in sheet.places})
+            self._held = self._read_links({holder for sheet in sheets for holder in sheet.parents})
+            self._replicas = self._read_replicas({place.key for sheet in sheets for place in sheet.locations})
 
     # ---- comparing
 
@@ -116,9 +116,9 @@ class _FileRows:
             is_stated = field in sheet.same or field in sheet.columns
             if is_stated or not (field in fields.FILE_IDENTITY or field in self._private):
                 yield from _unequal(names, _column(sheet, field), list(map(self._columns.get(field, {}).get, names)))
-        for holder in sheet.holders:
+        for holder in sheet.parents:
             yield from set(names) - self._held[holder]
-        for place in sheet.places:
+        for place in sheet.locations:
             yield from self._doubtful_at(sheet, place)
 
     def _doubtful_at(self, sheet: Sheet, place: Location) -> list[str]:
@@ -158,7 +158,7 @@ class _FileRows:
             plain.difference_update(did_of(key).name for key in waiting)
         return plain, columns
 
-    def _read_links(self, holders: Collection[Holder]) -> dict[Holder, set[str]]:
+    def _read_links(self, holders: Collection[SheetParent]) -> dict[SheetParent, set[str]]:
         """Returns the files in each of `holders`."""
         held = {holder: set[str]() for holder in holders}
         for kind, table in LINKS.items():

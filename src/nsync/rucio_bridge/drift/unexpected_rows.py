@@ -60,8 +60,8 @@ def group_of(fact: Fact, rse_ids: Mapping[Rse, str]) -> RowGroup:
 
 def groups_of(sheet: Sheet, rse_ids: Mapping[Rse, str]) -> list[RowGroup]:
     """Returns the group of each row that one file of `sheet` has."""
-    links = [(holder.kind, holder.scope) for holder in sheet.holders]
-    replicas = [(fields.REPLICA, rse_ids.get(place.key, "")) for place in sheet.places]
+    links = [(holder.kind, holder.scope) for holder in sheet.parents]
+    replicas = [(fields.REPLICA, rse_ids.get(place.key, "")) for place in sheet.locations]
     return [(fields.DID, sheet.scope), *links, *replicas]
 
 
@@ -185,14 +185,14 @@ class UnexpectedRows:
             shown = {
                 (scope, name)
                 for scope, sheet in sheets
-                if any(place.key == rse for place in sheet.places)
+                if any(place.key == rse for place in sheet.locations)
                 for name in sheet.names
             }
             return [Replica(Did(external(row[0]), row[1]), rse) for row in rows if row[:2] not in shown]
         held = {
             (holder.name, scope, name)
             for scope, sheet in sheets
-            for holder in sheet.holders
+            for holder in sheet.parents
             if (holder.kind, holder.scope) == group
             for name in sheet.names
         }

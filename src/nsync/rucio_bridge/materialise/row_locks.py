@@ -38,7 +38,7 @@ from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
 from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.materialise.collections import CLOSED_ABOVE
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, edge_rows
-from nsync.store.catalogue.changed_runs import ChangedRun
+from nsync.store.catalogue.changes import ChangedRun
 from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, same
 from nsync.store.sql.queries import chunks
@@ -223,7 +223,7 @@ def _of_collections(tx: RucioTransaction) -> _Wanted:
         yield _CONTENTS, edge_rows(detached)
         yield _REFERRED, [names_of(link.child) for link in links if part[link] is not None]
     sheets = (tx.catalogue.packed.read_sheet(files)[0] for files in changes.sheets)
-    yield from _resized(tx, {holder.did for sheet in sheets for holder in sheet.holders})
+    yield from _resized(tx, {holder.did for sheet in sheets for holder in sheet.parents})
 
 
 def _resized(tx: RucioTransaction, collections: set[Did]) -> _Wanted:

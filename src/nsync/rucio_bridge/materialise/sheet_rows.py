@@ -69,7 +69,7 @@ class SheetRows:
     def _add_part(self, part: Sequence[SheetFiles]) -> bool:
         groups: dict[tuple[Any, ...], list[Sheet]] = defaultdict(list)
         for sheet, origin in map(self.packed.read_sheet, part):
-            groups[(origin, sheet.scope, *(location.key for location in sheet.places))].append(sheet)
+            groups[(origin, sheet.scope, *(location.key for location in sheet.locations))].append(sheet)
         return all(self._add(sheets, origin) for (origin, *_), sheets in groups.items())
 
     def _add(self, sheets: Sequence[Sheet], origin: str) -> bool:
@@ -85,9 +85,9 @@ class SheetRows:
         with avoiding_plans(self.session.connection(), "seqscan", "bitmapscan", plans="auto"):
             self._insert_dids(sheets, values, str(owner.internal))
             self._attach(sheets, values)
-            for rse_index in range(len(sheets[0].places)):
+            for rse_index in range(len(sheets[0].locations)):
                 if rse_index and any(
-                    sheet.places[rse_index].paths != sheet.places[rse_index - 1].paths for sheet in sheets
+                    sheet.locations[rse_index].paths != sheet.locations[rse_index - 1].paths for sheet in sheets
                 ):
                     self._stage(sheets, rse_index)
                 self._insert_replicas(sheets, values, rse_index)
@@ -99,9 +99,9 @@ class SheetRows:
     def _fits(self, sheets: Sequence[Sheet], samples: Mapping[Fact, Entry]) -> bool:
         """Tells whether all rows can be added, as far as that can be known before."""
         types = {fields.ATTACHMENT: fields.DATASET, fields.CONSTITUENT: fields.FILE}
-        wanted = {(holder.did, types[holder.kind]) for sheet in sheets for holder in sheet.holders}
+        wanted = {(holder.did, types[holder.kind]) for sheet in sheets for holder in sheet.parents}
         holders = {did for did, _ in wanted}
-        rses = [location.key for location in sheets[0].places]
+        rses = [location.key for location in sheets[0].locations]
         return not (
             self.checks.in_private_scopes([*samples, *holders])
             or self.checks.reasons(fields.DID, samples, {})
@@ -110,7 +110,10 @@ class SheetRows:
             or not accepts_names([name for sheet in sheets for name in sheet.names])
             or any(rse.instance == self.instance or self.rows.rse_of(rse) is None for rse in rses)
             or not all(
-                is_path_below(path) for sheet in sheets for rse_index in sheet.places for path in rse_index.paths or ()
+                is_path_below(path)
+                for sheet in sheets
+                for rse_index in sheet.locations
+                for path in rse_index.paths or ()
             )
         )
 
@@ -124,7 +127,9 @@ class SheetRows:
         as_text = _HEX if self.session.connection().dialect.name == "sqlite" else _CHECKSUMS
         rows: list[tuple[Any, ...]] = []
         for number, sheet in enumerate(sheets):
-            paths = (sheet.places[rse_index].paths if sheet.places else None) or hashed_paths(sheet.scope, sheet.names)
+            paths = (sheet.locations[rse_index].paths if sheet.locations else None) or hashed_paths(
+                sheet.scope, sheet.names
+            )
             rows += zip(repeat(number), sheet.names, paths, *(_column(sheet, f, f in as_text) for f in varying))
         self.inserts.stage.put(FILES, rows, ("sheet", "name", "path", *varying))
         constants = {field: literal(value.hex() if field in _HEX else value) for field, value in same.items()}
@@ -168,7 +173,7 @@ class SheetRows:
         self.inserts.written["attachments"] += self._insert(CONTENTS, values, parent.sheet == FILES.c.sheet)
 
     def _insert_replicas(self, sheets: Sequence[Sheet], stated: _Values, rse_index: int) -> None:
-        local = self.rows.rse_of(sheets[0].places[rse_index].key)
+        local = self.rows.rse_of(sheets[0].locations[rse_index].key)
         assert local is not None, "it was there when the sheets were found to fit"
         values = {
             **{field: stated[field] for field in _OF_REPLICAS},
@@ -203,7 +208,7 @@ def _parts(new: Iterable[SheetFiles]) -> Iterator[Sequence[SheetFiles]]:
 
 
 def _holders(sheet: Sheet, kind: int) -> list[Did]:
-    return [Did(holder.scope, holder.name) for holder in sheet.holders if holder.kind == kind]
+    return [Did(holder.scope, holder.name) for holder in sheet.parents if holder.kind == kind]
 
 
 def _column(sheet: Sheet, field: str, as_hex: bool = False) -> Iterable[Any]:

@@ -29,7 +29,7 @@ from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
-from nsync.store.catalogue.packed_columns import PackedColumns
+from nsync.store.catalogue.packed_files import PackedColumns
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 

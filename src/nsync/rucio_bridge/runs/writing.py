@@ -19,8 +19,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata
 from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_bridge.runs import files
-from nsync.store.catalogue.changed_runs import ChangedRun
-from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.catalogue.changes import ChangedEntries, ChangedRun
 from nsync.store.sql.bound_rows import BoundQuery
 from nsync.store.sql.gc_pause import collector_paused
 

@@ -22,10 +22,11 @@ import zstandard
 from sqlalchemy import Connection, text
 
 from nsync.core.catalogue.entries import Entry, entry_from_wire
+from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Fact, key_of
+from nsync.core.namespace.runs import RunTopic
 from nsync.errors import ConfigError
-from nsync.store.catalogue.changed_runs import ChangedRun
 from nsync.store.catalogue.entries import ChangedFact
 from nsync.store.sql import long_keys
 from nsync.store.sql.gc_pause import collector_paused
@@ -73,6 +74,31 @@ class SheetFiles(NamedTuple):
     """How many files the sheet has."""
     indexes: Sequence[int]
     """Which files of the sheet these are."""
+
+
+class ChangedRun(NamedTuple):
+    """Names packed files of which a run has changed a column or a replica. It is compressed: a
+    million files take some 20 MB."""
+
+    topic: RunTopic
+    origin: str
+    """The instance that has stated it."""
+    positions: Sequence[LogPosition]
+    size: int
+    """How many files these are."""
+    compressed: bytes
+
+    @classmethod
+    def of(
+        cls, topic: RunTopic, origin: str, positions: Sequence[LogPosition], columns: Sequence[Sequence[Any]]
+    ) -> ChangedRun:
+        """Returns the run with these `columns`."""
+        return cls(topic, origin, positions, len(columns[0]), zstandard.compress(codec.pack(columns), 1))
+
+    def columns(self) -> Sequence[Sequence[Any]]:
+        """Returns the names of the files, and their new values or None. For a column, the three
+        parts of their identities follow."""
+        return codec.load(zstandard.decompress(self.compressed))  # type: ignore[no-any-return]
 
 
 class Changes:

@@ -25,7 +25,7 @@ from nsync.store.sql.long_keys import name_column
 
 _DID = schema.did.c
 
-POSITIONS_KEPT = 1 << 14
+CACHED_POSITIONS_MAX = 1 << 14
 """How many answers about packed files are kept. The same DIDs are asked for again and
 again."""
 
@@ -61,7 +61,7 @@ class DidNames:
     def _read(self, dids: list[Did]) -> None:
         """Reads the rows of `dids`. Older answers are forgotten first if there is no room."""
         unread = [did for did in dids if did not in self._positions]
-        if unread and len(self._positions) + len(unread) > POSITIONS_KEPT:
+        if unread and len(self._positions) + len(unread) > CACHED_POSITIONS_MAX:
             self._forget()
             unread = dids
         self._positions.update(dict.fromkeys(unread))

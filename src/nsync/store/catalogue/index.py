@@ -39,13 +39,13 @@ _KIND_BITS = 2
 
 INDEX_COLUMNS = ("node", "key", "branch", "seq")
 
-NODES_KEPT = 1 << 16
+CACHED_NODES_MAX = 1 << 16
 """How many names are kept with their hashes. Each file names its dataset and its RSE, so these
 are needed again and again."""
 NODES_BYTES_MAX = 8 << 20
 """How many bytes these names may have together. They take about 15 MB of memory for usual
 names, and 60 MB for the worst ones, with four bytes a character."""
-DATABASES_KEPT = 8
+CACHED_DATABASES_MAX = 8
 """For how many databases the hashes are kept between transactions. A node has one database."""
 
 
@@ -69,7 +69,7 @@ class NameHashes:
         found = self._hashes.get(anchor)
         if found is None:
             raw = anchor if type(anchor) is bytes else key_bytes(anchor)
-            if len(self._hashes) >= NODES_KEPT or self._bytes + len(raw) > NODES_BYTES_MAX:
+            if len(self._hashes) >= CACHED_NODES_MAX or self._bytes + len(raw) > NODES_BYTES_MAX:
                 self._hashes.clear()
                 self._bytes = 0
             self._bytes += len(raw)
@@ -148,8 +148,8 @@ class IndexRows:
 
     def add_ends(self, first: int, sheet: Sheet) -> None:
         """Adds the rows of a sheet whose first op is at `first`, for all that its files hang on."""
-        ends: set[Any] = {(fields.DID, holder.scope, holder.name) for holder in sheet.holders}
-        ends |= {(fields.RSE, place.instance, place.rse) for place in sheet.places}
+        ends: set[Any] = {(fields.DID, parent.scope, parent.name) for parent in sheet.parents}
+        ends |= {(fields.RSE, location.instance, location.rse) for location in sheet.locations}
         self.rows += [(self._hashes.node(end, OTHER_END), len(sheet.names) - 1, self._branch, first) for end in ends]
 
 
@@ -176,6 +176,6 @@ def create_name_hashes(connection: Connection) -> NameHashes:
     return name_hashes(connection)
 
 
-@lru_cache(maxsize=DATABASES_KEPT)
+@lru_cache(maxsize=CACHED_DATABASES_MAX)
 def _cached_hashes(secret: bytes) -> NameHashes:
     return NameHashes(secret)

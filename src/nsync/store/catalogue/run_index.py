@@ -30,7 +30,7 @@ format of the index."""
 BLOCK_OPS_MAX = 128
 """How many ops one block may have. To read one of its files then takes 10 ms. Later changes
 unpack the files."""
-BLOCKS_KEPT = 1 << 12
+CACHED_BLOCKS_MAX = 1 << 12
 """How many blocks are kept with their ops. The same files are asked for again and again."""
 
 _WAITS = 1
@@ -68,7 +68,7 @@ class RunIndex:
         """Returns the ops of each block in which one of these packed files lies, each with the key
         of its topic."""
         wanted = blocks_of(files)
-        if len(self._blocks) + len(wanted) > BLOCKS_KEPT and not wanted <= self._blocks.keys():
+        if len(self._blocks) + len(wanted) > CACHED_BLOCKS_MAX and not wanted <= self._blocks.keys():
             self._blocks.clear()
         unread = {self._node(block): block for block in wanted if block not in self._blocks}
         self._blocks.update((block, {}) for block in unread.values())

@@ -30,7 +30,7 @@ from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameHashes, name_node
 from nsync.store.catalogue.run_index import RunIndex
 from nsync.store.logs.branches import Branches
-from nsync.store.logs.op_reader import OPS_KEPT, RETRACT, DecodedOp, OpReader
+from nsync.store.logs.op_reader import CACHED_OPS_MAX, RETRACT, DecodedOp, OpReader
 from nsync.store.sql.bound_rows import BoundQuery
 from nsync.store.sql.queries import chunks, using_indexes
 from nsync.store.sql.watch import BY_KEY
@@ -289,7 +289,7 @@ class Statements:
         """Yields the attachments, constituents and replicas in the ops that rows of the index name.
         Under an other end, a row stands for all ops of a sheet: `key` says how many follow."""
         positions = (LogPosition(branch, seq + more) for branch, seq, count in rows for more in range(count + 1))
-        while some := list(islice(positions, OPS_KEPT)):
+        while some := list(islice(positions, CACHED_OPS_MAX)):
             yield from self.links_at(some)
 
     def claimants(self, names: Iterable[UniqueName]) -> set[Did]:

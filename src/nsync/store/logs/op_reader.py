@@ -26,13 +26,13 @@ _SHEETS_IN = _OPS_OF_BRANCH.where(
     func.substr(_OP.raw, 2, 1) == bytes([SHEET_KIND]), _OP.seq.between(bindparam("first"), bindparam("last"))
 )
 
-OPS_KEPT = 1 << 15
+CACHED_OPS_MAX = 1 << 15
 """How many decoded ops one transaction keeps. One op often has statements about several keys
 that are asked for."""
 
 OPS_BYTES_MAX = 16 << 20
 """How many bytes these ops may have together in their stored form, in which one has up to 64
-KiB. Decoded, OPS_KEPT usual ones take about 35 MB, and the worst ones up to 250 MB."""
+KiB. Decoded, CACHED_OPS_MAX usual ones take about 35 MB, and the worst ones up to 250 MB."""
 
 SHEET_OP_BYTES = 512
 """How many bytes the op of a file in a sheet is taken to have."""
@@ -83,7 +83,7 @@ class _Undecoded(NamedTuple):
     raw: bytes
 
 
-class _KeptSheets:
+class _SheetCache:
     """Keeps sheets within SHEETS_BYTES_MAX, and finds them by the position of any of their ops."""
 
     def __init__(self) -> None:
@@ -133,7 +133,7 @@ class OpReader:
         self._connection = connection
         self._ops: dict[LogPosition, DecodedOp] = {}
         self._bytes = 0
-        self._sheets = _KeptSheets()
+        self._sheets = _SheetCache()
 
     def remember(self, position: LogPosition, op: DecodedOp) -> None:
         """Keeps an op that is already decoded."""
@@ -147,7 +147,7 @@ class OpReader:
         self._ops[position] = op
 
     def _make_room(self, count: int) -> None:
-        if len(self._ops) + count > OPS_KEPT:
+        if len(self._ops) + count > CACHED_OPS_MAX:
             self._forget()
 
     def _forget(self) -> None:

@@ -25,8 +25,6 @@ from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.exc import DBAPIError, DisconnectionError
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
 
-from nsync.store.sql import pooler
-
 TIME_OUTS = {
     "connect_timeout": 10,  # s; the driver waits for two minutes
     "tcp_user_timeout": 30_000,  # ms, for data that was sent; Linux repeats it for 16 minutes
@@ -76,7 +74,7 @@ def look_after(engine: Engine, name: str = "nsync") -> None:
         event.listen(engine, "connect", _note_process)
         event.listen(engine, "checkout", _require_usable)
         event.listen(engine, "handle_error", _discard_read_only)
-        pooler.allow_for(engine)
+        event.listen(engine, "connect", _detect_pooler)  # first, since the next one asks for its result
         event.listen(engine, "connect", _set_server_time_outs)
 
 
@@ -95,7 +93,7 @@ def _add_defaults(name: str, _dialect: object, _entry: object, _arguments: objec
 
 def _set_server_time_outs(driver: Any, entry: ConnectionPoolEntry) -> None:
     """Behind a pooler the sessions belong to others too, and the pooler has its own options."""
-    if not pooler.is_pooled(entry):
+    if not is_pooled(entry):
         driver.execute(SERVER_TIME_OUTS, prepare=False)
         driver.commit()
 
@@ -172,3 +170,29 @@ def _cut_off(driver: Any) -> None:
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork
     os.register_at_fork(after_in_child=_leave_connections_to_parent)
+
+
+# ---- connection poolers, such as PgBouncer in transaction mode
+#
+# There each transaction may get another session of PostgreSQL. So nsync leaves no lock or setting
+# beyond a transaction, and makes its temporary tables where they are missing. What is left is the
+# driver: psycopg prepares each statement that it has sent five times, and the next session does not
+# know it, or has another one by that name.
+
+_IS_POOLED = "nsync is pooled"
+
+
+def is_pooled(connection: Connection | ConnectionPoolEntry) -> bool:
+    """Tells whether a pooler is in front of the database. The engine must have passed
+    `look_after`."""
+    return bool(connection.info.get(_IS_POOLED))
+
+
+def _detect_pooler(driver: Any, entry: ConnectionPoolEntry) -> None:
+    """Finds a pooler by the process number that it makes up when a client connects, and then lets
+    the connection prepare no statements."""
+    (session,) = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchone()
+    driver.rollback()
+    entry.info[_IS_POOLED] = session != driver.info.backend_pid
+    if entry.info[_IS_POOLED]:
+        driver.prepare_threshold = None

@@ -70,7 +70,7 @@ JIT is off: for a table that was just filled, PostgreSQL expects a long query, a
 for a query of 2 ms. With the usual 4 MB of memory, the names of 50 000 files would be sorted on
 disk. A transaction begins with searches by keys, so the planner is set for these (`watch`).
 """
-PLANS_KEPT_S_MAX = 30
+PLAN_AGE_S_MAX = 30
 """After how many seconds a writer lets its session make all plans anew. PostgreSQL keeps a
 plan until the next ANALYZE, also if its table was empty then and is large now."""
 _PLANNED_AT = "nsync planned at"
@@ -159,7 +159,7 @@ def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[i
     if not snapshot:
         settings += "; SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
     statements = _TAKE.format(settings=settings, lock=lock, key=LOCK_KEY, limit=lock_waits.limit(wait_ms))
-    if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLANS_KEPT_S_MAX:
+    if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLAN_AGE_S_MAX:
         connection.info[_PLANNED_AT] = time.monotonic()
         statements += "; DISCARD PLANS"  # after the lock, since it takes the snapshot
     with connection.exec_driver_sql(statements) as result:

@@ -234,14 +234,14 @@ class SheetCheck:
         _, _, stamp, sheet = self._catalogue.statements.reader.sheet_with(position)
         file = Did(sheet.scope, sheet.names[files.indexes[-1]])
         slot = Slot(branches.dot(position), stamp, False, True, branches.segment_at(position))
-        edges = {Attachment(holder.did, file): slot for holder in sheet.holders if holder.kind == fields.ATTACHMENT}
+        edges = {Attachment(parent.did, file): slot for parent in sheet.parents if parent.kind == fields.ATTACHMENT}
         author = branches.charter.by_author(slot.dot.author)
         is_valid = author is not None and all(branches.charter.is_home(author, key[1]) for key in (file, *edges))
         if not (is_valid and branches.counts(position)):
             return _Sample(files, position, {})  # a kind of its own
-        archives = tuple(holder for holder in sheet.holders if holder.kind == fields.CONSTITUENT)
+        archives = tuple(parent for parent in sheet.parents if parent.kind == fields.CONSTITUENT)
         rses, stated = (
-            tuple((place.instance, place.rse) for place in sheet.places),
+            tuple((location.instance, location.rse) for location in sheet.locations),
             frozenset((*sheet.same, *sheet.columns)),
         )
         return _Sample(files, (files.branch, sheet.scope, archives, rses, stated), edges)

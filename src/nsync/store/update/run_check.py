@@ -29,8 +29,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import key_of
 from nsync.core.namespace.runs import RunTopic
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.catalogue.changed_runs import ChangedRun
-from nsync.store.catalogue.packed_columns import PackedColumns
+from nsync.store.catalogue.changes import ChangedRun
+from nsync.store.catalogue.packed_files import PackedColumns
 from nsync.store.catalogue.run_index import BLOCK_OPS_MAX, Block, RunOp, blocks_of
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks

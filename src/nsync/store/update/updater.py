@@ -1,6 +1,7 @@
-"""Applies a changeset to the index, the pasts, the head of its log and the catalogue (R3.3, R4.4).
+"""Applies a changeset to the index, the pasts, the head of its log and the catalogue (R3.3, R4.4),
+or a new charter to the catalogue (R5.1).
 
-The statements of the changeset are indexed, and their keys are collected. So are the keys of the
+The statements of a changeset are indexed, and their keys are collected. So are the keys of the
 older statements that it affects. Then the entries of these keys are derived.
 """
 
@@ -8,20 +9,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import Optional
+from typing import Any, Callable, Optional
 
+from nsync.core.charter.charter import Charter
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Header, encode_header, header_hash
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import scope_of
 from nsync.failpoints import failpoint
+from nsync.store import schema
 from nsync.store.catalogue import rules_version
+from nsync.store.catalogue.acknowledgements import decider_rows
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs import read
 from nsync.store.logs.branches import BranchRow
 from nsync.store.logs.waiting import StoredChangeset
+from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.update.affected import AffectedKeys, CountedLogs, counted_logs
 from nsync.store.update.deriver import Deriver
-from nsync.store.update.indexer import Indexer
+from nsync.store.update.indexer import Indexer, who_decides
 
 PART_STATEMENTS = 1 << 15
 """After how many statements of a changeset the catalogue is updated, within the same transaction.
@@ -77,3 +84,54 @@ class Updater:
     def _advance(self, branch: BranchRow, header: Header) -> None:
         stamp = {"applied_stamp_ms": header.stamp.ms, "applied_stamp_logical": header.stamp.logical}
         self.branches.change(branch.id, applied=header.last, applied_hash=header_hash(encode_header(header)), **stamp)
+
+
+# ---- a new version of the charter
+
+PART_OPS = 4096
+"""How many ops are read at once."""
+
+
+def adopt(state: Catalogue, charter: Charter) -> None:
+    """Judges by `charter` instead of the present one, and adds the facts whose entries change to
+    `state.changes`.
+
+    Statements may become or cease to be valid: those in scopes that got a home, and those in logs
+    whose key was revoked. The cost grows with the number of ops in these logs. If a prefix of
+    scopes or DOIs was delegated for the first time, all logs are read.
+    """
+    before, old = counted_logs(state.branches, everybody=True), state.branches.charter
+    state.branches.use_charter(charter)
+    state.renew_rulings()
+    updater = Updater(state)
+    moved = tuple({prefix for prefix, _ in _homes(charter) ^ _homes(old)})
+    if moved:
+        _index_again(updater.deriver, lambda key: (scope_of(key) or "").startswith(moved))
+    if _dois(charter) != _dois(old):
+        _index_again(updater.deriver, lambda key: bool(key[:2] == (fields.ATTRIBUTE, fields.DOI)))
+    updater.update(before)
+
+
+def _index_again(deriver: Deriver, concerns: Callable[[Any], bool]) -> None:
+    """Adds all keys that `concerns` selects to the changed keys, and stores again who decides about
+    them. `concerns` gets a key in its wire form."""
+    state = deriver.catalogue
+    for branch in state.branches.by_id.values():
+        for low in range(branch.first, branch.applied + 1, PART_OPS):
+            positions = [LogPosition(branch.id, seq) for seq in range(low, min(low + PART_OPS - 1, branch.applied) + 1)]
+            decided: list[tuple[str, int, int]] = []
+            for position, op in state.statements.ops(positions):
+                concerned = [key for key in op.values if concerns(key)]
+                if concerned:
+                    deriver.changed_keys.update(concerned)
+                    homes, _ = who_decides(state.charter, op.values, state.charter.name_of(branch.author))
+                    decided += decider_rows(homes, position, op.values)
+            bulk_insert(state.connection, schema.decider.name, ("home", "branch", "seq"), decided, skip_known=True)
+
+
+def _homes(charter: Charter) -> set[tuple[str, str]]:
+    return {(prefix, organisation.name) for organisation in charter.organisations for prefix in organisation.scopes}
+
+
+def _dois(charter: Charter) -> set[tuple[str, str]]:
+    return {(prefix, organisation.name) for organisation in charter.organisations for prefix in organisation.dois}

@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 
 from nsync.core.catalogue.entries import DidEntry, ScopeEntry
-from nsync.core.catalogue.inventory import InventorySum, added, compared_values, is_compared, keeper_of
+from nsync.core.catalogue.inventory import InventorySum, added, compared_values, inventory_author, is_compared
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import Identity, Inventory
 from tests.support.fixed_keys import CHARTER
@@ -73,5 +73,5 @@ def test_the_instance_that_made_a_collection_states_its_inventory_or_else_the_fi
     second = replace(CHARTER.by_name("belle2"), name="atlas-b")
     charter = replace(CHARTER, organisations=(replace(atlas, instances=(second, *atlas.instances)), cms))
     for origin, keeper in (("atlas-b", "atlas-b"), ("atlas", "atlas"), ("cms", "atlas")):
-        assert keeper_of(charter, did("d1"), DATASET._replace(origin=origin)) == keeper
-    assert keeper_of(charter, did("d1", "nobody"), DATASET) is None
+        assert inventory_author(charter, did("d1"), DATASET._replace(origin=origin)) == keeper
+    assert inventory_author(charter, did("d1", "nobody"), DATASET) is None

@@ -27,9 +27,9 @@ from nsync.core.namespace.sheets import (
     LINKS_MAX,
     NAME_CHARS_MAX,
     SHEET_BYTES_MAX,
-    Holder,
     Location,
     Sheet,
+    SheetParent,
     encode_sheet,
     hashed_paths,
     make_sheet,
@@ -41,21 +41,27 @@ from tests.conformance.make import NOW_MS, UNKNOWN_OP
 from tests.conformance.vocabulary import METADATA
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 
-DATASET = Holder(fields.ATTACHMENT, "atlas", "d1")
-ARCHIVE = Holder(fields.CONSTITUENT, "atlas", "a1.zip")
+DATASET = SheetParent(fields.ATTACHMENT, "atlas", "d1")
+ARCHIVE = SheetParent(fields.CONSTITUENT, "atlas", "a1.zip")
 
 
 def sheet_of(count: int, **changes: Any) -> Sheet:
     """Returns a sheet of `count` files of different sizes."""
     names = [f"f{number:04}" for number in range(count)]
-    parts = {"scope": "atlas", "holders": [DATASET], "places": [], "names": names, "columns": {"bytes": range(count)}}
+    parts = {
+        "scope": "atlas",
+        "parents": [DATASET],
+        "locations": [],
+        "names": names,
+        "columns": {"bytes": range(count)},
+    }
     return make_sheet(**{**parts, **changes})
 
 
 def test_a_sheet_says_everything_about_each_file() -> None:
     places = [Location("belle2", "TAPE", ("x/f0000", "x/f0001")), Location("cms", "DISK", None)]
     columns = {"bytes": (5, 6), "md5": (bytes(16),) * 2, "events": (7, 7), "project": ("p", "q"), "guid": (None, None)}
-    raw = encode_sheet(sheet_of(2, holders=[DATASET, ARCHIVE], places=places, columns=columns))
+    raw = encode_sheet(sheet_of(2, parents=[DATASET, ARCHIVE], locations=places, columns=columns))
     file = Did("atlas", "f0001")
     assert decode_ops(raw)[1] == (
         Assert(file, Identity("F", 6, None, bytes(16))),
@@ -89,7 +95,7 @@ def sheets(draw: st.DrawFn) -> Sheet:
         return draw(st.lists(values, min_size=len(names), max_size=len(names)).map(tuple))
 
     stated = {"bytes", *draw(st.sets(st.sampled_from(sorted(_VALUES)), max_size=4))}
-    holders = draw(st.sets(st.builds(Holder, st.sampled_from([3, 4]), st.just("other"), _TEXTS), max_size=3))
+    holders = draw(st.sets(st.builds(SheetParent, st.sampled_from([3, 4]), st.just("other"), _TEXTS), max_size=3))
     rses = sorted(draw(st.sets(st.tuples(_TEXTS, _TEXTS), max_size=3)))
     places = [Location(*rse, column(_TEXTS) if draw(st.booleans()) else None) for rse in rses]
     return make_sheet(draw(_TEXTS), sorted(holders), places, names, {name: column(_VALUES[name]) for name in stated})
@@ -126,11 +132,11 @@ def test_equal_values_are_said_once_and_missing_ones_never() -> None:
         {"names": ["f"] * 2},
         {"names": ["g", "f"]},
         {"names": ["f", "x" * (NAME_CHARS_MAX + 1)]},
-        {"holders": [ARCHIVE, DATASET]},
-        {"holders": [Holder(fields.ATTACHMENT, "atlas", f"d{i:02}") for i in range(LINKS_MAX + 1)]},
-        {"holders": [Holder(fields.CONSTITUENT, "atlas", "f0001")]},
-        {"places": [Location("cms", f"RSE{i:02}", None) for i in range(LINKS_MAX + 1)]},
-        {"places": [Location("cms", "DISK", ("a",))]},
+        {"parents": [ARCHIVE, DATASET]},
+        {"parents": [SheetParent(fields.ATTACHMENT, "atlas", f"d{i:02}") for i in range(LINKS_MAX + 1)]},
+        {"parents": [SheetParent(fields.CONSTITUENT, "atlas", "f0001")]},
+        {"locations": [Location("cms", f"RSE{i:02}", None) for i in range(LINKS_MAX + 1)]},
+        {"locations": [Location("cms", "DISK", ("a",))]},
         {"columns": {"events": (1, 2)}},
         {"columns": {"bytes": (1, None)}},
         {"columns": {"bytes": (1, 2), "closed": (True, True)}},
