@@ -7,7 +7,6 @@ the same writers. It also obeys the publish limit, and withdraws the files that 
 from nsync.rucio_bridge.capture.corrections import still_in_use, undo_corrections, withdraw_corrected
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_held_back
 from nsync.rucio_bridge.keeping.keeper import Keeper
-from nsync.rucio_bridge.materialise.checks import is_path_below
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.removals import Removal
@@ -19,7 +18,6 @@ __all__ = [
     "PublishLimit",
     "Removal",
     "as_held_back",
-    "is_path_below",
     "still_in_use",
     "undo_corrections",
     "withdraw_corrected",

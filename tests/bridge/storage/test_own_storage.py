@@ -6,8 +6,7 @@ from typing import Any
 
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.rucio_bridge.materialise.checks import is_path_below
-from nsync.rucio_bridge.storage.limits import protocol_problem
+from nsync.foreign_storage import is_path_below, protocol_problem
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from tests.support.bridge.storage import add_rse, addresses, copy, foreign_names, protocol, restart

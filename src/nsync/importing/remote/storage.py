@@ -13,13 +13,13 @@ from typing import Any, Optional
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
+from nsync.foreign_storage import protocol_problem
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.writer.items import ImportedReplica, ImportedRse
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.rucio_access.tables import rse_rows
-from nsync.rucio_bridge.storage import limits
 
 _MULTIRANGE = re.compile(r"&#multirange=false&nconnections=\d+$")
 """Matches what Rucio adds to an address for the attribute `simulate_multirange`."""
@@ -107,7 +107,7 @@ class SourceStorage:
             return None
         protocols = []
         for protocol in storage.from_outside(_protocol(protocol, version) for protocol in listed):
-            problem = limits.protocol_problem(protocol) or ("uses rclone" if ".rclone." in protocol.impl else None)
+            problem = protocol_problem(protocol) or ("uses rclone" if ".rclone." in protocol.impl else None)
             if schemes and protocol.scheme not in schemes:
                 continue
             if problem is None:

@@ -19,6 +19,7 @@ from nsync.core.namespace.canonical_json import normal_json, written
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did, Rse
 from nsync.errors import RejectedSegment
+from nsync.foreign_storage import is_path_below
 from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedFile, ImportedReplica, OpenDataValues
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.rucio_access.database import RucioTransaction
@@ -26,7 +27,6 @@ from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import name_problem
 from nsync.rucio_access.tables import metadata
 from nsync.rucio_access.tables.rows import foreign_state
-from nsync.rucio_bridge.own_rows import is_path_below
 
 AT = "at:"
 """Comes before the id of an RSE, in the name of a replica's value: its path and state."""

@@ -14,6 +14,7 @@ from sqlalchemy import select
 from nsync.core.catalogue.entries import RseEntry
 from nsync.core.namespace import storage
 from nsync.errors import ConfigError
+from nsync.foreign_storage import protocol_problem
 from nsync.importing.writer.items import ImportedRse
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
@@ -22,7 +23,6 @@ from nsync.rucio_access.tables import rse_rows
 from nsync.rucio_access.tables.rows import RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.storage import foreign_rses
-from nsync.rucio_bridge.storage.limits import protocol_problem
 from nsync.store.sql import named_values
 
 SOURCE = "nsync_source"

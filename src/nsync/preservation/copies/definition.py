@@ -15,6 +15,7 @@ from nsync.core.catalogue.entries import ReplicaEntry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import holds, storage
 from nsync.core.namespace.keys import Did, Replica, Rse
+from nsync.foreign_storage import addresses_below
 from nsync.preservation.copies.reasons import CACHE, NO_GRANT, SAME_ADDRESS
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse, own_entry, protocol_of, protocol_rows
@@ -176,7 +177,7 @@ class CopyDefinition:
         for place in sorted(suspects, key=lambda place: (place.organisation != (home and home.name), place.rse)):
             row = rows.get(Replica(file, place.rse))
             path = row.path if isinstance(row, ReplicaEntry) else ""  # in an archive, only the folder is compared
-            addresses = own_storage.addresses_below(map(protocol_of, protocols[place.id]), path)
+            addresses = addresses_below(map(protocol_of, protocols[place.id]), path)
             if not seen.isdisjoint(addresses):
                 repeated.append(place)
             seen |= addresses

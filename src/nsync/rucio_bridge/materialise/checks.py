@@ -7,12 +7,10 @@ reason decides whether peers may read its text (store.parked_codes).
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, lru_cache
 from typing import Any, Optional
-from urllib.parse import unquote
 
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
@@ -23,6 +21,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Rse, scopes_in
+from nsync.foreign_storage import is_path_below, protocol_problem
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
@@ -33,7 +32,6 @@ from nsync.rucio_access.tables.rows import SCOPES
 from nsync.rucio_access.tables.rse_names import rse_name
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.storage.limits import protocol_problem
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.store import schema
 from nsync.store.parked_codes import Reason, ReasonCode
@@ -250,11 +248,6 @@ def _scope_misfit(scope: str) -> Optional[str]:
     return name_problem("scope", scope)
 
 
-def is_path_below(path: str) -> bool:
-    """Tells whether a path lies below the prefix of its RSE, also after a server has decoded it."""
-    return _NOT_BELOW.search(path) is None and ("%" not in path or ".." not in unquote(path).split("/"))
-
-
 def _path_reason(path: str) -> Optional[Reason]:
     if not is_path_below(path):
         return Reason(
@@ -262,9 +255,3 @@ def _path_reason(path: str) -> Optional[Reason]:
             f"path {path!r} does not lie below its RSE's prefix; its instance must correct the replica",
         )
     return None
-
-
-_NOT_BELOW = re.compile(r"^/|(?:^|/)(?:\.{1,2}/|\.{0,2}\Z)")
-"""Matches a path that leaves its prefix: it begins or ends with a slash, is empty, or has a part
-"." or "..". Empty parts are allowed, since Rucio makes them: `cms/c7/ea//store/f.root` of the name
-`/store/f.root`."""

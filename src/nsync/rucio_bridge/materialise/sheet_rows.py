@@ -21,13 +21,14 @@ from nsync.core.catalogue.entries import Entry, stated_entries
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Constituent, Did, Fact
 from nsync.core.namespace.sheets import Sheet, extremes, hashed_paths
+from nsync.foreign_storage import is_path_below
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.naming_rules import accepts_names
 from nsync.rucio_access.tables.lookup import internal, names_of, utc_now
 from nsync.rucio_access.tables.metadata import COLUMNS, FLAGS
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS
 from nsync.rucio_access.tables.staging import DATASETS, FILES, as_column_value
-from nsync.rucio_bridge.materialise.checks import EntryChecks, is_path_below
+from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.store.catalogue.changes import SheetFiles
