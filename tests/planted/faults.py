@@ -544,7 +544,7 @@ FAULTS = (
     ),
     Fault(
         "a DID is deleted though local users need it",
-        method(removals, "_HOLDERS", ()),
+        method(removals, "_LOCAL_USES", ()),
         f"{CONFLICTS}::test_a_local_rule_survives_that_its_data_are_removed",
     ),
     Fault(

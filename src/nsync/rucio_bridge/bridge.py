@@ -24,7 +24,7 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge import comparer, parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
-from nsync.rucio_bridge.changed_fields import without_their_number
+from nsync.rucio_bridge.changed_fields import without_their_record_id
 from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.drain import publish_limit, withdraw
 from nsync.rucio_bridge.drift import repair
@@ -257,7 +257,7 @@ class Bridge:
         """
         with self.database.quick_read() as tx:
             batches = parked.batches(tx.session)
-            if without_their_number(tx.connection):
+            if without_their_record_id(tx.connection):
                 batches.append(parked.Batch(RECORD_IDS))
             if containers.keepings(tx.connection):
                 batches.append(parked.Batch(KEEPINGS))

@@ -3,13 +3,13 @@
 All other fields stay as local users have left them. At the origin of a change, only what another
 instance has stated is written.
 
-The catalogue goes on while a row waits. So the changed fields of a parked DID are kept in
+The catalogue goes on while a row waits. So the changed fields of a parked DID are stored in
 `nsync_unwritten`, and so is a record id that a local DID has.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Optional
 
 from sqlalchemy import Connection, delete, insert, select
@@ -36,6 +36,9 @@ RowTargets = Mapping[Fact, Optional[Entry]]
 RowTarget = Callable[[Optional[Entry], Optional[Entry]], Optional[Entry]]
 """Takes an entry and its row, and returns what the row is to be."""
 
+_EntriesWithRows = Mapping[Fact, tuple[DidEntry, DidEntry]]
+"""DIDs, each with its new entry and its present row."""
+
 _UNWRITTEN = schema.unwritten.c
 _LATER = frozenset((fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_META))
 """The fields that are written after all parts were read."""
@@ -51,23 +54,32 @@ class ChangedFields:
         self.has_parked = parked.has_any(tx.session)
         self._has_unwritten = not query_cache.is_known_empty(tx.connection, schema.unwritten)
         self._later: dict[Fact, set[str]] = {}
+        """The changed fields among _LATER, for each DID that had a row."""
 
     def targets(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, Optional[Entry]]:
         """Returns the facts whose rows must be written, each with what its row is to be."""
-        found = dict(part)
         if self._repairs is not None:
-            found = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in found.items()}
+            targets = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in part.items()}
         else:
-            waiting = parked.among(self._tx.session, part.before) if self.has_parked else ()
-            for did, was in part.before.items():
-                if did not in waiting and has_same_row(was, part[did]):
-                    del found[did]  # such as a new inventory: a row that is gone stays gone
-            for did, names in self._to_write(part, rows).items():
-                if names & _LATER:
-                    self._later.setdefault(did, set()).update(names & _LATER)
-                if names or did in found:
-                    found[did] = _target(part[did], rows[did], names)
-        return {fact: entry for fact, entry in found.items() if not matches(entry, rows.get(fact))}
+            targets = self._with_only_changed_fields(part, rows)
+        return {fact: target for fact, target in targets.items() if not matches(target, rows.get(fact))}
+
+    def _with_only_changed_fields(
+        self, part: ChangedEntries, rows: Mapping[Fact, Entry]
+    ) -> dict[Fact, Optional[Entry]]:
+        """Returns the entries of `part`. For a DID with a row, that is the row with the fields that
+        are to be written."""
+        targets = dict(part)
+        waiting = parked.among(self._tx.session, part.before) if self.has_parked else ()
+        for did, was in part.before.items():
+            if did not in waiting and has_same_row(was, part[did]):
+                del targets[did]  # such as a new inventory: a row that is gone stays gone
+        for did, names in self._to_write(part, rows).items():
+            if names & _LATER:
+                self._later.setdefault(did, set()).update(names & _LATER)
+            if names or did in targets:
+                targets[did] = _target(part[did], rows[did], names)
+        return targets
 
     def later(self, part: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
         """Returns what the rows of DIDs are to be when they are closed and their open data are
@@ -76,80 +88,94 @@ class ChangedFields:
         return {**part, **{did: _target(part[did], rows[did], self._later[did]) for did in existed}}
 
     def _to_write(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, set[str]]:
-        """Returns the fields to write for each DID that is shown and has a row."""
-        both = {
-            did: (entry, row)
-            for did, entry in part.items()
-            if isinstance(entry, DidEntry) and isinstance(row := rows.get(did), DidEntry)
-        }
-        changed = self._changed(part, both)
-        found = {did: changed[did] & different_fields(entry, row) for did, (entry, row) in both.items()}
-        stated = {did: both[did][0].stated() for did, names in found.items() if names}
-        waiting = waiting_states.among(self._tx.connection, stated) if self._has_unwritten else {}
-        doubtful = [
-            Attribute(did, field)
-            for did in stated
-            for field in found[did]
-            if (self.is_captured and field not in waiting.get(did, ())) or field not in stated[did]
-        ]
-        for key in self._not_asked_for(doubtful, both):
-            found[key.fact].remove(key.field)
-        return found
+        """Returns the fields to write for each DID that is shown and has a row: those that have
+        changed in the catalogue, differ from the row, and are not protected."""
+        pairs: dict[Fact, tuple[DidEntry, DidEntry]] = {}
+        for did, entry in part.items():
+            row = rows.get(did)
+            if isinstance(entry, DidEntry) and isinstance(row, DidEntry):
+                pairs[did] = (entry, row)
+        changed = self._changed(part, pairs)
+        to_write = {did: changed[did] & different_fields(entry, row) for did, (entry, row) in pairs.items()}
+        for key in self._protected(self._perhaps_protected(to_write, pairs), pairs):
+            to_write[key.fact].remove(key.field)
+        return to_write
 
-    def _changed(self, part: ChangedEntries, both: Mapping[Fact, tuple[DidEntry, DidEntry]]) -> dict[Fact, set[str]]:
+    def _perhaps_protected(self, to_write: Mapping[Fact, set[str]], pairs: _EntriesWithRows) -> list[Attribute]:
+        """Returns the fields for which `_protected` must read the statements: those that would be
+        deleted, and those that were just captured, unless they wait with a postponed state."""
+        dids = [did for did, names in to_write.items() if names]
+        postponed = waiting_states.among(self._tx.connection, dids) if self._has_unwritten else {}
+        keys = []
+        for did in dids:
+            entry, _ = pairs[did]
+            stated = entry.stated()
+            for field in to_write[did]:
+                is_just_captured = self.is_captured and field not in postponed.get(did, ())
+                if is_just_captured or field not in stated:
+                    keys.append(Attribute(did, field))
+        return keys
+
+    def _changed(self, part: ChangedEntries, pairs: _EntriesWithRows) -> dict[Fact, set[str]]:
         """Returns the fields whose shared value has changed since the row was written. If that is
         not known, these are all that anybody has stated."""
-        unwritten = fields_of(self._tx.connection, both) if self._has_unwritten else {}
-        waiting = parked.among(self._tx.session, both) if self.has_parked else ()
-        found = {did: set(unwritten.get(did, ())) for did in both}
+        unwritten = fields_of(self._tx.connection, pairs) if self._has_unwritten else {}
+        waiting = parked.among(self._tx.session, pairs) if self.has_parked else ()
+        changed: dict[Fact, set[str]] = {}
         unknown = []
-        for did, (entry, row) in both.items():
+        for did, (entry, row) in pairs.items():
+            changed[did] = set(unwritten.get(did, ()))
             was = part.before.get(did)
             if isinstance(was, DidEntry):
-                found[did] |= different_fields(entry, was)
-            if did not in unwritten and (was is None or did in waiting) and different_fields(entry, row):
+                changed[did] |= different_fields(entry, was)
+            # Only an earlier entry that was written tells from which values the row came.
+            is_unknown = did not in unwritten and (was is None or did in waiting)
+            if is_unknown and different_fields(entry, row):
                 unknown.append(did_of(did))
-        for did, about in self._tx.catalogue.about(unknown).items() if unknown else ():
-            entry, row = both[did]
-            found[did] |= {field for field in row.stated() if was_stated(about, did, field)} | entry.stated().keys()
-        return found
+        if unknown:
+            for did, statements in self._tx.catalogue.about(unknown).items():
+                entry, row = pairs[did]
+                changed[did].update(entry.stated())
+                changed[did].update(field for field in row.stated() if was_stated(statements, did, field))
+        return changed
 
-    def _not_asked_for(
-        self, wanted: Collection[Attribute], both: Mapping[Fact, tuple[DidEntry, DidEntry]]
-    ) -> Iterable[Attribute]:
-        """Yields the fields that stay although their entries have changed: those that this instance
-        has just stated, those that it has taken back because they are private, and those for which
-        the entry only has no room."""
-        if not wanted:
+    def _protected(self, keys: Collection[Attribute], pairs: _EntriesWithRows) -> Iterator[Attribute]:
+        """Yields those of the fields `keys` that stay in the row although their entries have
+        changed."""
+        if not keys:
             return
-        tx = self._tx
-        states = [Attribute(key.fact, fields.OPENDATA) for key in wanted if key.field == fields.CLOSED]
-        reader, slots = SlotReader(tx.catalogue.rulings), tx.catalogue.values([*wanted, *states])
-        for key in wanted:
-            entry, row = both[key.fact]
-            stated = [*slots.get(key, ())]
+        catalogue = self._tx.catalogue
+        states = [Attribute(key.fact, fields.OPENDATA) for key in keys if key.field == fields.CLOSED]
+        reader = SlotReader(catalogue.rulings)
+        slots = catalogue.values([*keys, *states])
+        for key in keys:
+            entry, row = pairs[key.fact]
+            its_slots = list(slots.get(key, ()))
             if key.field == fields.CLOSED:  # open data are closed too
-                stated += slots.get(Attribute(key.fact, fields.OPENDATA), ())
-            is_mine = bool(stated) and all(
-                reader.name(slot.dot.author) == tx.me.name for slot in maximal(stated, reader.past)
-            )
-            has_no_room = (
-                key.field not in _LATER and key.field not in entry.stated() and _has_value(reader, key, stated)
-            )
-            if has_no_room or (is_mine and (self.is_captured or key.field in tx.private.public_values(row))):
+                its_slots += slots.get(Attribute(key.fact, fields.OPENDATA), ())
+            if _has_no_room(reader, key, its_slots, entry) or self._is_own_change(reader, key, its_slots, row):
                 yield key
+
+    def _is_own_change(self, reader: SlotReader, key: Attribute, slots: list[Slot], row: DidEntry) -> bool:
+        """Tells whether this instance has just stated a field, or has taken it back because it is
+        private."""
+        if not slots:
+            return False
+        if any(reader.name(slot.dot.author) != self._tx.me.name for slot in maximal(slots, reader.past)):
+            return False
+        return self.is_captured or key.field in self._tx.private.public_values(row)
 
     # ---- what waits
 
     def note_waiting(self, part: ChangedEntries, rows: Mapping[Fact, Entry], waiting: Collection[Fact]) -> None:
-        """Keeps the changed fields of those DIDs in `part` that are about to be parked and have a
-        row. Of one that has left, any field may be another when it comes back."""
+        """Stores the changed fields of those DIDs in `part` that are about to be parked and have a
+        row. Nothing is stored of one that has left: any field may differ when it comes back."""
         self.note_written([did for did in waiting if isinstance(did, Did) and part[did] is None])
         for did, names in self._to_write(part, {did: rows[did] for did in waiting if did in rows}).items():
             self.note(did, dict.fromkeys(names))
 
     def note(self, did: Fact, reasons: Mapping[str, Optional[str]]) -> None:
-        """Keeps these fields as all that is not written of `did`, each with its reason."""
+        """Stores these fields as all that is not written of `did`, each with its reason."""
         if fields_of(self._tx.connection, [did]).get(did, {}) == reasons:
             return
         forget(self._tx.connection, [did])
@@ -165,15 +191,15 @@ class ChangedFields:
 
 def fields_of(connection: Connection, dids: Collection[Fact]) -> dict[Fact, dict[str, Optional[str]]]:
     """Returns the fields of `dids` that are not written, each with its reason if it has one."""
-    found: dict[Fact, dict[str, Optional[str]]] = {}
-    named = {key_column(did): did for did in dids}
-    for some in chunks(sorted(named)):
+    unwritten: dict[Fact, dict[str, Optional[str]]] = {}
+    by_key = {key_column(did): did for did in dids}
+    for some in chunks(sorted(by_key)):
         for row in connection.execute(select(schema.unwritten).where(is_among(connection, _UNWRITTEN.key, some))):
-            found.setdefault(named[row.key], {})[row.field] = row.reason
-    return found
+            unwritten.setdefault(by_key[row.key], {})[row.field] = row.reason
+    return unwritten
 
 
-def without_their_number(connection: Connection) -> list[Did]:
+def without_their_record_id(connection: Connection) -> list[Did]:
     """Returns the DIDs that are here without their record id, because a local DID has it."""
     is_taken = (_UNWRITTEN.field == fields.RECORD) & _UNWRITTEN.reason.is_not(None)
     rows = connection.execute(select(_UNWRITTEN.key, _UNWRITTEN.whole).where(is_taken))
@@ -181,12 +207,16 @@ def without_their_number(connection: Connection) -> list[Did]:
 
 
 def forget(connection: Connection, dids: Collection[Fact]) -> None:
-    """Deletes what is kept about `dids`."""
+    """Deletes the stored fields of `dids`."""
     for some in chunks(sorted(map(key_column, dids))):
         connection.execute(delete(schema.unwritten).where(is_among(connection, _UNWRITTEN.key, some)))
 
 
-def _has_value(reader: SlotReader, key: Attribute, slots: list[Slot]) -> bool:
+def _has_no_room(reader: SlotReader, key: Attribute, slots: list[Slot], entry: DidEntry) -> bool:
+    """Tells whether a metadata field has a shared value, and is missing from the entry only because
+    that is full."""
+    if key.field in _LATER or key.field in entry.stated():
+        return False
     chosen = reader.value(key, slots)
     return chosen is not None and chosen.value is not False
 
@@ -199,7 +229,7 @@ def different_fields(one: DidEntry, other: DidEntry) -> set[str]:
 
 
 def has_same_row(was: Optional[Entry], entry: Optional[Entry]) -> bool:
-    """Tells whether a DID has changed only in what no row holds, such as its inventory."""
+    """Tells whether a DID has changed only in what no row stores, such as its inventory."""
     return isinstance(was, DidEntry) and isinstance(entry, DidEntry) and row_values(was) == row_values(entry)
 
 

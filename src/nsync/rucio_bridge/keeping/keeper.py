@@ -48,7 +48,7 @@ class Keeper:
         """The collections with rules above a detachment."""
         self._filled: set[Did] = set()
         """The collections that got content."""
-        self.told: list[str] = []
+        self.warnings: list[str] = []
         """What was kept, for the log."""
 
     def note_detaching(self, links: Collection[Attachment]) -> None:
@@ -112,7 +112,7 @@ class Keeper:
             if is_new:
                 containers.evaluate(self._session, KEPT_SCOPE, keeping.dataset, DIDReEvaluation.ATTACH)
             self._session.execute(_REMEMBER, {**values, "changeset": batch, "now_ms": now_ms})
-        self.told.append(
+        self.warnings.append(
             f"{batch} takes {count} protected files out of {keeping.scope}:{keeping.name}. Rule {rule.id} of"
             f" {rule.account} keeps them, and is now on {KEPT_SCOPE}:{keeping.container}; 'nsync did kept' lists them"
         )

@@ -6,6 +6,9 @@ million files needs no more memory than one part.
 
 Attachments that left the namespace are detached. `removals` decides what else goes and what stays
 (R5.7).
+
+The writer of each kind of fact gets three arguments: `desired` has the entries to write, `gone` the
+facts that left the namespace, and `actual` the present rows, read as entries.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import archives, metadata, opendata
 from nsync.rucio_access.tables.private_values import OF_DRAFTS
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import waiting_rules, waiting_states
 from nsync.rucio_bridge.changed_fields import RowTargets
@@ -47,11 +51,12 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
 
 T = TypeVar("T", bound=Fact)
+_ReplicasByRse = dict[Rse, dict[Replica, ReplicaEntry]]
 
 
 class _Later(IntEnum):
-    """Names the lists of work that waits until all parts were read. They are kept in `Changes`,
-    where the smaller numbers are the kinds of facts."""
+    """The lists of work that waits until all parts were read. They are stored in `Changes`, where
+    the smaller numbers are the kinds of facts."""
 
     COLLECTIONS = 20
     """Collections to close or reopen."""
@@ -62,7 +67,7 @@ class _Later(IntEnum):
 
 
 class DoesNotFit(Exception):
-    """Says that a fact does not fit, so that all that was written is undone."""
+    """A fact does not fit this Rucio, so all that was written is undone."""
 
 
 class Attempt:
@@ -113,7 +118,7 @@ class Attempt:
     @property
     def has_changed_rows(self) -> bool:
         """Tells whether a row was added or removed."""
-        return bool(+self.inserts.written or +self.removal.removed)
+        return any(self.inserts.written.values()) or any(self.removal.removed.values())
 
     def _write(self) -> None:
         """Writes in foreign-key order: what others refer to comes first and goes last. Once a fact
@@ -144,26 +149,34 @@ class Attempt:
         failpoint("rows-removed")
 
     def _write_kind(self, kind: int, in_runs: Iterable[ChangedEntries] = ()) -> None:
+        """Writes all changed facts of one kind, beginning with those that came in runs."""
         for part in chain(in_runs, self.catalogue.changes.parts(kind)):
             self._write_part(kind, part)
 
     def _remove_dids(self) -> None:
-        """Removes the DIDs that left the namespace, and records those that must stay."""
-        for part in self._listed(_Later.GONE):
+        """Removes the DIDs that left the namespace, and records those whose rows must stay."""
+        for part in self._later_parts(_Later.GONE):
             dids = _of(Did, part)
             if not self.is_captured:
                 dataset_replicas.remove(self.tx, dids)
-            leaving = self.removal.removable(dids) - self.removal.retracted(dids if self.is_captured else ())
+            leaving = self.removal.removable(dids)
+            if self.is_captured:  # the home retains the rows of what it retracts (R7.10)
+                leaving -= self.removal.retracted(dids)
+            # The shared JSON goes first, since a row of metadata counts as a use of its DID.
             metadata.delete_json(self.session, self.catalogue.about, leaving)
-            own = {} if self.is_captured else self.removal.made_here(self._read(set(dids) - leaving))
-            self.removal.suspend_restored(_of(Did, own))
-            still_needed = self.removal.dids(leaving)
-            self.parking.keep({**still_needed, **own}, dids)
+            made_here: dict[Fact, Reason] = {}
+            if not self.is_captured:
+                made_here = self.removal.made_here(self._read(set(dids) - leaving))
+            self.removal.suspend_restored(_of(Did, made_here))
+            still_used = self.removal.dids(leaving)
+            self.parking.note_leftovers({**still_used, **made_here}, dids)
 
     def _write_sheets(self) -> None:
-        """Writes the new files that came in sheets."""
-        if not self.parking.reasons and not self.is_captured and not self.sheet_rows.add(self.catalogue.changes.sheets):
-            raise DoesNotFit
+        """Writes the new files that came in sheets. Captured files have their rows already."""
+        if not self.parking.reasons and not self.is_captured:
+            all_fit = self.sheet_rows.add(self.catalogue.changes.sheets)
+            if not all_fit:
+                raise DoesNotFit
         self.collections.filled(self.sheet_rows.datasets)
 
     @collector_paused()
@@ -172,38 +185,51 @@ class Attempt:
         self.parking.take_out_alone(part)
         private = self.checks.in_private_scopes(part.keys())
         self.parking.refuse({fact: reason for fact, reason in private.items() if part[fact] is not None})
-        different: RowTargets = part
+
+        targets, actual = self._compare(kind, part, private)
+        desired = {fact: entry for fact, entry in targets.items() if entry is not None}
+        gone = self.parking.were_here([fact for fact, entry in targets.items() if entry is None])
+        self.parking.refuse(self.checks.reasons(kind, desired, actual))
+        if self.parking.reasons:  # of this part or an earlier one: everything will be undone
+            return
+
+        # What is gone is released by its writer, which alone knows whether the row stays.
+        self.parking.release(part.keys() - set(gone))
+        if kind == fields.DID:
+            new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
+            LocalChanges(self.tx).require_not_new(new_but_with_rows)
+            self.changed.note_written(part)
+        _WRITERS[kind](self, desired, gone, actual)
+
+    def _compare(
+        self, kind: int, part: ChangedEntries, private: Mapping[Fact, Reason]
+    ) -> tuple[RowTargets, Mapping[Fact, Entry]]:
+        """Returns what the rows of a part are to be, and the rows that were read to decide that.
+        The facts in `private` scopes are left out of both."""
+        targets: RowTargets = part
         actual: Mapping[Fact, Entry] = {}
         if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
             actual = self._read(part.keys() - private.keys())
-            different = self.changed.targets(part, actual)
+            targets = self.changed.targets(part, actual)
         if private:
-            different = {fact: entry for fact, entry in different.items() if fact not in private}
-        wanted = {fact: entry for fact, entry in different.items() if entry is not None}
-        gone = self.parking.were_here([fact for fact, entry in different.items() if entry is None])
-        self.parking.refuse(self.checks.reasons(kind, wanted, actual))
-        if self.parking.reasons:
-            return
-        self.parking.release(part.keys() - set(gone))
-        if kind == fields.DID:
-            LocalChanges(self.tx).require_not_new((wanted.keys() & actual.keys()) - part.before.keys())
-            self.changed.note_written(part)
-        _WRITERS[kind](self, wanted, gone, actual)
+            targets = {fact: entry for fact, entry in targets.items() if fact not in private}
+        return targets, actual
 
     def _write_prerequisites(
-        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+        self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
-        self._create(wanted, actual)
+        """Writes scopes or RSEs. Those that left the namespace stay in Rucio."""
+        self._create(desired, actual)
         self.parking.release(gone)
 
-    def _create(self, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
+    def _create(self, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
         """Makes scopes and RSEs. An RSE that Rucio does not take is refused by itself, so that it
         can wait alone."""
-        self.prerequisites.create({fact: entry for fact, entry in wanted.items() if not isinstance(fact, Rse)}, actual)
-        for rse in _of(Rse, wanted):
+        self.prerequisites.create({fact: entry for fact, entry in desired.items() if not isinstance(fact, Rse)}, actual)
+        for rse in _of(Rse, desired):
             try:
                 with self.session.begin_nested():
-                    self.prerequisites.create({rse: wanted[rse]}, actual)
+                    self.prerequisites.create({rse: desired[rse]}, actual)
             except Exception as error:
                 if failures.is_passing(error):
                     raise
@@ -211,28 +237,36 @@ class Attempt:
                 reason = failures.reason_for(error)
                 self.parking.refuse({rse: Reason(reason.code, f"{reason.text} ({rse})")})
 
-    def _write_dids(self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
-        entries = {did: entry for did, entry in wanted.items() if isinstance(did, Did) and isinstance(entry, DidEntry)}
+    def _write_dids(self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
+        """Adds new DIDs and writes metadata. Closes, open data and removals are only listed: they
+        must wait for the attachments and replicas."""
+        entries = {did: entry for did, entry in desired.items() if isinstance(did, Did) and isinstance(entry, DidEntry)}
         new = {did: entry for did, entry in entries.items() if did not in actual}
-        self.prerequisites.create({did: entry for did, entry in new.items()}, {})
+        self.prerequisites.create({did: entry for did, entry in new.items()}, {})  # their scopes
         self.inserts.dids(new, self.prerequisites.owner)
-        metadata.write(self.session, wanted, actual)
+        metadata.write(self.session, desired, actual)
+
+        for did in entries.keys() - new.keys():
+            if _ends_a_draft(actual[did], entries[did]):
+                self.to_read_again.add(did)
+
         changes = self.catalogue.changes
         closing = (did for did, entry in entries.items() if entry.closed != getattr(actual.get(did), "closed", None))
         changes.add(closing, _Later.COLLECTIONS.value)
-        self.to_read_again.update(
-            did for did in entries.keys() - new.keys() if _ends_a_draft(actual[did], entries[did])
-        )
-        changes.add(opendata.changed(wanted, gone, actual), _Later.OPEN_DATA.value)
+        changes.add(opendata.changed(desired, gone, actual), _Later.OPEN_DATA.value)
         changes.add(gone, _Later.GONE.value)
         self._remember_added(new, actual)
 
     def _remember_added(self, new: Mapping[Did, DidEntry], actual: Collection[Fact]) -> None:
-        """Keeps the new rows as they were inserted: open, and no open data yet."""
-        later = ((did, entry) for did, entry in new.items() if entry.closed is not None or entry.opendata is not None)
-        for did, entry in islice(later, max(0, PART_FACTS - len(self._added))):
-            self._added[did] = DidEntry(entry.identity, "", None if entry.closed is None else False, None, None)
-        for fact in actual:  # it is listed twice
+        """Caches the new rows as they were inserted: open, and no open data yet."""
+        needed_later = (
+            (did, entry) for did, entry in new.items() if entry.closed is not None or entry.opendata is not None
+        )
+        room = max(0, PART_FACTS - len(self._added))
+        for did, entry in islice(needed_later, room):
+            closed = None if entry.closed is None else False  # None stands for a file
+            self._added[did] = DidEntry(entry.identity, "", closed, None, None)
+        for fact in actual:  # it is listed a second time, so its cached row may be out of date
             self._added.pop(fact, None)
 
     def _rows_of(self, dids: Collection[Fact]) -> dict[Fact, Entry]:
@@ -245,63 +279,82 @@ class Attempt:
             return self.rows.read(facts)
 
     def _write_attachments(
-        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+        self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
-        leaving = _of(Attachment, self._leaving(gone))
-        self.collections.changed({link.parent for link in (*leaving, *_of(Attachment, wanted))})
-        self.keeper.note_detaching(leaving)
-        self.removal.attachments(leaving)
+        """Detaches and attaches, and notes what the sizes and the kept copies must follow."""
+        detached = _of(Attachment, self._leaving(gone))
+        attached = _of(Attachment, desired)
+        self.collections.changed({link.parent for link in (*detached, *attached)})
+        self.keeper.note_detaching(detached)  # first, since it finds the protected files by these rows
+        self.removal.attachments(detached)
         failpoint("rows-detached")
-        self.keeper.note_attached(() if self.is_captured else _of(Attachment, wanted))
-        self.parking.refuse_missing(self.inserts.attach(_of(Attachment, wanted)))
+        if not self.is_captured:
+            self.keeper.note_attached(attached)
+        self.parking.refuse_missing(self.inserts.attach(attached))
 
     def _leaving(self, gone: Collection[Fact]) -> list[Fact]:
-        """Returns the attachments or constituents whose rows go. The others are listed."""
+        """Returns the attachments or constituents whose rows go. The others are recorded as
+        leftovers, unless this instance has just retracted them itself."""
         staying = self.removal.own_links(gone, self.is_captured)
-        self.parking.keep({} if self.is_captured else self.removal.made_here(staying), gone)
+        leftovers = {} if self.is_captured else self.removal.made_here(staying)
+        self.parking.note_leftovers(leftovers, gone)
         return [link for link in gone if link not in staying]
 
     def _write_constituents(
-        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+        self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
+        """Removes and adds the entries of archives. One whose archive or file is not here is
+        refused."""
         archives.remove(self.session, _of(Constituent, self._leaving(gone)))
-        added = _of(Constituent, wanted)
-        here = self._read({end for link in added for end in (link.archive, link.child)})
-        lacking = (link for link in added if link.archive not in here or link.child not in here)
-        self.parking.refuse_missing(next(lacking, None))
+        added = _of(Constituent, desired)
+        ends_here = self._read({end for link in added for end in (link.archive, link.child)})
+        without_an_end = (link for link in added if link.archive not in ends_here or link.child not in ends_here)
+        self.parking.refuse_missing(next(without_an_end, None))
         if not self.parking.reasons:
             self.inserts.constituents(added)
 
     def _write_replicas(
-        self, wanted: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+        self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
-        self.parking.keep(self.removal.replicas(_of(Replica, gone)), gone)
-        by_rse: dict[Rse, dict[Replica, ReplicaEntry]] = {}
-        for replica, entry in wanted.items():
-            assert isinstance(replica, Replica) and isinstance(entry, ReplicaEntry)
-            by_rse.setdefault(replica.rse, {})[replica] = entry
-        rses = set(by_rse)
-        own = {rse for rse in rses if rse.instance == self.instance}
+        """Removes and adds replicas. At an own RSE it adds only those that come back in the own
+        log, as after a restore."""
+        self.parking.note_leftovers(self.removal.replicas(_of(Replica, gone)), gone)
+        by_rse = _by_rse(desired)
+        own_rses = {rse for rse in by_rse if rse.instance == self.instance}
+        foreign_rses = by_rse.keys() - own_rses
+
         author = self.charter.by_name(self.parking.batch.changeset.partition(" ")[0])
         if self.is_captured:
-            rses -= own
+            own_rses = set()  # their statements were just made from the rows
         elif author is not None and author.name != self.instance:
             # Another instance has shown a file again, and with it an old statement (R7.17).
-            rses -= own
-            for rse in own:
-                rows = self._read(by_rse[rse])
-                self.to_read_again.update(fact for fact, entry in by_rse[rse].items() if rows.get(fact) != entry)
-        if self._has_rses(rses):
-            here = {(rse.instance, rse.rse): local for rse in rses if (local := self.rows.rse_of(rse)) is not None}
-            for is_own in (False, True):
-                replicas: dict[Replica, ReplicaEntry] = {}
-                for rse in rses:
-                    if (rse.instance == self.instance) == is_own:
-                        replicas.update(by_rse[rse])
-                self.parking.refuse_missing(self.inserts.replicas(replicas, here, is_own))
+            for rse in own_rses:
+                self._note_outdated_statements(by_rse[rse])
+            own_rses = set()
 
-    def _has_rses(self, rses: set[Rse]) -> bool:
-        """Tells whether these RSEs are here. Makes those that are missing."""
+        if self._ensure_rses(foreign_rses | own_rses):
+            self._insert_replicas(by_rse, foreign_rses, is_own=False)
+            self._insert_replicas(by_rse, own_rses, is_own=True)
+
+    def _note_outdated_statements(self, own_replicas: Mapping[Replica, ReplicaEntry]) -> None:
+        """Lets the next drain correct the statements that differ from the rows of own replicas."""
+        rows = self._read(own_replicas)
+        self.to_read_again.update(replica for replica, entry in own_replicas.items() if rows.get(replica) != entry)
+
+    def _insert_replicas(self, by_rse: _ReplicasByRse, rses: Collection[Rse], is_own: bool) -> None:
+        """Writes the replicas at `rses`, and refuses one whose file is not here."""
+        replicas: dict[Replica, ReplicaEntry] = {}
+        local_rses: dict[tuple[str, str], LocalRse] = {}
+        for rse in rses:
+            replicas.update(by_rse[rse])
+            local = self.rows.rse_of(rse)
+            if local is not None:
+                local_rses[rse.instance, rse.rse] = local
+        self.parking.refuse_missing(self.inserts.replicas(replicas, local_rses, is_own))
+
+    def _ensure_rses(self, rses: set[Rse]) -> bool:
+        """Makes the foreign RSEs that are missing, and refuses those that cannot be made. Tells
+        whether the writing can go on."""
         with using_indexes(self.session.connection()):  # as the statements before and after
             missing = {rse for rse in rses if self.rows.rse_of(rse) is None}
         if not missing:
@@ -322,42 +375,55 @@ class Attempt:
 
     def _close(self) -> None:
         """Closes and reopens collections, and computes the sizes of closed ones again."""
-        for part in self._listed(_Later.COLLECTIONS):
-            rows = {did: row for did, row in self._rows_of(part).items() if isinstance(row, DidEntry)}
-            wanted = self.changed.later(part, rows).items()
-            entries = {did: entry for did, entry in wanted if isinstance(did, Did) and isinstance(entry, DidEntry)}
-            opening = {did for did, entry in entries.items() if not entry.closed and did in rows and rows[did].closed}
-            closing = [did for did, entry in entries.items() if entry.closed and did in rows and not rows[did].closed]
-            if opening:
-                opening -= self._closed_by_me(opening)
-            self.collections.set_open(opening, True)
-            self.collections.set_open(closing, False)
+        for part in self._later_parts(_Later.COLLECTIONS):
+            to_reopen, to_close = self._with_another_state(part)
+            if to_reopen:
+                to_reopen -= self._closed_by_me(to_reopen)
+            self.collections.set_open(to_reopen, True)
+            self.collections.set_open(to_close, False)
         if not self.parking.reasons:
+            # `recount` gives the judge its work, so what must wait is taken out before.
             waiting_rules.postpone(self.tx, self.collections.stage)
             self.collections.recount()
+
+    def _with_another_state(self, part: ChangedEntries) -> tuple[set[Did], list[Did]]:
+        """Returns the collections whose rows are to be reopened, and those to be closed."""
+        rows = {did: row for did, row in self._rows_of(part).items() if isinstance(row, DidEntry)}
+        to_reopen: set[Did] = set()
+        to_close: list[Did] = []
+        for did, target in self.changed.later(part, rows).items():
+            if not isinstance(did, Did) or not isinstance(target, DidEntry) or did not in rows:
+                continue
+            if rows[did].closed and not target.closed:
+                to_reopen.add(did)
+            elif target.closed and not rows[did].closed:
+                to_close.append(did)
+        return to_reopen, to_close
 
     def _closed_by_me(self, dids: Collection[Did]) -> set[Fact]:
         """Returns the DIDs that this instance, as a grantee, closed or published, and whose home
         has not acknowledged it yet (R5.6). Their rows stay closed."""
         me = self.charter.by_name(self.instance)
         assert me is not None, "the configuration names an instance of the charter"
-        wanted = [key(did) for did in dids for key in (close_key, open_data_key)]
-        return {key.fact for key in self.catalogue.waiting_statements(me, wanted) if isinstance(key, Attribute)}
+        closing_keys = [key(did) for did in dids for key in (close_key, open_data_key)]
+        return {key.fact for key in self.catalogue.waiting_statements(me, closing_keys) if isinstance(key, Attribute)}
 
     def _write_open_data(self) -> None:
-        """Writes open data. All DOIs and record ids that change are released before any is
-        written."""
-        for part in self._listed(_Later.OPEN_DATA):
+        """Writes the states, DOIs, record ids and documents of open data."""
+        # All DOIs and record ids that change are released first, so that two DIDs can swap theirs.
+        is_own = partial(is_home, self.charter, self.instance)
+        for part in self._later_parts(_Later.OPEN_DATA):
             rows = self._rows_of(part)
-            is_own = partial(is_home, self.charter, self.instance)
             opendata.release_names(self.session, self.changed.later(part, rows), rows, is_own)
-        for part in self._listed(_Later.OPEN_DATA):
+
+        for part in self._later_parts(_Later.OPEN_DATA):
             rows = self._rows_of(part)
             shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
             self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
             waiting_states.postpone(self.tx, shown, rows)
+            # A record id that a local DID has delays only that id, and parks nothing (R7.6).
             for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
-                self.changed.note(did, {fields.RECORD: reason.text})  # it costs the number, not the DID
+                self.changed.note(did, {fields.RECORD: reason.text})
                 shown[did] = shown[did]._replace(record=None)
             if not self.parking.reasons:
                 opendata.write(self.session, shown, rows)
@@ -365,7 +431,7 @@ class Attempt:
     def _announce(self) -> None:
         """Sends one message through hermes, so that listeners learn what others shared. Rucio
         itself sends one for each DID."""
-        added, removed = +self.inserts.written, +self.removal.removed
+        added, removed = +self.inserts.written, +self.removal.removed  # "+" drops the counts that are 0
         if added or removed:
             add_message(
                 "NSYNC_CHANGESET",
@@ -373,7 +439,8 @@ class Attempt:
                 session=self.session,
             )
 
-    def _listed(self, list_: _Later) -> Iterable[ChangedEntries]:
+    def _later_parts(self, list_: _Later) -> Iterable[ChangedEntries]:
+        """Returns the parts of a list of later work; none once a fact is refused."""
         return self.catalogue.changes.parts(list_.value) if not self.parking.reasons else ()
 
 
@@ -392,10 +459,20 @@ nobody needs to read them before."""
 
 
 def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
-    """Tells whether a row with values that have waited becomes open data."""
+    """Tells whether a draft becomes open data, and has a DOI, record id or document. These were
+    private so far, and the next drain must publish them (R7.2)."""
     is_draft = isinstance(row, DidEntry) and row.opendata is None and any(getattr(row, field) for field in OF_DRAFTS)
     return is_draft and entry.opendata is not None
 
 
+def _by_rse(replicas: Mapping[Fact, Entry]) -> _ReplicasByRse:
+    by_rse: _ReplicasByRse = {}
+    for replica, entry in replicas.items():
+        assert isinstance(replica, Replica) and isinstance(entry, ReplicaEntry)
+        by_rse.setdefault(replica.rse, {})[replica] = entry
+    return by_rse
+
+
 def _of(kind: type[T], facts: Collection[Fact]) -> list[T]:
+    """Returns the facts of one kind."""
     return [fact for fact in facts if isinstance(fact, kind)]

@@ -57,9 +57,9 @@ class EntryChecks:
 
     def __init__(self, tx: RucioTransaction) -> None:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
-        self._asked: dict[str, Optional[str]] = {}
-        self._accounts: dict[str, Optional[str]] = {}
-        self._owners: dict[str, Optional[str]] = {}
+        self._private_scope_problems: dict[str, Optional[str]] = {}
+        self._account_problems: dict[str, Optional[str]] = {}
+        self._owner_problems: dict[str, Optional[str]] = {}
         self.seen_scopes: set[str] = set()
         """The foreign scopes that a check has found here."""
         self.seen_accounts: set[str] = set()
@@ -69,8 +69,8 @@ class EntryChecks:
         """Forgets what was found here, since the rollback of a savepoint may have removed it."""
         self.seen_scopes, self.seen_accounts = set(), set()
 
-    def reasons(self, kind: int, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, Reason]:
-        """Returns why facts of one kind cannot be written here. `wanted` has the entries that
+    def reasons(self, kind: int, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, Reason]:
+        """Returns why facts of one kind cannot be written here. `desired` has the entries that
         differ from their rows."""
         checks: dict[int, Callable[[Any, Any], Optional[Reason]]] = {
             fields.SCOPE: lambda fact, entry: self._scope_reason(fact.scope, exists=fact in actual),
@@ -78,10 +78,14 @@ class EntryChecks:
             fields.RSE: self._rse_reason,
             fields.REPLICA: lambda fact, entry: _path_reason(entry.path),
         }
-        found = {}
-        if (check := checks.get(kind)) is not None:
-            found = {fact: reason for fact, entry in wanted.items() if (reason := check(fact, entry)) is not None}
-        return found | parked.hidden(self.session, [fact for fact in wanted if isinstance(fact, Did)])
+        reasons = {}
+        if kind in checks:
+            check = checks[kind]
+            for fact, entry in desired.items():
+                reason = check(fact, entry)
+                if reason is not None:
+                    reasons[fact] = reason
+        return reasons | parked.hidden(self.session, [fact for fact in desired if isinstance(fact, Did)])
 
     def hides_any(self) -> bool:
         """Tells whether the operator hides any DID here."""
@@ -95,18 +99,19 @@ class EntryChecks:
         agree.
         """
         scopes = {scope for fact in facts for scope in scopes_in(fact)}
-        reasons = {scope: self._private(scope) for scope in scopes}
-        if not any(reasons.values()):
+        problems = {scope: self._private_scope_problem(scope) for scope in scopes}
+        if not any(problems.values()):
             return {}
-        named = [(fact, reasons[scope]) for fact in facts for scope in scopes_in(fact)]
-        return {fact: Reason(ReasonCode.LOCAL, text) for fact, text in named if text is not None}
+        by_fact = [(fact, problems[scope]) for fact in facts for scope in scopes_in(fact)]
+        return {fact: Reason(ReasonCode.LOCAL, text) for fact, text in by_fact if text is not None}
 
-    def _private(self, scope: str) -> Optional[str]:
-        if scope not in self._asked:
-            self._asked[scope] = self._ask_private(scope)
-        return self._asked[scope]
+    def _private_scope_problem(self, scope: str) -> Optional[str]:
+        if scope not in self._private_scope_problems:
+            self._private_scope_problems[scope] = self._find_private_scope_problem(scope)
+        return self._private_scope_problems[scope]
 
-    def _ask_private(self, scope: str) -> Optional[str]:
+    def _find_private_scope_problem(self, scope: str) -> Optional[str]:
+        """Says what to do if a foreign scope has the name of a private one here; None if not."""
         home = self.charter.home(scope)
         if home is None or home.name == organisation_of(self.instance):
             return None
@@ -129,20 +134,20 @@ class EntryChecks:
 
     def _owner_problem(self, scope: str) -> Optional[str]:
         """Says why the account of the scope's home cannot own the scope here."""
-        if scope not in self._owners:
+        if scope not in self._owner_problems:
             home = self.charter.home(scope)
-            self._owners[scope] = self._account_problem(home.name) if home is not None else None
-        return self._owners[scope]
+            self._owner_problems[scope] = self._account_problem(home.name) if home is not None else None
+        return self._owner_problems[scope]
 
     def _account_problem(self, instance: str) -> Optional[str]:
         """Says why the account for the data of `instance` cannot own them. A suspended account can:
         nobody acts with it."""
-        if instance not in self._accounts:
+        if instance not in self._account_problems:
             row = accounts.read_account(self.session, instance)
-            self._accounts[instance] = accounts.account_problem(self.session, instance, row)
+            self._account_problems[instance] = accounts.account_problem(self.session, instance, row)
             if row is not None and row.status != AccountStatus.DELETED:
                 self.seen_accounts.add(instance)
-        return self._accounts[instance]
+        return self._account_problems[instance]
 
     @cached_property
     def _shared_scopes(self) -> set[str]:
@@ -160,6 +165,7 @@ class EntryChecks:
         return None if problem is None else Reason(ReasonCode.LOCAL, problem)
 
     def _did_reason(self, did: Did, entry: DidEntry, row: Optional[Entry]) -> Optional[Reason]:
+        """Returns the first reason why a DID cannot be written over its `row`, or as a new one."""
         of_scope, of_name = _scope_problem(did.scope), _did_name_problem(did.name)
         if of_name is not None:
             return Reason(ReasonCode.BAD_NAME, of_name if of_scope is None else f"{of_scope}; {of_name}")
@@ -177,24 +183,33 @@ class EntryChecks:
             return Reason(ReasonCode.BAD_VALUE, f"{did}: {problem}; its home must change it")
         return None
 
-    def taken_names(self, wanted: Mapping[Fact, Entry], field: str) -> dict[Fact, Reason]:
+    def taken_names(self, desired: Mapping[Fact, Entry], field: str) -> dict[Fact, Reason]:
         """Returns the DIDs whose DOI or record id, as `field` says, another DID has here. Call it
         after all names that change in this transaction are released."""
-        asked = {getattr(e, field): fact for fact, e in wanted.items() if getattr(e, field, None) is not None}
+        claimants = {}
+        for fact, entry in desired.items():
+            value = getattr(entry, field, None)
+            if value is not None:
+                claimants[value] = fact
+
         what = "DOI" if field == fields.DOI else "record id"
-        return {
-            asked[value]: Reason(
-                ReasonCode.LOCAL,
-                f"{what} {value} is {asked[value]} in the shared namespace, and belongs to {bearer} here; "
-                f"give {bearer} another {what}",
-            )
-            for column in UNIQUE_COLUMNS
-            if column.field == field
-            for value, bearer in dids_with(self.session, column, asked).items()
-            if bearer != asked[value]
-        }
+        reasons = {}
+        for column in UNIQUE_COLUMNS:  # Rucio 38 has none for record ids
+            if column.field != field:
+                continue
+            for value, bearer in dids_with(self.session, column, claimants).items():
+                claimant = claimants[value]
+                if bearer != claimant:
+                    reasons[claimant] = Reason(
+                        ReasonCode.LOCAL,
+                        f"{what} {value} is {claimant} in the shared namespace, and belongs to {bearer} here; "
+                        f"give {bearer} another {what}",
+                    )
+        return reasons
 
     def _rse_reason(self, fact: Rse, entry: RseEntry) -> Optional[Reason]:
+        """Returns the first reason why a foreign RSE cannot be written: its name is not allowed, a
+        protocol is unsafe or reaches the own storage, or its name is taken."""
         if fact.instance == self.instance:
             return None
         local = self.rows.rse_of(fact)

@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.fields import CONTAINER, DATASET
 from nsync.core.namespace.keys import Did
-from nsync.rucio_access.tables.lookup import look_up, names_of
+from nsync.rucio_access.tables.lookup import Names, look_up, names_of
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS
 from nsync.rucio_access.tables.staging import Stage
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same
@@ -50,31 +50,44 @@ class CollectionWriter:
         connection, names = self.session.connection(), set(map(names_of, collections))
         if is_open:
             _OPEN.run(connection, names)
-        elif ruled := [(scope, name) for scope, name, has_rule in _CLOSE.rows(connection, names) if has_rule]:
-            self.session.expire_all()  # core reads through the identity map
-            ids = [str(row.id) for row in look_up(self.session, "r.id", f"{_RULES} r", ("r.scope", "r.name"), ruled)]
-            for some in chunks(ids):
-                rules = select(models.ReplicationRule).where(models.ReplicationRule.id.in_(some))
-                for rule in self.session.execute(rules).scalars():
-                    generate_rule_notifications(rule=rule, session=self.session)
+            return
+        closed_with_rules = [(scope, name) for scope, name, has_rule in _CLOSE.rows(connection, names) if has_rule]
+        if closed_with_rules:
+            self._notify_rule_owners(closed_with_rules)
+
+    def _notify_rule_owners(self, collections: Collection[Names]) -> None:
+        self.session.expire_all()  # Rucio's functions read through the identity map, which has not seen the close
+        rows = look_up(self.session, "r.id", f"{_RULES} r", ("r.scope", "r.name"), collections)
+        for rule_ids in chunks([str(row.id) for row in rows]):
+            rules = select(models.ReplicationRule).where(models.ReplicationRule.id.in_(rule_ids))
+            for rule in self.session.execute(rules).scalars():
+                generate_rule_notifications(rule=rule, session=self.session)
 
     def recount(self) -> None:
         """Computes the sizes of closed collections again, and lets Rucio's judge evaluate the rules
         where content changed."""
         connection = self.session.connection()
         closed = CLOSED_ABOVE.rows(connection, self.stage.resized)
-        counted = [
-            *_COUNT_DATASETS.rows(connection, [(scope, name) for scope, name, kind in closed if kind == DATASET]),
-            *_COUNT_CONTAINERS.rows(connection, [(scope, name) for scope, name, kind in closed if kind == CONTAINER]),
-        ]
-        sizes = [(*row[:2], *map(int, row[2:])) for row in counted]
-        _RESIZE.run(connection, [row[:-1] for row in sizes])
-        _RESIZE_LOCKS.run(connection, [row[:-1] for row in sizes if row[-1]])
+        datasets = [(scope, name) for scope, name, did_type in closed if did_type == DATASET]
+        containers = [(scope, name) for scope, name, did_type in closed if did_type == CONTAINER]
+        counted = [*_COUNT_DATASETS.rows(connection, datasets), *_COUNT_CONTAINERS.rows(connection, containers)]
+
+        all_sizes, sizes_with_locks = [], []
+        for scope, name, length, size, events, has_dataset_locks in counted:
+            sizes = (scope, name, int(length), int(size), int(events))
+            all_sizes.append(sizes)
+            if has_dataset_locks:  # each has a copy of the sizes
+                sizes_with_locks.append(sizes)
+        _RESIZE.run(connection, all_sizes)
+        _RESIZE_LOCKS.run(connection, sizes_with_locks)
+
         self._queue_rule_evaluation()
         self.stage.resized, self.stage.reevaluated = set(), set()
 
     def _queue_rule_evaluation(self) -> None:
-        queued = [row for row in self.stage.reevaluated if row[:2] not in self.stage.new_collections]
+        """Gives the judge the changed collections, except new ones, which can have no rule yet."""
+        new = self.stage.new_collections
+        queued = [(scope, name, action) for scope, name, action in self.stage.reevaluated if (scope, name) not in new]
         _EVALUATE.run(self.session.connection(), sorted(queued))
 
 

@@ -1,5 +1,4 @@
-"""Adds rows for new DIDs, attachments and replicas: one statement writes a part of a
-changeset.
+"""Adds rows for new DIDs, attachments and replicas: one statement writes a part of a changeset.
 
 The database copies what Rucio copies from a DID into its attachments and replicas: types, sizes and
 checksums. So a row whose DID is missing is not written, and the caller learns which one.
@@ -21,7 +20,7 @@ from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Replica
 from nsync.rucio_access.tables import archives, returned
-from nsync.rucio_access.tables.lookup import external, internal
+from nsync.rucio_access.tables.lookup import external, internal, names_of
 from nsync.rucio_access.tables.metadata import COLUMNS, FLAGS, bound_column, column_value, columns_of
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, foreign_state
 from nsync.rucio_access.tables.rse_rows import LocalRse
@@ -60,12 +59,15 @@ class Inserts:
         is open at first, and is closed when its content is here."""
         if not new:
             return
-        owners = {of: str(owner(*of).internal) for of in {(did.scope, entry.origin) for did, entry in new.items()}}
-        used = sorted({name for entry in new.values() for name, _ in entry.meta if name in COLUMNS})
-        rows = [_did_row(did, entry, owners[did.scope, entry.origin], used) for did, entry in new.items()]
-        statement = _new_dids(tuple(used), self.is_new, self.is_imported)
+        sources = {(did.scope, entry.origin) for did, entry in new.items()}
+        accounts = {(scope, origin): str(owner(scope, origin).internal) for scope, origin in sources}
+        used_columns = sorted({name for entry in new.values() for name, _ in entry.meta if name in COLUMNS})
+        rows = [_did_row(did, entry, accounts[did.scope, entry.origin], used_columns) for did, entry in new.items()]
+        statement = _new_dids(tuple(used_columns), self.is_new, self.is_imported)
         self.written["dids"] += statement.run(self.session.connection(), rows)
-        self.stage.new_collections.update(row[:2] for row in rows if row[3] != keys.FILE)
+        self.stage.new_collections.update(
+            names_of(did) for did, entry in new.items() if entry.identity.type != keys.FILE
+        )
 
     # ---- attachments
 
@@ -78,9 +80,15 @@ class Inserts:
         if not edges:
             return None
         connection, rows = self.session.connection(), edge_rows(edges)
-        added = _ATTACH.rows(connection, [(*row, row[:2] in self.stage.new_collections) for row in rows])
-        for found in _LOOSE_EDGE.rows(connection, rows) if len(added) < len(rows) else ():
-            return Attachment(Did(external(found[0]), found[1]), Did(external(found[2]), found[3]))
+        new_collections = self.stage.new_collections
+        bound = [
+            (scope, name, child_scope, child_name, (scope, name) in new_collections)
+            for scope, name, child_scope, child_name in rows
+        ]
+        added = _ATTACH.rows(connection, bound)
+        if len(added) < len(rows):  # the others were attached already, or lack a DID
+            for scope, name, child_scope, child_name in _EDGE_WITHOUT_DID.rows(connection, rows):
+                return Attachment(Did(external(scope), name), Did(external(child_scope), child_name))
         self.written["attachments"] += len(added)
         self.stage.reevaluated.update((scope, name, DIDReEvaluation.ATTACH.value) for scope, name, _ in set(added))
         archives.mark(self.session, {(scope, name) for scope, name, is_archive in added if is_archive})
@@ -93,35 +101,46 @@ class Inserts:
     # ---- replicas
 
     def replicas(
-        self, wanted: Mapping[Replica, ReplicaEntry], rses: Mapping[tuple[str, str], LocalRse], mine: bool = False
+        self, desired: Mapping[Replica, ReplicaEntry], rses: Mapping[tuple[str, str], LocalRse], mine: bool = False
     ) -> Optional[Replica]:
         """Adds replicas with their paths and states, without tombstones, and counts them (R7.4).
+        Existing rows get the new path and state.
 
         `rses`: the RSEs by instance and name. `mine`: these are this instance's own replicas, which
         came back. Existing rows stay as they are, and the new ones are remembered (`returned`).
 
         Returns a replica whose DID is missing, if there is one.
         """
-        if not wanted:
+        if not desired:
             return None
-        letters = _LETTERS if mine else _FOREIGN_LETTERS
-        rows = [
-            (internal(scope), name, local.id, None if local.deterministic else entry.path, letters[entry.state])
-            for (_, scope, name, instance, rse), entry in wanted.items()
-            for local in [rses[instance, rse]]
-        ]
         connection = self.session.connection()
-        added = _PLACE.rows(connection, rows, locks=int(self.is_imported))
-        if len(added) < len(rows):
-            for scope, name in _LOOSE_REPLICA.rows(connection, [row[:2] for row in rows]):
-                return next(replica for replica in wanted if replica.did == Did(external(scope), name))
-            _MOVE.run(connection, () if mine else rows)
+        rows = _replica_rows(desired, rses, _LETTERS if mine else _FOREIGN_LETTERS)
+        added = _ADD_REPLICAS.rows(connection, rows, locks=1 if self.is_imported else 0)
+        if len(added) < len(rows):  # the others exist already, or lack their DID
+            files = [(scope, name) for scope, name, *_ in rows]
+            for scope, name in _REPLICA_WITHOUT_DID.rows(connection, files):
+                return next(replica for replica in desired if replica.did == Did(external(scope), name))
+            if not mine:
+                _UPDATE_REPLICAS.run(connection, rows)
+
         self.written["replicas"] += len(added)
         if mine:
             returned.remember(self.session, [(scope, name, rse_id) for rse_id, _, scope, name in added])
-        for rse_id, (files, size) in sums_by_rse(added).items():
-            increase(rse_id, files, size, session=self.session)
+        for rse_id, (count, size) in sums_by_rse(added).items():
+            increase(rse_id, count, size, session=self.session)
         return None
+
+
+def _replica_rows(
+    replicas: Mapping[Replica, ReplicaEntry], rses: Mapping[tuple[str, str], LocalRse], letters: Mapping[str, str]
+) -> list[tuple[Any, ...]]:
+    """Returns the values of _REPLICA_COLUMNS for each replica. `letters` translates the states."""
+    rows = []
+    for (_, scope, name, instance, rse), entry in replicas.items():
+        local = rses[instance, rse]
+        path = None if local.deterministic else entry.path
+        rows.append((internal(scope), name, local.id, path, letters[entry.state]))
+    return rows
 
 
 def sums_by_rse(replicas: Sequence[Any]) -> dict[str, tuple[int, int]]:
@@ -133,6 +152,7 @@ def sums_by_rse(replicas: Sequence[Any]) -> dict[str, tuple[int, int]]:
 
 
 def _did_row(did: Did, entry: DidEntry, account: str, used: Sequence[str]) -> tuple[Any, ...]:
+    """Returns the bound row of a new DID for `_new_dids`, with the metadata columns `used`."""
     kind, size, adler32, md5 = entry.identity
     row = (
         internal(did.scope),
@@ -154,13 +174,19 @@ def _did_row(did: Did, entry: DidEntry, account: str, used: Sequence[str]) -> tu
 
 def edge_rows(edges: Collection[Union[Attachment, Constituent]]) -> list[tuple[Any, ...]]:
     """Returns the names of both ends of each link, as Rucio's columns have them."""
-    return [(internal(e[1]), e[2], internal(e[3]), e[4]) for e in edges]
+    return [(internal(scope), name, internal(child_scope), child) for _, scope, name, child_scope, child in edges]
 
 
 @lru_cache(maxsize=64)
 def _new_dids(used: tuple[str, ...], is_new: bool, is_imported: bool) -> BoundQuery:
     """Returns the statement that adds DIDs with values in the metadata columns `used`."""
-    is_file = f"s.did_type = '{keys.FILE}'"
+    true_for_collections = f"CASE WHEN NOT s.did_type = '{keys.FILE}' THEN TRUE END"
+    if not is_new:
+        new_to_subscriptions = "NULL"  # they ignore such DIDs
+    elif is_imported:
+        new_to_subscriptions = "TRUE"
+    else:
+        new_to_subscriptions = true_for_collections
 
     def spell(sql: KeyedSql) -> str:
         values = {
@@ -168,10 +194,9 @@ def _new_dids(used: tuple[str, ...], is_new: bool, is_imported: bool) -> BoundQu
             "transient": "FALSE",
             **{name: column_value(sql, name) for name in used},
             "did_type": as_letter(DIDS.c.did_type, "s.did_type"),
-            "is_open": f"CASE WHEN NOT {is_file} THEN TRUE END",
+            "is_open": true_for_collections,
             "availability": f"'{DIDAvailability.AVAILABLE.value}'",
-            # Subscriptions ignore DIDs with NULL.
-            "is_new": "NULL" if not is_new else "TRUE" if is_imported else f"CASE WHEN NOT {is_file} THEN TRUE END",
+            "is_new": new_to_subscriptions,
             "suppressed": "FALSE",
             "purge_replicas": "TRUE",
             "created_at": ":now",
@@ -179,8 +204,8 @@ def _new_dids(used: tuple[str, ...], is_new: bool, is_imported: bool) -> BoundQu
         }
         return f"INSERT INTO {DIDS.name} ({', '.join(values)}) SELECT {', '.join(values.values())} FROM {sql.rows}"
 
-    named = ("scope", "name", "account", "did_type", "adler32", "md5")
-    return BoundQuery((*named, *map(bound_column, ("bytes", *FLAGS, *used))), spell)
+    text_columns = ("scope", "name", "account", "did_type", "adler32", "md5")
+    return BoundQuery((*text_columns, *map(bound_column, ("bytes", *FLAGS, *used))), spell)
 
 
 _AT_DID, _AT_CHILD = same("d", "scope", "name"), "d.scope = s.child_scope AND d.name = s.child_name"
@@ -204,7 +229,7 @@ _ATTACH = BoundQuery(
     """
     ),
 )
-_LOOSE_EDGE = BoundQuery(
+_EDGE_WITHOUT_DID = BoundQuery(
     EDGE,
     lambda sql: (
         f"SELECT s.* FROM {sql.rows}"
@@ -212,13 +237,13 @@ _LOOSE_EDGE = BoundQuery(
     ),
 )
 
-_PLACED = ("scope", "name", "rse_id", "path", "state")
+_REPLICA_COLUMNS = ("scope", "name", "rse_id", "path", "state")
 _STATE = as_letter(REPLICAS.c.state, "s.state")
-_PLACE = BoundQuery(
-    _PLACED,
+_ADD_REPLICAS = BoundQuery(
+    _REPLICA_COLUMNS,
     lambda sql: (
         f"""
-    INSERT INTO {REPLICAS.name} ({", ".join(_PLACED)}, bytes, adler32, md5, lock_cnt, created_at, updated_at)
+    INSERT INTO {REPLICAS.name} ({", ".join(_REPLICA_COLUMNS)}, bytes, adler32, md5, lock_cnt, created_at, updated_at)
     SELECT s.scope, s.name, {sql.uuid("s.rse_id")}, s.path, {_STATE}, d.bytes, d.adler32, d.md5, :locks, :now, :now
     FROM {sql.rows} {sql.join(DIDS.name, "d", _AT_DID)}
     WHERE NOT {has_row(REPLICAS.name, "t", AT_REPLICA)}
@@ -226,11 +251,11 @@ _PLACE = BoundQuery(
     """
     ),
 )
-_LOOSE_REPLICA = BoundQuery(
+_REPLICA_WITHOUT_DID = BoundQuery(
     ("scope", "name"), lambda sql: f"SELECT s.* FROM {sql.rows} WHERE NOT {has_row(DIDS.name, 'd', _AT_DID)} LIMIT 1"
 )
-_MOVE = BoundQuery(
-    _PLACED,
+_UPDATE_REPLICAS = BoundQuery(
+    _REPLICA_COLUMNS,
     lambda sql: sql.update(
         REPLICAS.name,
         f"path = s.path, state = {_STATE}, tombstone = NULL, updated_at = :now",

@@ -47,19 +47,19 @@ class LocalChanges:
         changes = self._tx.catalogue.changes
         if not len(changes) or not self._can_exist():
             return
-        found = set(self._in_runs())
+        changed_by_users = set(self._in_runs())
         for kind in (fields.DID, fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA):
             for part in changes.parts(kind):
-                found.update(self._in_part(part))
-        if found:
-            raise UnpublishedChanges(found)
+                changed_by_users.update(self._in_part(part))
+        if changed_by_users:
+            raise UnpublishedChanges(changed_by_users)
 
     def require_not_new(self, dids: Collection[Fact]) -> None:
-        """Does the same for new DIDs that turn out to have rows. No lock keeps users from adding a
-        row after `require_published`."""
-        found = {did for did in dids if did not in self._examined and self._may_state(did)}
-        if found and self._can_exist():
-            raise UnpublishedChanges(found)
+        """Raises UnpublishedChanges for DIDs that are new in the catalogue, but turn out to have
+        rows. No lock keeps users from adding a row after `require_published`."""
+        made_by_users = {did for did in dids if did not in self._examined and self._may_state(did)}
+        if made_by_users and self._can_exist():
+            raise UnpublishedChanges(made_by_users)
 
     def _can_exist(self) -> bool:
         """Tells whether anything may be unpublished. A trigger reports a change, or requests an
@@ -70,57 +70,72 @@ class LocalChanges:
         return not merging.has_triggers or direct.scalars(self._tx.connection, _IS_ANY_WAITING)[0]
 
     def _may_state(self, fact: Fact) -> bool:
+        """Tells whether this instance could publish a change of `fact`."""
         if isinstance(fact, Replica):
             return fact.rse.instance == self._tx.me.name
         return self._may_write_in(scope_of(fact))
 
     def _in_runs(self) -> Iterator[Fact]:
+        """Yields the files in which users have changed the column that a run is about to write."""
         catalogue = self._tx.catalogue
-        positions = {position for run in catalogue.changes.runs for position in run.positions}
+        positions_of_runs = {position for run in catalogue.changes.runs for position in run.positions}
         for run in catalogue.changes.runs:
             if run.topic.column is None or not self._may_write_in(run.topic.scope):
                 continue
-            files = run.topic.facts(run.columns()[0])
-            before, rows = catalogue.packed.entries_of(files, without=positions), self._tx.rows.read(files)
+            names, *_ = run.columns()
+            files = run.topic.facts(names)
+            before = catalogue.packed.entries_of(files, without=positions_of_runs)
+            rows = self._tx.rows.read(files)
             for file in files:
                 if self._has_changed(file, before[file], rows.get(file), {run.topic.column}):
                     yield file
 
     def _in_part(self, part: ChangedEntries) -> Iterator[Fact]:
+        """Yields the facts of one part whose rows users may have changed, added or deleted."""
         facts = [fact for fact in part if self._may_state(fact) and not has_same_row(part.before.get(fact), part[fact])]
         if not facts:
             return
         rows = self._tx.rows.read(facts)
-        deleted = self._parked([fact for fact in facts if fact not in rows], had_row=True)
+        deleted_while_parked = self._parked([fact for fact in facts if fact not in rows], had_row=True)
         never_written = self._parked(facts, had_row=False)
         for fact in facts:
-            was, entry, row = part.before.get(fact), part[fact], rows.get(fact)
+            entry, row = part[fact], rows.get(fact)
             if fact in never_written and not is_row_of(row, entry):
                 continue  # a row of that name is another DID, perhaps a private one, and stays
-            if isinstance(was, DidEntry):
-                written = different_fields(was, entry) if isinstance(entry, DidEntry) else None
-                if self._has_changed(fact, was, row, written):
-                    yield fact
-            elif (fact in deleted or _is_unexpected(fact, entry, row)) and not self._is_as_examined(fact, row):
+            if self._is_unpublished(fact, part.before.get(fact), entry, row, fact in deleted_while_parked):
                 yield fact
+
+    def _is_unpublished(
+        self, fact: Fact, was: Optional[Entry], entry: Optional[Entry], row: Optional[Entry], is_deleted: bool
+    ) -> bool:
+        """Tells whether a row has a change that no drain has examined. The batch changes the fact
+        from `was` to `entry`."""
+        if isinstance(was, DidEntry):
+            written = different_fields(was, entry) if isinstance(entry, DidEntry) else None  # a removal concerns all
+            return self._has_changed(fact, was, row, written)
+        if is_deleted or _is_unexpected(fact, entry, row):
+            return not self._is_as_examined(fact, row)
+        return False
 
     def _parked(self, facts: Collection[Fact], had_row: bool) -> Collection[Key]:
         return parked.among(self._tx.session, facts, had_row=(had_row,)) if parked.has_any(self._tx.session) else ()
 
     def _has_changed(self, did: Fact, was: Entry, row: Optional[Entry], written: Optional[set[str]]) -> bool:
+        """Tells whether a row differs in the fields `written` both from the entry before the batch
+        and from what a drain has examined. None stands for all fields."""
         return not _agree(was, row, written) and not self._is_as_examined(did, row, written)
 
     def _is_as_examined(self, fact: Fact, row: Optional[Entry], written: Optional[set[str]] = None) -> bool:
         return fact in self._examined and _agree(self._examined[fact], row, written)
 
 
-def _agree(known: Optional[Entry], row: Optional[Entry], written: Optional[set[str]]) -> bool:
-    """Tells whether a row is as it was known: in the fields `written`, or else in all."""
-    if matches(known, row):
+def _agree(expected: Optional[Entry], row: Optional[Entry], written: Optional[set[str]]) -> bool:
+    """Tells whether a row is as expected: in the fields `written`, or else in all."""
+    if matches(expected, row):
         return True
-    if written is None or not isinstance(known, DidEntry) or not isinstance(row, DidEntry):
+    if written is None or not isinstance(expected, DidEntry) or not isinstance(row, DidEntry):
         return False
-    return written.isdisjoint(different_fields(known, row))
+    return written.isdisjoint(different_fields(expected, row))
 
 
 def _is_unexpected(fact: Fact, entry: Optional[Entry], row: Optional[Entry]) -> bool:

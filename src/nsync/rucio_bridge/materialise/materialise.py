@@ -8,7 +8,7 @@ within a savepoint. If it fails, the first of these steps that applies is taken:
     the misfits may wait alone         try again without them
     otherwise                          park all that differs (`parking`)
 
-Rows that an import holds are parked too, so that the rest of the log does not wait for its end.
+Rows that an import has locked are parked too, so that the rest of the log need not wait for it.
 
 A second run writes nothing, so whatever waits can simply be tried again.
 """
@@ -65,8 +65,9 @@ class Materialise:
         - `is_captured`: the changes were just read from the rows here, so no row comes back or goes
         - `repairs`: what each row is to be. Without it, only the fields that changed are written.
         - `kind`: that of the parked batch which is tried again
-        - `is_net`: the changes are those of several changesets. Nothing is parked or kept then,
-          since that must name its own changeset: `run` raises, and the caller undoes it.
+        - `is_net`: the changes are those of several changesets. Parked facts, leftover rows and
+          kept copies must name their own changeset. So `run` raises instead of making any, and the
+          caller undoes it.
         """
         self.tx, self.catalogue = tx, tx.catalogue
         self.kind = kind
@@ -86,8 +87,17 @@ class Materialise:
         self.parking = Parking(self.tx, self.checks, self.changed, Batch(changeset, self.kind), now_ms)
         writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches()
-        is_settled, outdated = False, set[Fact]()
-        while not is_settled:
+        last_attempt, outdated = self._write_or_park()
+        self.parking.report()
+        self._follow_up(last_attempt, outdated)
+        self.catalogue.changes.clear()  # last, since the follow-up reads them
+        return self.parking.is_whole
+
+    def _write_or_park(self) -> tuple[Attempt, set[Fact]]:
+        """Makes attempts until the changes are written or parked. Returns the last one, and the
+        facts that any of them has asked the next drain to read."""
+        outdated: set[Fact] = set()
+        while True:
             # Before each try, since one that fails may list more facts. The locks come first, so
             # that no user changes a row between the check and the write (ADR 34).
             is_locked = row_locks.lock_changed(self.tx)
@@ -95,17 +105,20 @@ class Materialise:
             attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured)
             is_settled = self._try(attempt) if is_locked else self._park_beside_import()
             outdated |= attempt.to_read_again
-        self.parking.report()
-        needs_follow_up = not self.is_captured or attempt.has_changed_rows  # otherwise the drain has followed it up
-        if needs_follow_up and not self.parking.is_as_before:
-            stale.mark_changes(self.tx)
-            self.to_read_again = outdated | self._unpublished()
-            if not self.is_captured:
-                self.to_read_again |= private_content.links_to_read(self.tx)
-        else:  # no entry of a retry has changed, but a row that stays may have been suspended
+            if is_settled:
+                return attempt, outdated
+
+    def _follow_up(self, attempt: Attempt, outdated: set[Fact]) -> None:
+        """Marks the derived results as stale, and fills `to_read_again`."""
+        drain_has_followed_up = self.is_captured and not attempt.has_changed_rows
+        if drain_has_followed_up or self.parking.is_as_before:
+            # No entry of a retry has changed, but a row that stays may have been suspended.
             stale.mark_facts(self.tx, attempt.removal.suspended)
-        self.catalogue.changes.clear()  # last, since the follow-up reads them
-        return self.parking.is_whole
+            return
+        stale.mark_changes(self.tx)
+        self.to_read_again = outdated | self._unpublished()
+        if not self.is_captured:
+            self.to_read_again |= private_content.links_to_read(self.tx)
 
     def park_unread(self, changeset: str, now_ms: int, why: Reason) -> None:
         """Parks all that changed without reading a row, after `run` has failed even to park it."""
@@ -119,55 +132,72 @@ class Materialise:
     def _unpublished(self) -> set[Fact]:
         """Returns the changed facts of which something is withheld here, and the withdrawn DIDs
         that are shown again."""
-        connection, found = self.tx.connection, set[Fact]()
-        withholds = bool(withheld.codes(connection))
-        if not withholds and not withdrawn.has_any(connection):
-            return found
+        connection = self.tx.connection
+        unpublished: set[Fact] = set()
+        withholds_any = bool(withheld.codes(connection))
+        if not withholds_any and not withdrawn.has_any(connection):
+            return unpublished
         for keys in self.catalogue.changes.keys_in_parts():
             facts: list[Any] = [key_of(codec.load(key)) for key in keys]
-            if withholds:
-                found.update(row.fact for row in withheld.of(connection, facts))
-            if dids := withdrawn.among(connection, [fact for fact in facts if isinstance(fact, Did)]):
-                found.update(self.catalogue.entries(dids))
-        return found
+            if withholds_any:
+                unpublished.update(row.fact for row in withheld.of(connection, facts))
+            withdrawn_dids = withdrawn.among(connection, [fact for fact in facts if isinstance(fact, Did)])
+            if withdrawn_dids:
+                unpublished.update(self.catalogue.entries(withdrawn_dids))  # only shown ones have entries
+        return unpublished
 
     def _try(self, attempt: Attempt) -> bool:
         """Writes or parks everything except what waits alone. Returns False if another attempt must
         follow."""
         if self.is_net:
             attempt.run()
-            if attempt.keeper.told or not self.parking.is_whole:
+            if attempt.keeper.warnings or not self.parking.is_whole:  # these would name no single changeset
                 raise DoesNotFit
             return True
         try:
             attempt.run()
-            for text in attempt.keeper.told:
-                LOG.warning("%s", text)
         except DoesNotFit:
-            if self._take_sheets_apart() or self.parking.leave_out():
-                return False
-            self.parking.park_all()
+            return self._park_misfits()
         except Exception as error:
-            stays_locked = lock_waits.is_lock_timeout(error) and lock_waits.present().has_waited_long
-            if stays_locked and self.tx.is_beside_import():
-                return self._park_beside_import()
-            # A snapshot may never get to write such rows. Parked ones are written without one.
-            is_in_use = self.tx.has_snapshot and (stays_locked or is_conflict(error))
-            if failures.is_passing(error) and not is_in_use:
-                raise
-            if self._take_sheets_apart():
-                return False
-            why = IN_USE if is_in_use else failures.reason_for(error)
-            if not self.sees_all and (is_in_use or is_key_violation(error)):
-                raise StaleSnapshot(
-                    f"changeset {self.parking.batch.name} conflicts with rows that another transaction committed"
-                    f" meanwhile: {why.text}"
-                ) from error
-            self.parking.park_failed(why)
+            return self._park_after_error(error)
+        for text in attempt.keeper.warnings:  # only now, since a failed attempt has kept no copy
+            LOG.warning("%s", text)
+        return True
+
+    def _park_misfits(self) -> bool:
+        """Parks all that differs, after a fact was refused. Returns False instead if another
+        attempt can find the reasons, or can write the rest."""
+        if self._take_sheets_apart() or self.parking.leave_out():
+            return False
+        self.parking.park_all()
+        return True
+
+    def _park_after_error(self, error: Exception) -> bool:
+        """Parks all that differs, while an error of Rucio or the database is being handled. Returns
+        False if another attempt must come first. Raises if the whole transaction is to be
+        repeated."""
+        stays_locked = lock_waits.is_lock_timeout(error) and lock_waits.present().has_waited_long
+        if stays_locked and self.tx.is_beside_import():
+            return self._park_beside_import()
+        # A snapshot may never get to write such rows. Parked ones are written without one.
+        is_in_use = self.tx.has_snapshot and (stays_locked or is_conflict(error))
+        if failures.is_passing(error) and not is_in_use:
+            raise error
+        if self._take_sheets_apart():
+            return False
+        reason = IN_USE if is_in_use else failures.reason_for(error)
+        if not self.sees_all and (is_in_use or is_key_violation(error)):
+            # The row in the way may be no misfit, but only newer than this transaction's view.
+            raise StaleSnapshot(
+                f"changeset {self.parking.batch.name} conflicts with rows that another transaction committed"
+                f" meanwhile: {reason.text}"
+            ) from error
+        self.parking.park_failed(reason)
         return True
 
     def _park_beside_import(self) -> bool:
-        """Parks all that differs. Returns False if another attempt must come first."""
+        """Parks all that differs, since an import has locked its rows. Returns False if another
+        attempt must come first."""
         if self.is_net:
             raise DoesNotFit
         if self._take_sheets_apart():

@@ -1,9 +1,12 @@
 """Collects what does not fit while a batch is written, and parks it (R7.6).
 
 At the first fact that does not fit, the writing ends, and the other parts are only searched for
-more reasons. Then all is undone and parked. A foreign RSE always waits alone, and so do the facts
-of a batch that the operator has accepted partially (`parked.waiting_alone`). The others are then
-written without them, and without what depends on them by key.
+more reasons. Then all is undone and parked. A fact *waits alone* if it is parked while the rest of
+its batch is written. A foreign RSE always does, and so do the facts of a batch that the operator
+has accepted partially (`parked.waiting_alone`). What depends on them by key waits with them.
+
+Each parked fact is stored with `had_row`, which says whether its own row was in this Rucio then. If
+not, a row of that name belongs to local users, and must stay when the fact leaves the namespace.
 
 A removal waits like any other change, and is made with its batch. Only a suspension never waits: it
 needs no other row, and deletes nothing.
@@ -73,13 +76,13 @@ class Parking:
         """The facts that do not fit in this try."""
         self._missing_ends: set[Fact] = set()
         """The DIDs and RSEs that refused facts need, and that this Rucio lacks."""
-        self._has_kept = False
+        self._has_leftovers = False
         self._new_count, self._new_reasons = 0, set[str]()
 
     @property
     def is_whole(self) -> bool:
         """Tells whether nothing of the batch waits or stays."""
-        return not self.reasons and not self._has_kept and not self._waiting_alone
+        return not self.reasons and not self._has_leftovers and not self._waiting_alone
 
     @property
     def is_as_before(self) -> bool:
@@ -97,15 +100,17 @@ class Parking:
             LOG.warning("parked %d facts of changeset %s: %s", self._new_count, self.batch.name, reasons)
 
     def join_batches(self) -> None:
-        """Adds the parked batches that hold something that changed or that a change needs: they are
-        tried together.
+        """Adds the parked batches that contain something that changed or that a change needs: they
+        are tried together.
 
-        A batch that does not fit does not hold up an RSE that does. So the RSE of a replica does
-        not count as needed here.
+        A batch that does not fit does not block an RSE that does. So the RSE of a replica does not
+        count as needed here.
         """
+        if not self._has_parked:
+            return
         changes = self.catalogue.changes
         joined: set[str] = set()
-        for kind in FACTS if self._has_parked else ():
+        for kind in FACTS:
             for part in changes.parts(kind):
                 needed = {need for fact in part for need in ends_of(fact) if not isinstance(need, Rse)}
                 for name in parked.batches_with(self.session, part.keys() | needed) - joined:
@@ -113,27 +118,31 @@ class Parking:
                     parked.list_batch(self.session, name, changes)
 
     def were_here(self, gone: list[Fact]) -> list[Fact]:
-        """Leaves out what has been waiting all the time. A row with such a name is a different one,
-        made by local users, unless its account shows that nsync wrote it."""
+        """Returns those of the facts that left the namespace whose rows may be removed.
+
+        A fact that was parked all the time never got a row. So a row with its name is a different
+        one, made by local users, unless its account shows that nsync wrote it.
+        """
         if not self._has_parked or not gone:
             return gone
-        never = parked.among(self.session, gone, had_row=(False,))
-        here = self.rows.read([fact for fact in gone if fact in never]).keys()
-        written = self._removal.written_by_nsync(here)
-        self._of_users |= here - written
-        return [fact for fact in gone if (fact in written or fact not in never) and fact not in self._of_users]
+        never_written = parked.among(self.session, gone, had_row=(False,))
+        with_row = self.rows.read([fact for fact in gone if fact in never_written]).keys()
+        by_nsync = self._removal.written_by_nsync(with_row)
+        self._of_users |= with_row - by_nsync
+        return [fact for fact in gone if (fact in by_nsync or fact not in never_written) and fact not in self._of_users]
 
     # ---- what does not fit, and what stays
 
     def refuse(self, reasons: Mapping[Fact, Reason]) -> None:
-        """Notes facts that do not fit."""
+        """Notes facts that do not fit, up to a limit."""
+        limit = ALONE_MAX if self.batch.kind is BatchKind.PARTIAL else REASONS_MAX
         for fact, reason in reasons.items():
-            if len(self.reasons) >= (ALONE_MAX if self.batch.kind is BatchKind.PARTIAL else REASONS_MAX):
+            if len(self.reasons) >= limit:
                 return
             self.reasons[fact] = reason
 
     def refuse_missing(self, fact: Optional[Fact]) -> None:
-        """Parks `fact`, which needs something that is not here because it is parked (R7.6)."""
+        """Refuses `fact`, if there is one: a DID or RSE that it needs is not here (R7.6)."""
         if fact is not None:
             here = self.rows.read(ends_of(fact))
             missing = next(need for need in ends_of(fact) if need not in here)
@@ -141,53 +150,75 @@ class Parking:
             self._dependants.add(fact)
             self.refuse({fact: parked.waits_for(missing, "is not in this Rucio")})
 
-    def keep(self, kept: Mapping[Any, Reason], gone: Collection[Fact]) -> None:
-        """Records which of the facts that left the namespace stay here."""
-        self.release([fact for fact in gone if fact not in kept])
-        if kept:
-            self._has_kept = True
-            self._park(kept, kept, self.batch.as_kind(BatchKind.KEPT), kept)
+    def note_leftovers(self, leftovers: Mapping[Any, Reason], gone: Collection[Fact]) -> None:
+        """Records the `leftovers`, whose rows stay although their facts left the namespace (R5.7).
+        The other facts of `gone` are no longer parked."""
+        self.release([fact for fact in gone if fact not in leftovers])
+        if leftovers:
+            self._has_leftovers = True
+            self._park(leftovers, leftovers, self.batch.as_kind(BatchKind.KEPT), had_row=leftovers)
 
     def leave_out(self) -> bool:
-        """Tells whether all refused facts may wait alone. If so, the next try leaves them out."""
+        """Lets refused facts wait alone, so that the next try leaves them out. Returns False if
+        they may not: then the whole batch must be parked."""
         refused = self.reasons.keys() - self._waiting_alone.keys()
-        rses = {fact for fact in refused if isinstance(fact, Rse) and fact.instance != self._instance}
         if not refused or len(self._waiting_alone) >= ALONE_MAX:
             return False
-        if rses:
-            refused = set(rses)
-        elif not self._has_parked or refused != parked.waiting_alone(self.session, refused):
-            return False
-        self.rows.forget_rses()
-        entries, actual = self.catalogue.entries(refused), self.rows.read(refused)
-        self._waiting_alone.update((fact, self.reasons[fact]) for fact in refused)
-        self._without_row |= {fact for fact in refused if not is_row_of(actual.get(fact), entries.get(fact))}
-        self._without_row |= set() if rses else self._missing_ends
-        return True
+
+        foreign_rses: set[Fact] = {
+            fact for fact in refused if isinstance(fact, Rse) and fact.instance != self._instance
+        }
+        if foreign_rses:  # only these for now; the next try shows what else does not fit
+            self._let_wait_alone(foreign_rses)
+            return True
+
+        if self._has_parked and refused == parked.waiting_alone(self.session, refused):
+            self._let_wait_alone(refused)
+            self._without_row |= self._missing_ends
+            return True
+        return False
+
+    def _let_wait_alone(self, refused: set[Fact]) -> None:
+        self.rows.forget_rses()  # the failed try may have made some, which are undone now
+        entries = self.catalogue.entries(refused)
+        actual = self.rows.read(refused)
+        for fact in refused:
+            self._waiting_alone[fact] = self.reasons[fact]
+            if not is_row_of(actual.get(fact), entries.get(fact)):
+                self._without_row.add(fact)
 
     def take_out_alone(self, part: ChangedEntries, of_rses: bool = False) -> None:
-        """Takes the facts that wait alone out of `part`, and those that depend on them by key. They
-        are parked too. `of_rses`: only RSEs."""
-        reasons = {
-            fact: reason
-            for fact, entry in (part.items() if self._waiting_alone else ())
-            if entry is not None
-            and (not of_rses or isinstance(fact, Rse))
-            and (reason := self._why_alone(fact)) is not None
-        }
-        if not reasons:
+        """Takes the facts that wait alone out of `part`, with those that depend on them by key, and
+        parks them. `of_rses`: only RSEs."""
+        taken_out = self._reasons_to_wait_alone(part, of_rses)
+        if not taken_out:
             return
-        actual = self.rows.read(reasons)
-        waits = {fact: reason for fact, reason in reasons.items() if fact in self._waiting_alone or fact not in actual}
-        had_row = {fact for fact in waits if is_row_of(actual.get(fact), part[fact])}
-        self.release(reasons.keys() - waits.keys())
-        self.changed.note_waiting(part, actual, waits)
+        actual = self.rows.read(taken_out)
+        # A dependant whose row is here already has nothing to wait for.
+        waiting = {fact: why for fact, why in taken_out.items() if fact in self._waiting_alone or fact not in actual}
+        had_row = {fact for fact in waiting if is_row_of(actual.get(fact), part[fact])}
+        self.release(taken_out.keys() - waiting.keys())
+        self.changed.note_waiting(part, actual, waiting)
         self._suspend_alone(part, actual, had_row)
-        self._park_each(waits, had_row)
-        for fact in reasons:
+        self._park_each(waiting, had_row)
+        for fact in taken_out:  # last, since the steps above read their entries
             del part[fact]
 
+    def _reasons_to_wait_alone(self, part: ChangedEntries, of_rses: bool) -> dict[Fact, Reason]:
+        """Returns the shown facts of `part` that wait alone, or depend on one that has no row."""
+        reasons: dict[Fact, Reason] = {}
+        if not self._waiting_alone:
+            return reasons
+        for fact, entry in part.items():
+            if entry is None or (of_rses and not isinstance(fact, Rse)):
+                continue
+            reason = self._why_alone(fact)
+            if reason is not None:
+                reasons[fact] = reason
+        return reasons
+
     def _suspend_alone(self, part: ChangedEntries, actual: Mapping[Fact, Entry], had_row: Collection[Fact]) -> None:
+        """Makes the suspensions among the facts that wait alone, since a suspension never waits."""
         dids = [fact for fact in had_row if _state(part[fact]) == fields.SUSPENDED]
         targets = self.changed.targets(part, actual) if dids else {}
         private = self.checks.in_private_scopes(dids)
@@ -200,10 +231,11 @@ class Parking:
         return None if end is None else parked.waits_for(end, "does not fit here")
 
     def _end_without_row(self, fact: Fact) -> Optional[Fact]:
+        """Returns a DID or RSE that `fact` needs, and that waits without a row; else None."""
         return next((end for end in ends_of(fact) if end in self._without_row), None)
 
     def _park_each(self, reasons: Mapping[Fact, Reason], had_row: Collection[Fact]) -> None:
-        """Parks facts alone. An RSE and its replicas have a batch of their own."""
+        """Parks facts alone. A foreign RSE and its replicas have a batch of their own."""
         batches: dict[Batch, dict[Fact, Reason]] = {}
         for fact, reason in reasons.items():
             cause = self._end_without_row(fact) or fact
@@ -211,11 +243,16 @@ class Parking:
             if isinstance(cause, Rse) and cause.instance != self._instance:
                 batch = parked.batch_of_rse(cause)
             batches.setdefault(batch, {})[fact] = reason
-        for batch, of_batch in batches.items():
-            waiting = {fact for fact in of_batch if fact in self._dependants or self._end_without_row(fact) is not None}
-            if parked.park_each(self.session, batch, of_batch, self.now_ms, had_row, waiting):
-                self._new_count += len(of_batch)
-                self._new_reasons.update(sorted({reason.text for reason in of_batch.values()})[:3])
+
+        for batch, its_reasons in batches.items():
+            dependants = {fact for fact in its_reasons if self._is_dependant(fact)}
+            is_new = parked.park_each(self.session, batch, its_reasons, self.now_ms, had_row, dependants)
+            if is_new:
+                self._new_count += len(its_reasons)
+                self._new_reasons.update(sorted({reason.text for reason in its_reasons.values()})[:3])
+
+    def _is_dependant(self, fact: Fact) -> bool:
+        return fact in self._dependants or self._end_without_row(fact) is not None
 
     def release(self, facts: Collection[Fact]) -> None:
         """Removes `facts` from the parked ones."""
@@ -224,7 +261,7 @@ class Parking:
 
     def park_because(self, why: Reason) -> None:
         """Parks all that differs, for a reason that concerns no single fact."""
-        self.reasons = {self._first(): why}
+        self.reasons = {self._first_fact(): why}
         self.park_all()
 
     def park_failed(self, why: Reason) -> None:
@@ -235,67 +272,96 @@ class Parking:
             LOG.exception("changeset %s cannot be written here", self.batch.name)
 
     def park_unread(self, why: Reason, is_captured: bool) -> None:
-        """Parks all changed facts. It assumes that those which others removed have rows, and that
-        the others have none unless they were just captured. So no removal is published for a
-        missing row, and no row is removed for an own withdrawal."""
-        self.reasons = {self._first(): why}
-        for part in (part for kind in FACTS for part in self.catalogue.changes.parts(kind)):
-            gone = {fact for fact, entry in part.items() if entry is None}
-            had_row = part.before.keys() - gone if is_captured else part.before.keys() | gone
-            had_row -= parked.among(self.session, part.keys(), had_row=(False,))
-            if is_captured:
-                had_row |= (part.keys() - gone) | (gone & parked.among(self.session, gone, had_row=(True,)))
-            self._park(part.keys(), self.reasons, self.batch, had_row)
+        """Parks all changed facts without reading their rows."""
+        self.reasons = {self._first_fact(): why}
+        for kind in FACTS:
+            for part in self.catalogue.changes.parts(kind):
+                self._park(part.keys(), self.reasons, self.batch, self._assumed_to_have_rows(part, is_captured))
 
-    def _first(self) -> Fact:
-        """Returns the fact that stands for all of them."""
+    def _assumed_to_have_rows(self, part: ChangedEntries, is_captured: bool) -> set[Fact]:
+        """Guesses which facts have rows, on the safe side: no removal must be published for a
+        missing row, and no row must be removed for an own withdrawal."""
+        gone = {fact for fact, entry in part.items() if entry is None}
+        never_written = parked.among(self.session, part.keys(), had_row=(False,))
+        if not is_captured:
+            # What was shown before has a row, and so has what others have removed.
+            return (part.before.keys() | gone) - never_written
+        # What was just captured has a row. What this instance has retracted counts as having none,
+        # unless it was parked with one.
+        return (part.keys() - gone) | (gone & parked.among(self.session, gone, had_row=(True,)))
+
+    def _first_fact(self) -> Fact:
+        """Returns the changed fact that gets a reason which concerns all of them."""
         return next(min(part, key=key_bytes) for kind in FACTS for part in self.catalogue.changes.parts(kind) if part)
 
     def park_all(self) -> None:
         """Parks what differs from its row, with the reasons. What agrees is released, and what
         waits alone goes on waiting alone."""
-        self.rows.forget_rses()
-        together = self.batch.as_kind(BatchKind.WHOLE) if self.batch.kind is BatchKind.PARTIAL else self.batch
+        self.rows.forget_rses()  # the failed try may have made some, which are undone now
+        whole_batch = self.batch.as_kind(BatchKind.WHOLE) if self.batch.kind is BatchKind.PARTIAL else self.batch
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
-                self.take_out_alone(part, of_rses=True)
-                actual, private = self.rows.read(part.keys()), self.checks.in_private_scopes(part.keys())
-                in_private_scope = {fact for fact in private if part[fact] is not None}
-                targets = self._to_write(part, actual, private)
-                if suspended := self._suspend(targets, actual):
-                    actual.update(self.rows.read(suspended))
-                    targets = self._to_write(part, actual, private)
-                waits = targets.keys() | in_private_scope | part.keys() & self.reasons.keys()
-                had_row = {fact for fact in waits if is_row_of(actual.get(fact), part[fact])}
-                had_row |= {fact for fact, entry in targets.items() if entry is None}
-                self.changed.note_waiting(part, actual, waits)
-                self.release(part.keys() - waits)
-                alone = parked.waiting_alone(self.session, waits) if self._has_parked else set()
-                self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
-                self._park(waits - alone, self.reasons, together, had_row)
+                self._park_part(part, whole_batch)
+
+    def _park_part(self, part: ChangedEntries, whole_batch: Batch) -> None:
+        """Does what `park_all` says for one part."""
+        self.take_out_alone(part, of_rses=True)
+        actual = self.rows.read(part.keys())
+        private = self.checks.in_private_scopes(part.keys())
+        targets = self._to_write(part, actual, private)
+
+        # A suspension never waits. Afterwards such a row may agree, so the part is compared again.
+        suspended = self._suspend(targets, actual)
+        if suspended:
+            actual.update(self.rows.read(suspended))
+            targets = self._to_write(part, actual, private)
+
+        shown_in_private_scopes = {fact for fact in private if part[fact] is not None}
+        refused = part.keys() & self.reasons.keys()
+        waiting = targets.keys() | shown_in_private_scopes | refused
+        had_row = {fact for fact in waiting if is_row_of(actual.get(fact), part[fact])}
+        had_row |= {fact for fact, entry in targets.items() if entry is None}  # these wait for their removal
+
+        self.changed.note_waiting(part, actual, waiting)
+        self.release(part.keys() - waiting)
+        alone = parked.waiting_alone(self.session, waiting) if self._has_parked else set()
+        self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
+        self._park(waiting - alone, self.reasons, whole_batch, had_row)
 
     def _to_write(self, part: ChangedEntries, actual: Mapping[Fact, Entry], private: Collection[Fact]) -> RowTargets:
         """Returns the rows that the batch would write or remove if it fitted."""
         targets = {fact: entry for fact, entry in self.changed.targets(part, actual).items() if fact not in private}
-        gone = set(self.were_here([fact for fact, entry in targets.items() if entry is None]))
-        if self._is_captured:  # a retry would take an own withdrawal for the word of another
-            gone -= self._removal.retracted([fact for fact in gone if isinstance(fact, Did)])
-            gone -= self._removal.own_links([key for key in gone if isinstance(key, (Attachment, Constituent))], True)
-        return {fact: entry for fact, entry in targets.items() if entry is not None or fact in gone}
+        to_remove = self._to_remove([fact for fact, entry in targets.items() if entry is None])
+        return {fact: entry for fact, entry in targets.items() if entry is not None or fact in to_remove}
+
+    def _to_remove(self, gone: list[Fact]) -> set[Fact]:
+        """Returns those of the facts that left the namespace whose removal must be parked."""
+        to_remove = set(self.were_here(gone))
+        if self._is_captured:  # a retry would take an own withdrawal for a removal by another instance
+            to_remove -= self._removal.retracted([fact for fact in to_remove if isinstance(fact, Did)])
+            links = [fact for fact in to_remove if isinstance(fact, (Attachment, Constituent))]
+            to_remove -= self._removal.own_links(links, is_captured=True)
+        return to_remove
 
     def _suspend(self, targets: RowTargets, actual: Mapping[Fact, Entry]) -> list[Did]:
         """Suspends the PUBLIC rows that wait to be suspended or removed. Returns them."""
-        public = [did for did in targets if isinstance(did, Did) and _state(actual.get(did)) == fields.PUBLIC]
-        dids = [
-            did for did in public if _state(targets[did]) == fields.SUSPENDED and is_row_of(actual[did], targets[did])
-        ]
-        dids += self._removal.removable([did for did in public if targets[did] is None])
-        opendata.suspend(self.session, dids)
-        return dids
+        to_suspend: list[Did] = []
+        gone: list[Did] = []
+        for did, target in targets.items():
+            if not isinstance(did, Did) or _state(actual.get(did)) != fields.PUBLIC:
+                continue
+            if target is None:
+                gone.append(did)
+            elif _state(target) == fields.SUSPENDED and is_row_of(actual[did], target):
+                to_suspend.append(did)
+        to_suspend += self._removal.removable(gone)
+        opendata.suspend(self.session, to_suspend)
+        return to_suspend
 
     def _park(
         self, facts: Collection[Fact], reasons: Mapping[Fact, Reason], batch: Batch, had_row: Collection[Fact] = ()
     ) -> None:
+        """Parks `facts` together, and notes for `report` if that is new."""
         if facts and parked.park(self.session, batch, facts, reasons, self.now_ms, had_row, self._dependants):
             self._new_count += len(facts)
             self._new_reasons.update(reason.text for reason in reasons.values())

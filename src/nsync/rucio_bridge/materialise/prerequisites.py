@@ -31,29 +31,33 @@ def map_scopes(tx: RucioTransaction, scope_map: Mapping[str, str]) -> None:
     Existing rows are not renamed. So the name of a scope can change only while none of its DIDs is
     here. Otherwise it raises ConfigError.
     """
-    session, charter, before = tx.session, tx.charter, stored_map(tx.connection)
-    for scope in sorted(before.keys() | scope_map.keys()):
-        home, was, name = charter.home(scope), before.get(scope, scope), scope_map.get(scope, scope)
-        if home is None or was == name:
-            continue
-        mine = InternalAccount(account_of(home.name))
-        if (
-            _owner(session, was) == mine
-            and session.execute(select(DIDS.c.name).where(DIDS.c.scope == InternalScope(was)).limit(1)).first()
-        ):
-            way_out = f"write {scope}:{was} there" if was != scope else f"take {scope} out of it"
-            raise ConfigError(
-                f"[nsync] scope_map: DIDs of {home.name}'s scope {scope} are here as {was}, and cannot be renamed;"
-                f" {way_out}"
-            )
-        owner = _owner(session, name)
-        if name != scope and owner not in (None, mine):
-            raise ConfigError(
-                f"[nsync] scope_map = {scope}:{name}: scope {name} belongs to account {owner} here; choose a name that"
-                " no scope has"
-            )
-    if scope_map != before:
+    old_map = stored_map(tx.connection)
+    for scope in sorted(old_map.keys() | scope_map.keys()):
+        home = tx.charter.home(scope)
+        old_name, new_name = old_map.get(scope, scope), scope_map.get(scope, scope)
+        if home is not None and old_name != new_name:
+            _check_renaming(tx.session, scope, home.name, old_name, new_name)
+    if scope_map != old_map:
         store_map(tx.connection, scope_map)
+
+
+def _check_renaming(session: Session, scope: str, home: str, old_name: str, new_name: str) -> None:
+    """Raises ConfigError if the foreign `scope` has DIDs under its old local name, or if the new
+    name is that of somebody else's scope."""
+    account_of_home = InternalAccount(account_of(home))
+    first_did = select(DIDS.c.name).where(DIDS.c.scope == InternalScope(old_name)).limit(1)
+    if _owner(session, old_name) == account_of_home and session.execute(first_did).first():
+        way_out = f"write {scope}:{old_name} there" if old_name != scope else f"take {scope} out of it"
+        raise ConfigError(
+            f"[nsync] scope_map: DIDs of {home}'s scope {scope} are here as {old_name}, and cannot be renamed;"
+            f" {way_out}"
+        )
+    owner = _owner(session, new_name)
+    if new_name != scope and owner not in (None, account_of_home):
+        raise ConfigError(
+            f"[nsync] scope_map = {scope}:{new_name}: scope {new_name} belongs to account {owner} here; choose a name"
+            " that no scope has"
+        )
 
 
 def _owner(session: Session, scope: str) -> Optional[InternalAccount]:
@@ -71,10 +75,10 @@ class Prerequisites:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
         self._owners: dict[str, InternalAccount] = {}
 
-    def create(self, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
-        """Makes the scopes and RSEs that the entries in `wanted` need and that are missing."""
-        self._scopes(wanted, actual)
-        self._rses(wanted, actual)
+    def create(self, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
+        """Makes the scopes and RSEs that the entries in `desired` need and that are missing."""
+        self._create_scopes(desired, actual)
+        self._write_foreign_rses(desired, actual)
 
     def owner(self, scope: str, origin: str) -> InternalAccount:
         """Returns the account that owns a DID in `scope` that `origin` made. A DID of this instance
@@ -87,16 +91,17 @@ class Prerequisites:
             self._owners[scope] = _owner(self.session, swapped(scope)) or InternalAccount("root")
         return self._owners[scope]
 
-    def _scopes(self, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
-        scopes = {fact.scope for fact in wanted if isinstance(fact, (Scope, Did)) and fact not in actual}
+    def _create_scopes(self, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
+        scopes = {fact.scope for fact in desired if isinstance(fact, (Scope, Did)) and fact not in actual}
         for name in sorted(scopes - self._checks.seen_scopes):
             home = self.charter.home(name)
             scope = InternalScope(swapped(name))
             if home is not None and not check_scope(scope, session=self.session):
                 add_scope(scope, self.owner(name, home.name), session=self.session)
 
-    def _rses(self, wanted: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
-        for fact, entry in wanted.items():
+    def _write_foreign_rses(self, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
+        """Makes or updates the foreign RSEs whose rows differ from their entries."""
+        for fact, entry in desired.items():
             if (
                 not isinstance(fact, Rse)
                 or not isinstance(entry, RseEntry)

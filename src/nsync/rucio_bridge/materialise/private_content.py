@@ -7,7 +7,7 @@ content, and decides whether they are shared.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Mapping
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
@@ -19,47 +19,66 @@ from nsync.rucio_access.tables.content_links import ATTACHED, INTO_OTHER_SCOPES,
 def links_to_read(tx: RucioTransaction) -> set[Fact]:
     """Returns the links to own DIDs that are not shared, below what `Catalogue.changes` has
     published or attached. Call it after the rows are written."""
-    found: set[Fact] = set()
-    level, seen = _opened(tx), set[Did]()
+    to_private: set[Fact] = set()
+    seen: set[Did] = set()
+    level = _newly_reached(tx)
     while level:
         seen |= level
-        types = _types(tx, level)
-        # The own files in a foreign dataset are in another scope than the dataset.
-        foreign = [did for did in types if types[did] == fields.DATASET and tx.inheritance.is_foreign(did.scope)]
-        others = types.keys() - foreign
-        level = set()
-        for searches, parents in ((INTO_OTHER_SCOPES, foreign), (ATTACHED, others)):
-            for part in links_from(tx.session, searches, parents):
-                links = tx.inheritance.passing(part)
-                shown = tx.catalogue.entries({link.child for link in links})
-                private = (link for link in links if link.child not in shown)
-                found.update(link for link in private if not tx.inheritance.is_foreign(link.child.scope))
-                level.update(link.child for link in links if types[link.parent] == fields.CONTAINER)
-        level -= seen
-    return found
+        types = _shared_types(tx, level)
+        next_level: set[Did] = set()
+        for links in _passing_links_from(tx, types):
+            shown = tx.catalogue.entries({link.child for link in links})
+            for link in links:
+                if link.child not in shown and not tx.inheritance.is_foreign(link.child.scope):
+                    to_private.add(link)
+                if types[link.parent] == fields.CONTAINER:
+                    next_level.add(link.child)
+        level = next_level - seen
+    return to_private
 
 
-def _opened(tx: RucioTransaction) -> set[Did]:
-    """Returns the collections that were shared before, and have become PUBLIC or were attached."""
-    opened, new = set[Did](), set[Did]()
-    for part in tx.catalogue.changes.parts(fields.DID):
-        for did, entry in part.items():
-            if isinstance(did, Did) and isinstance(entry, DidEntry) and entry.identity.type != fields.FILE:
-                before = part.before.get(did)
-                if not isinstance(before, DidEntry):
-                    new.add(did)
-                elif entry.opendata == fields.PUBLIC != before.opendata:
-                    opened.add(did)
+def _passing_links_from(tx: RucioTransaction, types: Mapping[Did, str]) -> Iterator[set[Attachment]]:
+    """Yields, in parts, the links by which these collections may pass their state to own DIDs."""
+    # The own files in a foreign dataset are in another scope than the dataset, so most of its links
+    # need not be read.
+    foreign_datasets = [did for did in types if types[did] == fields.DATASET and tx.inheritance.is_foreign(did.scope)]
+    for part in links_from(tx.session, INTO_OTHER_SCOPES, foreign_datasets):
+        yield tx.inheritance.passing(part)
+    for part in links_from(tx.session, ATTACHED, types.keys() - foreign_datasets):
+        yield tx.inheritance.passing(part)
+
+
+def _newly_reached(tx: RucioTransaction) -> set[Did]:
+    """Returns the collections that were shared before, and have now become PUBLIC or were attached
+    to a container."""
+    new, reached = _new_and_newly_public(tx)
     for part in tx.catalogue.changes.parts(fields.ATTACHMENT):
         shown = (link for link, entry in part.items() if isinstance(link, Attachment) and entry is not None)
-        links = [link for link in shown if link.child not in new and link.child not in opened]
-        types = _types(tx, {link.parent for link in links})
+        links = [link for link in shown if link.child not in new and link.child not in reached]
+        types = _shared_types(tx, {link.parent for link in links})
         in_containers = (link for link in links if types.get(link.parent) == fields.CONTAINER)
-        opened.update(link.child for link in tx.inheritance.passing(in_containers))
-    return opened
+        reached.update(link.child for link in tx.inheritance.passing(in_containers))
+    return reached
 
 
-def _types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
+def _new_and_newly_public(tx: RucioTransaction) -> tuple[set[Did], set[Did]]:
+    """Returns the changed collections that were not shared before, and those of the others that
+    have become PUBLIC."""
+    new: set[Did] = set()
+    newly_public: set[Did] = set()
+    for part in tx.catalogue.changes.parts(fields.DID):
+        for did, entry in part.items():
+            if not isinstance(did, Did) or not isinstance(entry, DidEntry) or entry.identity.type == fields.FILE:
+                continue
+            before = part.before.get(did)
+            if not isinstance(before, DidEntry):
+                new.add(did)
+            elif entry.opendata == fields.PUBLIC and before.opendata != fields.PUBLIC:
+                newly_public.add(did)
+    return new, newly_public
+
+
+def _shared_types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
     """Returns the types of those of `dids` that are shared."""
     entries = tx.catalogue.entries(dids) if dids else {}
     return {did: entry.identity.type for did in dids if isinstance(entry := entries.get(did), DidEntry)}

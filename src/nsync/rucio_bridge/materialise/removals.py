@@ -1,12 +1,13 @@
-"""Removes from Rucio what left the shared namespace, and keeps what is needed here (R5.7).
+"""Removes from Rucio what left the shared namespace, except for what is needed here (R5.7).
 
 Attachments are detached as Rucio detaches them. Rows of foreign replicas and DIDs are deleted if
 nothing local depends on them. This instance's own replicas, and the DIDs that its users made in its
 own scopes, stay.
 
-What local rules, locks, replicas, attachments or users hold stays too, and such DIDs are suspended.
-Each of them gets a reason that names the holder, for the operator. `capture` never publishes them
-again by itself. If their home has withdrawn them, the reason says so, and the document is deleted.
+What local rules, locks, replicas, attachments or users refer to stays too, and such DIDs are
+suspended. Each of these *leftover* rows gets a reason that names its local use, for the operator.
+`capture` never publishes them again by itself. If their home has withdrawn them, the reason says
+so, and the document is deleted.
 """
 
 from __future__ import annotations
@@ -51,6 +52,9 @@ _IN_USE = """(
 """The replicas that a rule locks, or that a transfer reads."""
 _NAMED = ("c.scope", "c.name")
 
+_ReplicaRow = tuple[str, str, str]
+"""The scope, name and RSE id of a replica, as Rucio's columns have them."""
+
 
 class Removal:
     """Removes rows within one transaction."""
@@ -62,9 +66,10 @@ class Removal:
         """How many rows were removed, by what they were."""
         self.suspended: set[Did] = set()
         """The DIDs that had to stay, and were suspended instead."""
-        self._foreign = frozenset(
+        self._nsync_accounts = frozenset(
             InternalAccount(account_of(organisation.name)).internal for organisation in tx.charter.organisations
         )
+        """The accounts that own the rows which nsync has written."""
 
     def attachments(self, edges: Collection[Attachment]) -> None:
         """Moves existing attachments to Rucio's history. Rucio's judge evaluates the rules of each
@@ -76,73 +81,96 @@ class Removal:
 
     def replicas(self, replicas: Collection[Replica]) -> dict[Replica, Reason]:
         """Deletes rows of foreign replicas that no local rule locks, and that no transfer reads.
-        Returns the others with their reasons. No new reader gets one that only a transfer holds."""
-        named = {}
-        for fact in replicas:
-            local = self.rows.rse_of(fact.rse)
-            if local is not None and fact.rse.instance != self.instance:
-                named[internal(fact.did.scope), fact.did.name, local.id] = fact
-        if not named:
+        Returns the others with their reasons."""
+        by_row = self._foreign_by_row(replicas)
+        if not by_row:
             return {}
-        found = look_up(
-            self.session, f"c.scope, c.name, {RSE_ID}, c.lock_cnt", _IN_USE, _NAMED, {replica[:2] for replica in named}
-        )
-        with using_indexes(self.session.connection()):  # `found` is read only now
-            held = {(scope, name, at): locks for scope, name, at, locks in found if (scope, name, at) in named}
-        _STOP_OFFERING.run(self.session.connection(), [replica for replica, locks in held.items() if not locks])
-        self.delete_replicas([replica for replica in named if replica not in held])
-        stays = "left the shared namespace and stays here, unshared, since"
-        return {
-            named[replica]: Reason(
-                ReasonCode.LOCAL,
-                f"{named[replica]} {stays} {'local rules lock it' if locks else 'a transfer reads it'}",
-            )
-            for replica, locks in held.items()
-        }
+        in_use = self._lock_counts_in_use(by_row)
+        # A replica that only a transfer still reads must get no new readers.
+        _STOP_OFFERING.run(self.session.connection(), [row for row, lock_count in in_use.items() if not lock_count])
+        self.delete_replicas([row for row in by_row if row not in in_use])
 
-    def delete_replicas(self, rows: Sequence[tuple[str, str, str]]) -> None:
-        """Deletes the rows with these scopes, names and RSE ids, and counts that."""
+        reasons = {}
+        for row, lock_count in in_use.items():
+            replica = by_row[row]
+            use = "local rules lock it" if lock_count else "a transfer reads it"
+            text = f"{replica} left the shared namespace and stays here, unshared, since {use}"
+            reasons[replica] = Reason(ReasonCode.LOCAL, text)
+        return reasons
+
+    def _foreign_by_row(self, replicas: Collection[Replica]) -> dict[_ReplicaRow, Replica]:
+        """Returns the replicas at foreign RSEs that this Rucio has, by the keys of their rows."""
+        by_row = {}
+        for replica in replicas:
+            local = self.rows.rse_of(replica.rse)
+            if local is not None and replica.rse.instance != self.instance:
+                by_row[internal(replica.did.scope), replica.did.name, local.id] = replica
+        return by_row
+
+    def _lock_counts_in_use(self, rows: Collection[_ReplicaRow]) -> dict[_ReplicaRow, int]:
+        """Returns those of these replicas that are in use, each with the number of its locks."""
+        files = {(scope, name) for scope, name, _ in rows}
+        lock_counts = {}
+        with using_indexes(self.session.connection()):
+            columns = f"c.scope, c.name, {RSE_ID}, c.lock_cnt"
+            for scope, name, rse_id, lock_count in look_up(self.session, columns, _IN_USE, _NAMED, files):
+                if (scope, name, rse_id) in rows:  # the query finds the files at all RSEs
+                    lock_counts[scope, name, rse_id] = lock_count
+        return lock_counts
+
+    def delete_replicas(self, rows: Sequence[_ReplicaRow]) -> None:
+        """Deletes these replicas, and lowers Rucio's counters of their RSEs."""
         deleted = _DELETE_REPLICAS.rows(self.session.connection(), rows)
         self.removed["replicas"] += len(deleted)
         for rse_id, (files, size) in sums_by_rse(deleted).items():
             decrease(rse_id, files, size, session=self.session)
 
     def own_links(self, gone: Collection[Fact], is_captured: bool) -> set[Fact]:
-        """Returns the attachments or constituents in own scopes whose rows stay: those that users
-        made here and have not taken back, unless a grantee has detached them. If a grantee has
-        deleted what it had made in an own scope, its links go with it, as in Rucio.
+        """Returns those attachments or constituents in own scopes that left the namespace, and
+        whose rows stay.
 
-        `is_captured`: those of a DID that this instance is taking out of the namespace stay
-        too (R7.10).
+        These are the links that users made here and have not taken back. With `is_captured`, the
+        links of a DID that this instance is taking out of the namespace stay too (R7.10).
         """
-        ends = {link: ends_of(link) for link in gone if is_home(self.charter, self.instance, did_of(link))}
-        here = self.rows.read(ends).keys()
+        in_own_scopes = [link for link in gone if self._is_own(did_of(link))]
+        with_rows = self.rows.read(in_own_scopes).keys()
+        if not is_captured:
+            return self._after_withdrawals(with_rows, self._still_stated_here(with_rows))
+
         # The collections come first, since one answer about them settles all their links.
-        left = self.retracted(set(map(did_of, here)) if is_captured else ())
-        if here and is_captured:
-            left |= withdrawal_parts.waiting_for(self.session.connection(), withdrawal_parts.EMPTIED)
-        others = [link for link in here if did_of(link) not in left]
-        left |= self.retracted(set(map(child_of, others)) if is_captured else ())
-        stated = {link for link, last in self._last_statements(others).items() if not last.retract}
-        own = {child for link in stated if is_home(self.charter, self.instance, child := child_of(link))}
-        deleted = self.removable(own - self.catalogue.entries(own).keys())
-        stated = {link for link in stated if child_of(link) not in deleted}
-        stated -= self._detached_by_grantees(stated)
-        staying = {link for link in here if link in stated or not left.isdisjoint(ends[link])}
-        return staying if is_captured else self._after_withdrawals(here, staying)
+        leaving_dids = self.retracted(set(map(did_of, with_rows)))
+        if with_rows:
+            leaving_dids |= withdrawal_parts.waiting_for(self.session.connection(), withdrawal_parts.EMPTIED)
+        unsettled = [link for link in with_rows if did_of(link) not in leaving_dids]
+        leaving_dids |= self.retracted(set(map(child_of, unsettled)))
+        stated = self._still_stated_here(unsettled)
+        return {link for link in with_rows if link in stated or not leaving_dids.isdisjoint(ends_of(link))}
+
+    def _still_stated_here(self, links: Collection[Fact]) -> set[Any]:
+        """Returns the links that this instance has stated and not retracted, and that no grantee
+        has rightly removed."""
+        stated = {link for link, last in self._last_statements(links).items() if not last.retract}
+        # As in Rucio, links go with their child: a grantee may delete what it made in an own scope.
+        own_children = {child for child in map(child_of, stated) if self._is_own(child)}
+        deleted_children = self.removable(own_children - self.catalogue.entries(own_children).keys())
+        with_their_child = {link for link in stated if child_of(link) not in deleted_children}
+        return with_their_child - self._detached_by_grantees(with_their_child)
+
+    def _is_own(self, did: Did) -> bool:
+        return is_home(self.charter, self.instance, did)
 
     def _after_withdrawals(self, links: Collection[Fact], staying: set[Fact]) -> set[Fact]:
-        """Corrects which own links stay when a withdrawal comes from a log, as after a restore.
+        """Corrects which own `links` are `staying` when a withdrawal comes from a log, as after a
+        restore."""
+        # An own withdrawn DID is detached, since Rucio lists all content of a PUBLIC collection.
+        own_children = {child for child in map(child_of, staying) if self._is_own(child)}
+        withdrawn_children = withdrawals.of(self.catalogue, own_children)
+        still_staying = {link for link in staying if child_of(link) not in withdrawn_children}
 
-        An own withdrawn DID is detached, since Rucio lists all content of a PUBLIC collection. A
-        withdrawn collection that was made here does not lose its content, so an undo is whole.
-        """
-        own = {child for child in map(child_of, staying) if is_home(self.charter, self.instance, child)}
-        withdrawn = withdrawals.of(self.catalogue, own)
-        parents = set(withdrawals.covering(self.catalogue, set(map(did_of, links))))
-        parents -= self.removable(parents)
-        content = {link for link in links if did_of(link) in parents}
-        return content | {link for link in staying if child_of(link) not in withdrawn}
+        # A withdrawn collection that was made here does not lose its content, so an undo is whole.
+        withdrawn_parents = set(withdrawals.covering(self.catalogue, set(map(did_of, links))))
+        made_here = withdrawn_parents - self.removable(withdrawn_parents)
+        return still_staying | {link for link in links if did_of(link) in made_here}
 
     def made_here(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
         """Returns the reason for each row that stays because it was made here."""
@@ -174,21 +202,26 @@ class Removal:
         attachments = [link for link in links if isinstance(link, Attachment)]
         if not attachments:
             return set()
-        found: set[Key] = set()
-        reader, slots = SlotReader(self.catalogue.rulings), self.catalogue.slots(attachments)
+        reader = SlotReader(self.catalogue.rulings)
+        slots = self.catalogue.slots(attachments)
         shown = self.catalogue.entries({end for link in attachments for end in ends_of(link)})
+        detached: set[Key] = set()
         for link in attachments:
-            if link.parent not in shown or link.child not in shown:
-                continue
-            about, home = slots.get(link, ()), reader.home(link.parent.scope)
-            own = [slot for slot in about if reader.name(slot.dot.author) == self.instance]
-            retracts = [slot for slot in about if slot.retract and reader.organisation(slot.dot.author) != home]
-            if reader.standing(link, own) and not reader.standing(link, [*own, *retracts]):
-                found.add(link)
-        return found
+            has_both_ends = link.parent in shown and link.child in shown
+            if has_both_ends and self._is_ended_by_a_grantee(reader, link, slots.get(link, ())):
+                detached.add(link)
+        return detached
+
+    def _is_ended_by_a_grantee(self, reader: SlotReader, link: Attachment, slots: Collection[Slot]) -> bool:
+        """Tells whether the own statement of a link is in effect by itself, but not together with
+        the retractions of other organisations than the home."""
+        home = reader.home(link.parent.scope)
+        own = [slot for slot in slots if reader.name(slot.dot.author) == self.instance]
+        retractions = [slot for slot in slots if slot.retract and reader.organisation(slot.dot.author) != home]
+        return bool(reader.standing(link, own)) and not reader.standing(link, [*own, *retractions])
 
     def retracted(self, facts: Collection[Fact]) -> set[Key]:
-        """Returns those of `facts` about which the last word of this instance is a removal."""
+        """Returns those of `facts` about which this instance's last statement is a retraction."""
         return {fact for fact, last in self._last_statements(facts).items() if last.retract}
 
     def _last_statements(self, facts: Collection[Fact]) -> Mapping[Key, Slot]:
@@ -198,67 +231,79 @@ class Removal:
     def removable(self, dids: Collection[Did]) -> set[Did]:
         """Returns the DIDs whose rows may go because others removed them: all but those that this
         instance's users made in its own scopes."""
-        own = [names_of(did) for did in dids if is_home(self.charter, self.instance, did)]
-        rows = look_up(self.session, "d.scope, d.name, d.account", f"{DIDS.name} d", ("d.scope", "d.name"), own)
-        return set(dids) - {Did(external(scope), name) for scope, name, account in rows if account not in self._foreign}
+        accounts = self._accounts_of([did for did in dids if self._is_own(did)])
+        made_by_users = {did for did, account in accounts.items() if account not in self._nsync_accounts}
+        return set(dids) - made_by_users
 
     def written_by_nsync(self, facts: Collection[Fact]) -> set[Fact]:
         """Returns those of `facts` that name only DIDs of other organisations, whose rows no local
         account has made."""
-        named = {fact: [end for end in (fact, *ends_of(fact)) if isinstance(end, Did)] for fact in facts}
-        dids = {did for ends in named.values() for did in ends if not is_home(self.charter, self.instance, did)}
-        wanted = list(map(names_of, dids))
-        rows = look_up(self.session, "d.scope, d.name, d.account", f"{DIDS.name} d", ("d.scope", "d.name"), wanted)
-        written = {Did(external(scope), name) for scope, name, account in rows if account in self._foreign}
-        return {fact for fact, ends in named.items() if ends and written.issuperset(ends)}
+        dids_of = {fact: _dids_in(fact) for fact in facts}
+        foreign = {did for dids in dids_of.values() for did in dids if not self._is_own(did)}
+        by_nsync = {did for did, account in self._accounts_of(foreign).items() if account in self._nsync_accounts}
+        return {fact for fact, dids in dids_of.items() if dids and by_nsync.issuperset(dids)}
+
+    def _accounts_of(self, dids: Collection[Did]) -> dict[Did, str]:
+        """Returns the account that owns each of `dids` that has a row."""
+        names = list(map(names_of, dids))
+        rows = look_up(self.session, "d.scope, d.name, d.account", f"{DIDS.name} d", ("d.scope", "d.name"), names)
+        return {Did(external(scope), name): account for scope, name, account in rows}
 
     def dids(self, dids: Collection[Did]) -> dict[Did, Reason]:
         """Deletes those of the `removable` DIDs on which nothing local depends. Suspends the
         others, and returns them with their reasons."""
-        held = {did: holders[0] for did, holders in self._holders(dids).items()}
-        connection, free = self.session.connection(), [names_of(did) for did in dids if did not in held]
-        suspended = _SUSPEND.rows(connection, list(map(names_of, held)))
+        connection = self.session.connection()
+        first_use = {did: uses[0] for did, uses in self._ordered_uses(dids).items()}
+        suspended = _SUSPEND.rows(connection, list(map(names_of, first_use)))
         self.suspended.update(Did(external(scope), name) for scope, name in suspended)
-        _DELETE_DATASET_REPLICAS.run(connection, free)
-        self.removed["dids"] += _DELETE_DIDS.run(connection, free)
-        covering = withdrawals.covering(self.catalogue, held)
-        opendata.delete_documents(self.session, covering)
+
+        unused = [names_of(did) for did in dids if did not in first_use]
+        _DELETE_DATASET_REPLICAS.run(connection, unused)  # first, since they refer to the DIDs
+        self.removed["dids"] += _DELETE_DIDS.run(connection, unused)
+
+        withdrawn = withdrawals.covering(self.catalogue, first_use)
+        opendata.delete_documents(self.session, withdrawn)
         reasons = {}
-        for did, holder in held.items():
-            text = (
-                f"{did} left the shared namespace and stays here, suspended and unshared, since local {holder} hold it"
-            )
-            if did in covering:
-                reasons[did] = Reason(ReasonCode.WITHDRAWN, f"{text}; {covering[did]}")
+        for did, use in first_use.items():
+            text = f"{did} left the shared namespace and stays here, suspended and unshared, since local {use} hold it"
+            if did in withdrawn:
+                reasons[did] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawn[did]}")
             else:
                 reasons[did] = Reason(ReasonCode.LOCAL, text)
         return reasons
 
     def foreign_replicas(self, dids: Collection[Did]) -> set[Replica]:
         """Returns the replicas of `dids` at the RSEs of other instances."""
-        named = {names_of(did): did for did in dids}
-        replicas = look_up(self.session, f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _NAMED, list(named))
-        found = [(named[scope, name], rse_id) for scope, name, rse_id in replicas]
-        rses = self.rows.rses({rse_id for _, rse_id in found})
-        return {Replica(did, rses[id_].fact) for did, id_ in found if rses[id_].fact.instance != self.instance}
+        by_names = {names_of(did): did for did in dids}
+        rows = look_up(self.session, f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _NAMED, list(by_names))
+        located = [(by_names[scope, name], rse_id) for scope, name, rse_id in rows]
+        rses = self.rows.rses({rse_id for _, rse_id in located})
+        replicas = (Replica(did, rses[rse_id].fact) for did, rse_id in located)
+        return {replica for replica in replicas if replica.rse.instance != self.instance}
 
     def local_uses(self, dids: Collection[Did]) -> dict[Did, set[str]]:
-        """Returns those of `dids` that something here holds, each with what holds it."""
-        return {did: set(holders) for did, holders in self._holders(dids).items()}
+        """Returns those of `dids` to which local rows refer, each with the kinds of these rows,
+        such as "rules"."""
+        return {did: set(uses) for did, uses in self._ordered_uses(dids).items()}
 
-    def _holders(self, dids: Collection[Did]) -> dict[Did, list[str]]:
-        """Does the same in the order of _HOLDERS."""
-        named = {names_of(did): did for did in dids}
-        return {
-            named[row[:2]]: [holder for (holder, *_), holds in zip(_HOLDERS, row[2:]) if holds]
-            for row in _HELD.rows(self.session.connection(), named)
-            if any(row[2:])
-        }
+    def _ordered_uses(self, dids: Collection[Did]) -> dict[Did, list[str]]:
+        """Does the same in the order of _LOCAL_USES."""
+        by_names = {names_of(did): did for did in dids}
+        uses = {}
+        for scope, name, *has_use in _FIND_USES.rows(self.session.connection(), by_names):
+            if any(has_use):
+                uses[by_names[scope, name]] = [use for (use, _, _), has in zip(_LOCAL_USES, has_use) if has]
+        return uses
+
+
+def _dids_in(fact: Fact) -> list[Did]:
+    """Returns the DID that a fact is, or the DIDs that it connects."""
+    return [end for end in (fact, *ends_of(fact)) if isinstance(end, Did)]
 
 
 _DID = ("scope", "name")
 _AT_DID, _AT_CHILD = same("t", *_DID), "t.child_scope = s.scope AND t.child_name = s.name"
-_HOLDERS: tuple[tuple[str, Any, str], ...] = (
+_LOCAL_USES: tuple[tuple[str, Any, str], ...] = (
     ("replicas", REPLICAS, _AT_DID),
     ("rules", models.ReplicationRule.__table__, _AT_DID),
     ("rules", CONTENTS, f"{_AT_CHILD} AND t.scope || '' = '{KEPT_SCOPE}'"),  # so not by the index of scopes
@@ -272,10 +317,11 @@ _HOLDERS: tuple[tuple[str, Any, str], ...] = (
     ("requests", models.Request.__table__, _AT_DID),
     ("virtual placements", models.VirtualPlacements.__table__, _AT_DID),
 )
-"""The tables that refer to a DID, and so keep its row. Its open-data row and its dataset
-replicas are not among them: they are deleted with the DID."""
-_HOLDS = ", ".join(has_row(table.name, "t", on) for _, table, on in _HOLDERS)
-_HELD = BoundQuery(_DID, lambda sql: f"SELECT s.scope, s.name, {_HOLDS} FROM {sql.rows}")
+"""The rows that refer to a DID, so that its row cannot go: their name in messages, their table, and
+the condition that finds them. Its open-data row and its dataset replicas are not among them: they
+are deleted with the DID."""
+_HAS_EACH_USE = ", ".join(has_row(table.name, "t", on) for _, table, on in _LOCAL_USES)
+_FIND_USES = BoundQuery(_DID, lambda sql: f"SELECT s.scope, s.name, {_HAS_EACH_USE} FROM {sql.rows}")
 _SUSPENDED = f"'{OpenDataDIDState.SUSPENDED.value}'"
 _SUSPEND = BoundQuery(
     _DID,

@@ -9,7 +9,7 @@ looks once more. Then it releases all, waits for that row alone, and begins agai
 other work. If the transaction holds rows from before, all of it gives way (`lock_waits`).
 
 Users who never pause would keep a large batch from ever having all its rows. So as a last resort it
-holds back the writers of their table (`_try_without_writers`).
+blocks the writers of their table (`_try_without_writers`).
 
 An import keeps its rows for minutes, and for ever if it is stopped. Nothing waits for that.
 """
@@ -38,7 +38,7 @@ from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
 from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.materialise.collections import CLOSED_ABOVE
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, edge_rows
-from nsync.store.catalogue.changes import ChangedRun
+from nsync.store.catalogue.changes import ChangedEntries, ChangedRun
 from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, same
 from nsync.store.sql.queries import chunks
@@ -98,14 +98,24 @@ class _Locks:
 
     def take(self, connection: Connection, keys: Sequence[Names]) -> tuple[int, Optional[_LockedRow]]:
         """Locks the rows that are free. Returns how many rows exist, and one that is not free."""
-        found = self._query.rows(connection, keys)
-        if any(address for *_, address in found):  # also a row that has changed during the statement
+        row_count, busy = self._take_once(connection, keys)
+        if busy is not None:  # also a row that has only changed during the statement, so look again
             time.sleep(lock_waits.WRITER_WAIT_MS / 1000)
-            found = self._query.rows(connection, keys)
-        locked = (_LockedRow(table, address, self._strength) for table, _, address in found if address)
-        return sum(count for _, count, _ in found), next(locked, None)
+            row_count, busy = self._take_once(connection, keys)
+        return row_count, busy
+
+    def _take_once(self, connection: Connection, keys: Sequence[Names]) -> tuple[int, Optional[_LockedRow]]:
+        row_count = 0
+        busy = None
+        for table, count, address in self._query.rows(connection, keys):
+            row_count += count
+            if address and busy is None:
+                busy = _LockedRow(table, address, self._strength)
+        return row_count, busy
 
     def _of(self, sql: KeyedSql, table: str) -> str:
+        """Returns the SQL that locks the free rows of one table. Its result is the table, the
+        number of rows, and the address of one that could not be locked."""
         row = f"{table} t WHERE {self._on}"
         return f"""
             SELECT '{table}', count(*), min('tableoid = ' || f.tableoid || ' AND ctid = ''' || f.ctid || '''') FILTER (
@@ -114,42 +124,54 @@ class _Locks:
             FROM {sql.rows} CROSS JOIN LATERAL (SELECT t.tableoid, t.ctid FROM {row} OFFSET 0) f"""
 
 
-_Wanted = Iterator[tuple[_Locks, Sequence[Names]]]
+_LockRequests = Iterator[tuple[_Locks, Sequence[Names]]]
 
 
 def lock_changed(tx: RucioTransaction) -> bool:
     """Locks the rows of the catalogue's changes until the transaction ends. Returns False, and
     locks nothing, if an import may be holding them. Raises RowsInUse if others do."""
-    if tx.has_snapshot:
+    if tx.has_snapshot:  # the rows stay as they were read anyway
         return True
-    began_s, locked = time.monotonic(), _try(tx)
-    lost_at: Counter[str] = Counter()
+    began_s = time.monotonic()
+    busy = _try(tx)
+    failures_by_table: Counter[str] = Counter()
     may_lock_table = True
-    while locked is not None:
+    while busy is not None:
         waited_s = time.monotonic() - began_s
         if waited_s + lock_waits.present().paused_s >= lock_waits.LONG_WAIT_S and tx.is_beside_import():
             return False
-        if waited_s >= WAIT_S_MAX:
-            raise RowsInUse(
-                f"other transactions have locked the rows of a changeset for {WAIT_S_MAX:g} s; pg_stat_activity shows"
-                " them"
-            )
-        if tx.connection.exec_driver_sql(_MUST_NOT_WAIT).scalar_one():
-            raise _MustGiveWay(f"another transaction holds the row of {locked.table} with {locked.address}")
-        if may_lock_table and waited_s >= TABLE_AFTER_S and sum(lost_at.values()) >= TABLE_AFTER_TRIES:
-            if _try_without_writers(tx, lost_at.most_common(1)[0][0]):
+        _require_may_wait(tx, busy, waited_s)
+
+        is_starving = waited_s >= TABLE_AFTER_S and sum(failures_by_table.values()) >= TABLE_AFTER_TRIES
+        if is_starving and may_lock_table:
+            ((busiest_table, _),) = failures_by_table.most_common(1)
+            if _try_without_writers(tx, busiest_table):
                 return True
-            may_lock_table = False
+            may_lock_table = False  # it blocks Rucio's writers, so it is tried only once
             continue
-        row = f"SELECT FROM {locked.table} WHERE {locked.address} FOR {locked.strength}"
-        if _wait_for(tx.connection, row, ROW_WAIT_MS) and (locked := _try(tx, has_savepoint=True)) is not None:
-            lost_at[locked.table] += 1
+
+        # No row is locked at this point, so waiting for this one cannot make a deadlock.
+        lock_one_row = f"SELECT FROM {busy.table} WHERE {busy.address} FOR {busy.strength}"
+        if _wait_for(tx.connection, lock_one_row, ROW_WAIT_MS):
+            busy = _try(tx, has_savepoint=True)
+            if busy is not None:
+                failures_by_table[busy.table] += 1
     return True
 
 
+def _require_may_wait(tx: RucioTransaction, busy: _LockedRow, waited_s: float) -> None:
+    """Raises RowsInUse if the time is over, or if waiting for a row could make a deadlock."""
+    if waited_s >= WAIT_S_MAX:
+        raise RowsInUse(
+            f"other transactions have locked the rows of a changeset for {WAIT_S_MAX:g} s; pg_stat_activity shows them"
+        )
+    if tx.connection.exec_driver_sql(_MUST_NOT_WAIT).scalar_one():
+        raise _MustGiveWay(f"another transaction holds the row of {busy.table} with {busy.address}")
+
+
 def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
-    """Does the same for an operator's command, which changes rows and not the catalogue. Raises
-    RowsInUse."""
+    """Locks the rows of `facts` for an operator's command, which changes rows and not the
+    catalogue. Raises RowsInUse."""
     tx.catalogue.changes.add(facts)
     if not lock_changed(tx):
         raise RowsInUse("an import is at work, and these rows are locked; run this again when it has ended")
@@ -167,8 +189,10 @@ def _try_without_writers(tx: RucioTransaction, table: str) -> bool:
         locked = _try(tx)
         with suppress(DBAPIError):  # its time may be over
             gate.rollback()
-    if locked is None or locked.table != table:
-        return locked is None
+    if locked is None:
+        return True
+    if locked.table != table:
+        return False
     # That mode admits Rucio's SELECT FOR UPDATE. A stronger one admits only its own holder.
     LOG.warning("that was not enough; Rucio's writes to %s wait until the changeset is written", table)
     has_table = _wait_for(tx.connection, f"LOCK TABLE {table} IN EXCLUSIVE MODE", TABLE_WAIT_MS)
@@ -188,14 +212,15 @@ def _wait_for(connection: Connection, lock: str, wait_ms: int) -> bool:
 
 
 def _try(tx: RucioTransaction, has_savepoint: bool = False) -> Optional[_LockedRow]:
-    """Locks all rows, or else none. Then it returns one that is not free."""
-    for locks, keys in _wanted(tx):
+    """Locks all rows and returns None. If a row is not free, it releases all and returns that one.
+    `has_savepoint`: `_wait_for` has begun the savepoint already."""
+    for locks, keys in _lock_requests(tx):
         for some in chunks(keys, KEYS_MAX):
             if not has_savepoint:
                 tx.connection.exec_driver_sql(_BEGIN)
                 has_savepoint = True
             count, locked = locks.take(tx.connection, some)
-            if count and locked is None and locks is _DIDS:
+            if count and locked is None and locks is _DIDS:  # only DIDs that exist have JSON or open data
                 _, locked = _OF_DIDS.take(tx.connection, some)
             if locked is not None:
                 tx.connection.exec_driver_sql(_RELEASE_ALL)
@@ -205,28 +230,36 @@ def _try(tx: RucioTransaction, has_savepoint: bool = False) -> Optional[_LockedR
     return None
 
 
-def _wanted(tx: RucioTransaction) -> _Wanted:
+def _lock_requests(tx: RucioTransaction) -> _LockRequests:
     """Yields the locks in the order of Rucio's daemons: collections, rules, replicas, files."""
     return chain(_of_collections(tx), _of_replicas(tx), _of_dids(tx))
 
 
-def _of_collections(tx: RucioTransaction) -> _Wanted:
+def _of_collections(tx: RucioTransaction) -> _LockRequests:
+    """Yields the locks for changed attachments, and for the datasets that get files in sheets."""
     changes = tx.catalogue.changes
     for part in changes.parts(fields.ATTACHMENT):
-        links = [link for link in part if isinstance(link, Attachment)]
-        detached = [link for link in links if part[link] is None]
-        emptied = {link.parent for link in detached}
-        yield _PARENTS, sorted(map(names_of, emptied))
-        yield from _resized(tx, {link.parent for link in links})
-        # The judge must add no lock after `keeping` has read which copies these rules protect.
-        yield _RULES, sorted(map(names_of, emptied.union(tx.rows.ancestors_of(emptied))))
-        yield _CONTENTS, edge_rows(detached)
-        yield _REFERRED, [names_of(link.child) for link in links if part[link] is not None]
-    sheets = (tx.catalogue.packed.read_sheet(files)[0] for files in changes.sheets)
-    yield from _resized(tx, {holder.did for sheet in sheets for holder in sheet.parents})
+        yield from _of_attachments(tx, part)
+    filled: set[Did] = set()
+    for files in changes.sheets:
+        sheet, _ = tx.catalogue.packed.read_sheet(files)
+        filled.update(parent.did for parent in sheet.parents)
+    yield from _resized(tx, filled)
 
 
-def _resized(tx: RucioTransaction, collections: set[Did]) -> _Wanted:
+def _of_attachments(tx: RucioTransaction, part: ChangedEntries) -> _LockRequests:
+    links = [link for link in part if isinstance(link, Attachment)]
+    detached = [link for link in links if part[link] is None]
+    losing_content = {link.parent for link in detached}
+    yield _PARENTS, sorted(map(names_of, losing_content))
+    yield from _resized(tx, {link.parent for link in links})
+    # The judge must add no lock after `keeping` has read which copies these rules protect.
+    yield _RULES, sorted(map(names_of, losing_content.union(tx.rows.ancestors_of(losing_content))))
+    yield _CONTENTS, edge_rows(detached)
+    yield _REFERRED, [names_of(link.child) for link in links if part[link] is not None]
+
+
+def _resized(tx: RucioTransaction, collections: set[Did]) -> _LockRequests:
     """Yields the locks for collections whose content changes, and for the sizes above them."""
     names = set(map(names_of, collections))
     closed = {(scope, name) for scope, name, _ in CLOSED_ABOVE.rows(tx.connection, names)}
@@ -234,7 +267,8 @@ def _resized(tx: RucioTransaction, collections: set[Did]) -> _Wanted:
     yield _DATASET_LOCKS, sorted(closed)
 
 
-def _of_replicas(tx: RucioTransaction) -> _Wanted:
+def _of_replicas(tx: RucioTransaction) -> _LockRequests:
+    """Yields the locks for changed foreign replicas, and for the files that get a replica."""
     changes = tx.catalogue.changes
     for part in changes.parts(fields.REPLICA):
         yield _REPLICAS, _foreign_replicas(tx, part)
@@ -246,14 +280,15 @@ def _of_replicas(tx: RucioTransaction) -> _Wanted:
             yield _REFERRED, [(internal(run.topic.scope), name) for name, path in zip(names, paths) if path is not None]
 
 
-def _of_dids(tx: RucioTransaction) -> _Wanted:
+def _of_dids(tx: RucioTransaction) -> _LockRequests:
+    """Yields the locks for changed DIDs. A change of only columns takes a weaker one."""
     changes = tx.catalogue.changes
     for part in changes.parts(fields.DID):
         whole, columns = [], []
         for did, entry in part.items():
             assert isinstance(did, Did)
             was = part.before.get(did)
-            if not _keeps_all_but_columns(was, entry):
+            if not _changes_only_columns(was, entry):
                 whole.append(names_of(did))
             elif not has_same_row(was, entry):
                 columns.append(names_of(did))
@@ -265,8 +300,10 @@ def _of_dids(tx: RucioTransaction) -> _Wanted:
             yield from _of_column(tx, run)
 
 
-def _of_column(tx: RucioTransaction, run: ChangedRun) -> _Wanted:
-    scope, names = internal(run.topic.scope), run.columns()[0]
+def _of_column(tx: RucioTransaction, run: ChangedRun) -> _LockRequests:
+    """Yields the locks for a run that changes one column or JSON key of many files."""
+    scope = internal(run.topic.scope)
+    names, *_ = run.columns()
     files = [(scope, name) for name in names]
     yield _DIDS if run.topic.is_json else _COLUMNS, files
     if not run.topic.is_json and run.topic.column in metadata.OF_FILES:  # their attachments have a copy
@@ -275,7 +312,7 @@ def _of_column(tx: RucioTransaction, run: ChangedRun) -> _Wanted:
         yield _COLUMNS, sorted(metadata.parents_of(tx.session, files))
 
 
-def _keeps_all_but_columns(was: Optional[Entry], entry: Optional[Entry]) -> bool:
+def _changes_only_columns(was: Optional[Entry], entry: Optional[Entry]) -> bool:
     if not isinstance(was, DidEntry) or not isinstance(entry, DidEntry):
         return False
     return different_fields(was, entry).issubset(fields.METADATA)

@@ -45,8 +45,11 @@ _FIELDS = (*fields.FILE_IDENTITY, *COLUMNS)
 _OF_FILES = ("bytes", "adler32", "md5", "guid", "events")
 _OF_REPLICAS = ("bytes", "adler32", "md5")
 
+_PARENT_TYPES = {fields.ATTACHMENT: fields.DATASET, fields.CONSTITUENT: fields.FILE}
+"""The type of DID that each kind of link needs above a file."""
+
 _Values = Mapping[str, ColumnElement[Any]]
-"""Stands for the SQL for the value of each field of a staged file."""
+"""The SQL for the value of each field of a staged file."""
 
 
 class SheetRows:
@@ -68,13 +71,15 @@ class SheetRows:
 
     @collector_paused()
     def _add_part(self, part: Sequence[SheetFiles]) -> bool:
+        """Adds some sheets, in groups for which the same statements can be used."""
         groups: dict[tuple[Any, ...], list[Sheet]] = defaultdict(list)
         for sheet, origin in map(self.packed.read_sheet, part):
             groups[(origin, sheet.scope, *(location.key for location in sheet.locations))].append(sheet)
         return all(self._add(sheets, origin) for (origin, *_), sheets in groups.items())
 
     def _add(self, sheets: Sequence[Sheet], origin: str) -> bool:
-        """Adds sheets that `origin` published, with the same scope and the same RSEs."""
+        """Adds sheets that `origin` published, with the same scope and the same RSEs. Returns False
+        if one of their files may not fit."""
         samples = _samples(sheets, origin)
         with using_indexes(self.session.connection()):
             if not self._fits(sheets, samples):
@@ -82,60 +87,71 @@ class SheetRows:
         self.prerequisites.create(samples, {})
         owner = self.prerequisites.owner(sheets[0].scope, origin)
         values = self._stage(sheets, 0)
-        # Foreign keys are checked by their indexes, with plans that PostgreSQL keeps.
+        # Foreign keys are checked by their indexes, with plans that PostgreSQL caches.
         with avoiding_plans(self.session.connection(), "seqscan", "bitmapscan", plans="auto"):
             self._insert_dids(sheets, values, str(owner.internal))
             self._attach(sheets, values)
             for rse_index in range(len(sheets[0].locations)):
-                if rse_index and any(
-                    sheet.locations[rse_index].paths != sheet.locations[rse_index - 1].paths for sheet in sheets
-                ):
+                # The staged table has the paths at one RSE. They are usually the same at all.
+                if rse_index > 0 and _has_other_paths_than_before(sheets, rse_index):
                     self._stage(sheets, rse_index)
                 self._insert_replicas(sheets, values, rse_index)
         for sheet in sheets:
-            for archive in _holders(sheet, fields.CONSTITUENT):
+            for archive in _parents(sheet, fields.CONSTITUENT):
                 self.inserts.constituents([Constituent(archive, Did(sheet.scope, name)) for name in sheet.names])
         return True
 
     def _fits(self, sheets: Sequence[Sheet], samples: Mapping[Fact, Entry]) -> bool:
         """Tells whether all rows can be added, as far as that can be known before."""
-        types = {fields.ATTACHMENT: fields.DATASET, fields.CONSTITUENT: fields.FILE}
-        wanted = {(holder.did, types[holder.kind]) for sheet in sheets for holder in sheet.parents}
-        holders = {did for did, _ in wanted}
-        rses = [location.key for location in sheets[0].locations]
-        return not (
-            self.checks.in_private_scopes([*samples, *holders])
-            or self.checks.reasons(fields.DID, samples, {})
-            or self.checks.hides_any()
-            or wanted != {(did, row.identity.type) for did, row in self.rows.read_dids(holders).items()}
-            or not accepts_names([name for sheet in sheets for name in sheet.names])
-            or any(rse.instance == self.instance or self.rows.rse_of(rse) is None for rse in rses)
-            or not all(
-                is_path_below(path)
-                for sheet in sheets
-                for rse_index in sheet.locations
-                for path in rse_index.paths or ()
-            )
-        )
+        needed_types = {(parent.did, _PARENT_TYPES[parent.kind]) for sheet in sheets for parent in sheet.parents}
+        parents = {did for did, _ in needed_types}
+        if self.checks.in_private_scopes([*samples, *parents]):
+            return False
+        if self.checks.reasons(fields.DID, samples, {}):
+            return False
+        if self.checks.hides_any():  # the samples cannot tell whether one of the other files is hidden
+            return False
+        actual_types = {(did, row.identity.type) for did, row in self.rows.read_dids(parents).items()}
+        if actual_types != needed_types:
+            return False
+        if not accepts_names([name for sheet in sheets for name in sheet.names]):
+            return False
+        return self._replicas_fit(sheets)
+
+    def _replicas_fit(self, sheets: Sequence[Sheet]) -> bool:
+        """Tells whether all RSEs are foreign ones that exist here, and all paths are safe."""
+        for location in sheets[0].locations:
+            if location.instance == self.instance or self.rows.rse_of(location.key) is None:
+                return False
+        for sheet in sheets:
+            for location in sheet.locations:
+                if not all(map(is_path_below, location.paths or ())):
+                    return False
+        return True
 
     def _stage(self, sheets: Sequence[Sheet], rse_index: int) -> _Values:
-        """Stages the files with the values in which they differ, and with their paths at one
-        RSE."""
-        same = sheets[0].same
-        varying = [
-            f for f in _FIELDS if any(f in sheet.columns or sheet.same.get(f) != same.get(f) for sheet in sheets)
-        ]
+        """Stages the files with the values in which they differ, and with their paths at one RSE.
+        Returns the SQL for each field: a staged column, or a constant."""
+        varying = _varying_fields(sheets)
         as_text = _HEX if self.session.connection().dialect.name == "sqlite" else _CHECKSUMS
         rows: list[tuple[Any, ...]] = []
         for number, sheet in enumerate(sheets):
-            paths = (sheet.locations[rse_index].paths if sheet.locations else None) or hashed_paths(
-                sheet.scope, sheet.names
-            )
-            rows += zip(repeat(number), sheet.names, paths, *(_column(sheet, f, f in as_text) for f in varying))
+            columns = [_column(sheet, field, as_hex=field in as_text) for field in varying]
+            rows += zip(repeat(number), sheet.names, _paths(sheet, rse_index), *columns)
         self.inserts.stage.put(FILES, rows, ("sheet", "name", "path", *varying))
-        constants = {field: literal(value.hex() if field in _HEX else value) for field, value in same.items()}
-        found = {field: FILES.c[field] if field in varying else constants.get(field, null()) for field in _FIELDS}
-        return {field: as_column_value(DIDS.c[field], value) for field, value in found.items()}
+
+        constants = sheets[0].same
+        values = {}
+        for field in _FIELDS:
+            value: ColumnElement[Any]
+            if field in varying:
+                value = FILES.c[field]
+            elif field in constants:
+                value = literal(constants[field].hex() if field in _HEX else constants[field])
+            else:
+                value = null()
+            values[field] = as_column_value(DIDS.c[field], value)
+        return values
 
     def _insert_dids(self, sheets: Sequence[Sheet], stated: _Values, owner: str) -> None:
         values: dict[str, Any] = {
@@ -154,12 +170,15 @@ class SheetRows:
 
     def _attach(self, sheets: Sequence[Sheet], stated: _Values) -> None:
         """Puts all files into the datasets of their sheets."""
-        held = [(number, did) for number, sheet in enumerate(sheets) for did in _holders(sheet, fields.ATTACHMENT)]
-        if not held:
-            return
-        self.datasets.update(did for _, did in held)
         stage = self.inserts.stage
-        rows = [(number, *names_of(did), names_of(did) not in stage.new_collections or None) for number, did in held]
+        rows = []
+        for number, sheet in enumerate(sheets):
+            for dataset in _parents(sheet, fields.ATTACHMENT):
+                self.datasets.add(dataset)
+                rule_evaluation = None if names_of(dataset) in stage.new_collections else True
+                rows.append((number, *names_of(dataset), rule_evaluation))
+        if not rows:
+            return
         parent = stage.put(DATASETS, rows).c
         values = {
             **{field: stated[field] for field in _OF_FILES},
@@ -174,6 +193,7 @@ class SheetRows:
         self.inserts.written["attachments"] += self._insert(CONTENTS, values, parent.sheet == FILES.c.sheet)
 
     def _insert_replicas(self, sheets: Sequence[Sheet], stated: _Values, rse_index: int) -> None:
+        """Adds the replicas of all staged files at one RSE, and raises Rucio's counter of it."""
         local = self.rows.rse_of(sheets[0].locations[rse_index].key)
         assert local is not None, "it was there when the sheets were found to fit"
         values = {
@@ -191,12 +211,14 @@ class SheetRows:
         self.inserts.written["replicas"] += count
 
     def _insert(self, table: Any, values: dict[str, Any], *conditions: ColumnElement[bool]) -> int:
+        """Inserts a row with `values` for each staged file. Returns how many rows that were."""
         values = {**values, "created_at": self._now, "updated_at": self._now}
         statement = insert(table).from_select(list(values), select(*values.values()).where(*conditions))
         return self.session.connection().execute(statement.execution_options(preserve_rowcount=True)).rowcount
 
 
 def _parts(new: Iterable[SheetFiles]) -> Iterator[Sequence[SheetFiles]]:
+    """Groups sheets into parts that are written together."""
     part, count = [], 0
     for files in new:
         part.append(files)
@@ -208,8 +230,29 @@ def _parts(new: Iterable[SheetFiles]) -> Iterator[Sequence[SheetFiles]]:
         yield part
 
 
-def _holders(sheet: Sheet, kind: int) -> list[Did]:
-    return [Did(holder.scope, holder.name) for holder in sheet.parents if holder.kind == kind]
+def _parents(sheet: Sheet, kind: int) -> list[Did]:
+    """Returns the datasets or the archives of a sheet's files, by the kind of their links."""
+    return [parent.did for parent in sheet.parents if parent.kind == kind]
+
+
+def _varying_fields(sheets: Sequence[Sheet]) -> list[str]:
+    """Returns the fields that may have different values among the files of these sheets."""
+    first = sheets[0].same
+    return [
+        field
+        for field in _FIELDS
+        if any(field in sheet.columns or sheet.same.get(field) != first.get(field) for sheet in sheets)
+    ]
+
+
+def _paths(sheet: Sheet, rse_index: int) -> Sequence[str]:
+    """Returns the path of each file at one RSE."""
+    stated = sheet.locations[rse_index].paths if sheet.locations else None
+    return stated or hashed_paths(sheet.scope, sheet.names)
+
+
+def _has_other_paths_than_before(sheets: Sequence[Sheet], rse_index: int) -> bool:
+    return any(sheet.locations[rse_index].paths != sheet.locations[rse_index - 1].paths for sheet in sheets)
 
 
 def _column(sheet: Sheet, field: str, as_hex: bool = False) -> Iterable[Any]:
@@ -221,13 +264,21 @@ def _column(sheet: Sheet, field: str, as_hex: bool = False) -> Iterable[Any]:
 def _samples(sheets: Sequence[Sheet], origin: str) -> dict[Fact, Entry]:
     """Returns the entries of files whose values are the greatest or least in all these sheets. What
     fits for these fits for all."""
-    indexes, starts = {0}, list(accumulate((len(sheet.names) for sheet in sheets), initial=0))
+    starts = list(accumulate((len(sheet.names) for sheet in sheets), initial=0))
+    samples: dict[Fact, Entry] = {}
+    for index in _indexes_of_extremes(sheets):
+        number = bisect_right(starts, index) - 1  # of the sheet that has this file
+        entries = stated_entries(sheets[number].statements(index - starts[number]), origin)
+        samples.update((fact, entry) for fact, entry in entries.items() if isinstance(fact, Did))
+    return samples
+
+
+def _indexes_of_extremes(sheets: Sequence[Sheet]) -> set[int]:
+    """Returns the first file, and those with an extreme value of any field. The files of all sheets
+    are numbered together."""
+    indexes = {0}
     for field in {field for sheet in sheets for field in (*sheet.same, *sheet.columns)}:
         column = list(chain.from_iterable(_column(sheet, field) for sheet in sheets))
-        indexes.update(map(column.index, extremes([value for value in column if value is not None])))
-    found: dict[Fact, Entry] = {}
-    for index in indexes:
-        number = bisect_right(starts, index) - 1
-        entries = stated_entries(sheets[number].statements(index - starts[number]), origin)
-        found.update((fact, entry) for fact, entry in entries.items() if isinstance(fact, Did))
-    return found
+        for extreme in extremes([value for value in column if value is not None]):
+            indexes.add(column.index(extreme))
+    return indexes

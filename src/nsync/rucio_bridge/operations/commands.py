@@ -18,7 +18,7 @@ from nsync.rucio_access.tables import scope_names
 from nsync.rucio_bridge import parked, stale
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
-from nsync.rucio_bridge.changed_fields import without_their_number
+from nsync.rucio_bridge.changed_fields import without_their_record_id
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.drain.statements import disputed_dids
 from nsync.rucio_bridge.keeping import containers
@@ -181,7 +181,7 @@ def _list_batch(tx: RucioTransaction, name: str) -> int:
     """Adds the facts of a batch to the changes; of the record ids, those that are free now."""
     if name != RECORD_IDS:
         return parked.list_batch(tx.session, name, tx.catalogue.changes)
-    entries = tx.catalogue.entries(without_their_number(tx.connection))
+    entries = tx.catalogue.entries(without_their_record_id(tx.connection))
     free = entries.keys() - EntryChecks(tx).taken_names(entries, fields.RECORD).keys()
     tx.catalogue.changes.add(free)
     return len(free)
