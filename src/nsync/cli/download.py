@@ -65,7 +65,7 @@ _MAY_BE_LOST = "may be lost"
 @click.option(
     "--patience",
     "patience_s",
-    type=param_types.Seconds(0),
+    type=param_types.Quantity("a number of seconds", 0),
     help=f"How many seconds to retry failing storage.  [default: {patience.VARIABLE}, or {patience.PATIENCE_S}]",
 )
 @click.option(

@@ -111,13 +111,13 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 @click.option("--every", type=click.IntRange(1, 7 * 86_400), help=f"Seconds between rounds. Default: {EVERY_S}.")
 @click.option(
     "--rate",
-    type=param_types.Seconds(0.01, 10_000),
+    type=param_types.Quantity("a number of requests per second", 0.01, 10_000),
     help=f"Requests per second. Default: {FOLLOWING_PER_S:g} with --follow.",
 )
 @click.option("--parallel", type=click.IntRange(1, 16), default=4, show_default=True, help="Concurrent requests.")
 @click.option(
     "--timeout",
-    type=param_types.Seconds(0.1, 86_400),
+    type=param_types.Quantity("a number of seconds", 0.1, 86_400),
     default=300,
     show_default=True,
     help="Seconds to wait for data from the source.",
@@ -125,7 +125,7 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 @click.option(
     "--max-removals",
     metavar="PERCENT",
-    type=param_types.Seconds(0, 100),
+    type=param_types.Quantity("a percentage", 0, 100),
     default=10,
     show_default=True,
     help="Require approval if more than this percentage of the collections, files or replicas is removed in a day.",

@@ -55,12 +55,17 @@ class Form(click.ParamType):  # type: ignore[type-arg]
             self.fail(f"{'it' if self._is_secret else repr(value)} {error}", param, ctx)
 
 
-class Seconds(click.FloatRange):
-    """Reads a number within a range. click lets "nan" pass."""
+class Quantity(click.FloatRange):
+    """Reads a number within a range, and refuses "nan", which click lets pass."""
+
+    def __init__(self, what: str, least: float, most: Optional[float] = None, *, min_open: bool = False) -> None:
+        """`what` names the value with its unit, for the message: "a number of seconds"."""
+        super().__init__(least, most, min_open=min_open)
+        self._what = what
 
     def convert(self, value: Any, param: Optional[click.Parameter], ctx: Optional[click.Context]) -> Any:
         if math.isnan(found := super().convert(value, param, ctx)):
-            self.fail(f"{value!r} is not a number of seconds", param, ctx)
+            self.fail(f"{value!r} is not {self._what}", param, ctx)
         return found
 
 

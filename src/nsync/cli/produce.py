@@ -53,7 +53,12 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
 @_number("--count", click.IntRange(1, profiles.RELEASES_MAX), 10, "Releases at each instance.")
 @_number("--files", click.IntRange(1, 100_000), 10, "Files in each release.")
 @_number("--events", click.IntRange(1, 10_000_000), 1000, "Collisions in each file.")
-@_number("--rate", param_types.Seconds(0, min_open=True), 5.0, "Maximum files per second at each instance.")
+@_number(
+    "--rate",
+    param_types.Quantity("a number of files per second", 0, min_open=True),
+    5.0,
+    "Maximum files per second at each instance.",
+)
 @_number("--seed", click.IntRange(0), 1, "The seed of the generated releases.")
 @_number("--workers", click.IntRange(1, 64), 2, "Processes on this machine.")
 @click.option(

@@ -28,7 +28,7 @@ SECONDS_MAX, BULK_MAX = 86_400, 100_000
 )
 @click.option(
     "--sleep-time",
-    type=param_types.Seconds(0, SECONDS_MAX, min_open=True),
+    type=param_types.Quantity("a number of seconds", 0, SECONDS_MAX, min_open=True),
     metavar="S",
     help="Seconds after which an idle node looks for scheduled work. Overrides [nsync] sleep_time.",
 )

@@ -137,6 +137,9 @@ MISTAKES = [
             ("--rename {}", "opendata", 2, "should be OLD=NEW"),
             ("--name {}", "a b", 2, "should be a name such as"),
             *((f"--{one} {{}}", "-1", 2, "not in the range") for one in ("rate", "timeout", "max-removals")),
+            ("--rate {}", "nan", 2, "not a number of requests per second"),
+            ("--timeout {}", "nan", 2, "not a number of seconds"),
+            ("--max-removals {}", "nan", 2, "not a percentage"),
         ]
     ),
     *((f"import source {one} {{}}", "atlas", 1, "there is no source 'atlas'") for one in ("approve", "forget")),
