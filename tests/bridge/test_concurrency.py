@@ -10,6 +10,7 @@ import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy.exc import OperationalError
 
+from nsync.core.catalogue.collections import CLOSED_RULE, CYCLE_RULE
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import keys
@@ -24,9 +25,6 @@ from tests.support.fixed_keys import Writer
 
 SHARED = "atlas.shared"
 PUBLIC, SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED
-
-CLOSED_RULE = "only its home changes what a closed collection holds"
-CYCLE_RULE = "a container cannot contain itself, directly or through others"
 
 
 def edge(parent: str, child: str) -> Attachment:

@@ -13,8 +13,8 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
-from tests.support.bridge.merge_rules import DOI_RULE
 from tests.support.databases.instances import ROOT, Instance, settle
+from tests.support.merge_rules import DOI_RULE
 
 SHARED = "atlas.shared"
 

@@ -21,10 +21,10 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
-from tests.support.bridge.merge_rules import DOI_RULE, IDENTITY_RULE
 from tests.support.bridge.restoring import adopt, amended
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import charter_document
+from tests.support.merge_rules import DOI_RULE, IDENTITY_RULE
 from tests.support.scenarios.invariants import (
     check_counters,
     check_no_orphans_and_no_broken_rows,

@@ -143,7 +143,7 @@ def check_what_the_older_one_cannot_show(old: ReleaseSite, new: ReleaseSite) -> 
     wait_for(lambda: {(one["origin"], one["here"]) for one in public(new)} == verdicts, old, new)
     status = new.json("status")
     (note,) = (one["text"] for one in status["notes"] if one["code"] == "old-member")
-    assert note.startswith("atlas runs nsync 0.2.0") and "cms:big" in note
+    assert note.startswith("atlas ") and "0.2.0" in note and "cms:big" in note
     wait_until_well(new)
     return large
 

@@ -88,7 +88,7 @@ def test_one_command_leads_back_from_a_stamp_that_got_out(sites: Pair) -> None:
     (problem,) = stamp_problems(atlas)
     named = problem["text"].partition(", which")[0]
     assert "of atlas is stamped" in named and problem["command"] == "nsync key rotate"
-    assert "is stamped" in atlas.says("doctor", codes=(1, 4))
+    assert "[stamp-ahead]" in atlas.says("doctor", codes=(1, 4))
     if cms.commit is None:
         (theirs,) = stamp_problems(cms)
         assert theirs["text"].startswith(named) and "atlas ends this" in theirs["text"]

@@ -59,7 +59,7 @@ def test_each_missing_right_is_named_and_the_printed_sql_grants_it(new_site):
     assert site.shares("d1")
     configure(site.config, nsync={"shared_scopes": "ska.opne", "guest_requests_per_s": "5"})
     said = " ".join(site.says("doctor", codes=(1, *ANY_STATE)).split())
-    assert "connection pooler is in front of" in said and "names ska.opne, and this Rucio has no such scope" in said
+    assert "[pooler]" in said and "[absent-scope]" in said and "ska.opne" in said
     assert "unknown options" not in said
     assert "remove --dry-run" in site.says("bridge", "remove", "--yes", codes=(1,))
 

@@ -25,6 +25,7 @@ from nsync.rucio_bridge.drain.drain import Drain
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.outbox import LONG_S, atlas, in_thread, outbox, watched
 from tests.support.bridge.parking import accept
@@ -178,9 +179,8 @@ def test_a_row_that_is_committed_beside_a_changeset_is_looked_at(
         assert atlas.parked() == {} and atlas.query("SELECT count(*) FROM dids WHERE scope = 'cms'") == [(5,)]
     else:
         reasons = set(atlas.parked().values())
-        assert any("00000002" in reason for reason in reasons) and not any(
-            "Rucio refused" in reason for reason in reasons
-        )
+        assert any("00000002" in reason for reason in reasons)
+        assert atlas.query("SELECT 1 FROM nsync_parked WHERE code = :code", code=ReasonCode.ERROR.value) == []
 
 
 def test_what_the_bridge_writes_is_no_change_and_what_rucio_commits_meanwhile_is(atlas: PostgresInstance) -> None:

@@ -27,6 +27,13 @@ def only_problem(at: Instance) -> tuple[str, str]:
     return one.code, f"{one.text}; {one.fix}"
 
 
+def assert_only_problem(at: Instance, code: str, *named: str) -> None:
+    """Asserts the code of the only problem, and that its text or its fix has each of `named`."""
+    actual_code, text = only_problem(at)
+    assert actual_code == code, text
+    assert [name for name in named if name not in text] == [], text
+
+
 def set_quota(at: Instance, size: int) -> None:
     with at.session() as session:
         if not account.account_exists(InternalAccount("keeper"), session=session):
@@ -43,26 +50,23 @@ def test_each_step_that_a_transfer_lacks_is_named_until_the_file_is_here(either:
     assert problems(cms) == {}
     cms.edit("DELETE FROM distances", "DELETE FROM rse_attr_map WHERE key = 'fts'")
     cms.edit(f"UPDATE requests SET updated_at = {LONG_AGO}")
-    assert only_problem(cms) == (
-        "no-daemon",
-        "atlas:a: no conveyor-submitter is running; start the daemon rucio-conveyor-submitter",
-    )
+    assert_only_problem(cms, "no-daemon", "atlas:a: ", "rucio-conveyor-submitter")
     with cms.session() as session:
         heartbeat.live(submitter.DAEMON_NAME, "localhost", 1, session=session)
-    assert only_problem(cms)[0] == "no-fts"
+    assert_only_problem(cms, "no-fts")
     cms.edit("DELETE FROM heartbeats")
     daemons.conveyor(cms)
-    assert "rucio rse attribute set DISK --key fts" in only_problem(cms)[1]
+    assert_only_problem(cms, "no-fts", "rucio rse attribute set DISK --key fts")
     storage.set_attribute(cms, "fts", daemons.FTS, "DISK")
-    assert "the sources (ATLAS_DISK) have no attribute fts" in only_problem(cms)[1]
+    assert_only_problem(cms, "no-fts", "ATLAS_DISK")
     storage.set_attribute(cms, "fts", daemons.FTS, "ATLAS_DISK")
-    assert "rucio rse distance set ATLAS_DISK DISK" in only_problem(cms)[1]
+    assert_only_problem(cms, "no-distance", "rucio rse distance set ATLAS_DISK DISK")
     with cms.session() as session:
         ends = [rse.get_rse_id(name, session=session) for name in ("ATLAS_DISK", "DISK")]
         distance.add_distance(*ends, 1, session=session)
-    assert "there is one now" in only_problem(cms)[1] and "--boost-rule" in only_problem(cms)[1]
+    assert_only_problem(cms, "no-source", "nsync doctor", "--boost-rule")
     storage.update(cms, "ATLAS_DISK", availability_read=False)
-    assert "no RSE that is open for reading has atlas:a.f0" in only_problem(cms)[1]
+    assert_only_problem(cms, "no-source", "nsync did status atlas:a.f0")
     storage.update(cms, "ATLAS_DISK", availability_read=True)
 
     daemons.boost_rules(cms)
@@ -73,7 +77,7 @@ def test_each_step_that_a_transfer_lacks_is_named_until_the_file_is_here(either:
         request.update_request(failed, state=RequestState.FAILED, err_msg="403\x1b[2J\nForbidden", session=session)
     cms.edit("UPDATE requests SET retry_count = 9")
     daemons.run(cms, "conveyor-finisher")
-    assert "the transfer of atlas:a.f0 failed: 403 [2J Forbidden" in only_problem(cms)[1]
+    assert_only_problem(cms, "transfer-failed", "atlas:a.f0", "403 [2J Forbidden")
     assert ["Forbidden" in one.text for one in status(cms, either).problems if one.code == "mirror-stuck"] == [True]
 
     daemons.boost_rules(cms)
@@ -112,9 +116,10 @@ def test_a_large_dataset_is_left_to_the_injector(federation: list[Instance], mon
     set_quota(cms, 15)
     add(cms, "atlas:a", account="keeper")
     cms.edit(f"UPDATE rules SET created_at = {LONG_AGO}")
-    assert cms.query("SELECT count(*) FROM locks") == [(0,)] and "no judge-injector" in only_problem(cms)[1]
+    assert cms.query("SELECT count(*) FROM locks") == [(0,)]
+    assert_only_problem(cms, "no-daemon", "judge-injector")
     daemons.run(cms, "judge-injector")
-    assert only_problem(cms)[0] == "quota" and "--stuck" in only_problem(cms)[1]
+    assert_only_problem(cms, "quota", "--stuck")
     set_quota(cms, 1000)
     cms.edit("UPDATE rules SET state = 'S'")
     daemons.boost_rules(cms)

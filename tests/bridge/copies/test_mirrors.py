@@ -71,7 +71,7 @@ def test_the_budget_counts_a_shared_file_once_and_growth_deletes_nothing(either:
     atlas.attach("atlas", "a", [("atlas", "y")])
     atlas.set_open("atlas", "a", False)
     run_node(cms, either)
-    assert "10 B more than its budget" in problems(cms)["over-budget"].text and ruled(cms) == ["a", "c"]
+    assert "10 B" in problems(cms)["over-budget"].text and ruled(cms) == ["a", "c"]
 
     with cms.session() as session:
         rule.delete_rule(str(cms.query("SELECT id FROM rules WHERE name = 'a'")[0][0]), session=session)

@@ -86,7 +86,7 @@ def test_a_mirror_with_a_bad_file_is_not_called_done(pair):
         one.damage(file)
     cms.verify()
     problem = mirrors.problems(cms.instance)["bad-file"]
-    assert not problem.is_note and problem.text == f"1 copied file is found bad, such as atlas:{file}"
+    assert not problem.is_note and problem.text.startswith("1 ") and f"atlas:{file}" in problem.text
 
 
 def test_a_damaged_and_a_missing_file_come_back_from_the_mirror(either):

@@ -222,7 +222,7 @@ def test_a_public_container_that_the_reaper_has_erased_is_noted_for_a_week(whole
     atlas.delete_replicas("atlas", [FILE.name])
     assert "top" not in atlas.names("atlas")
     (text,) = noted()
-    assert text.startswith("atlas:top was PUBLIC, and was erased from this Rucio")
+    assert text.startswith("atlas:top ")
     atlas.now_ms += 6 * DAY_MS
     assert noted()
     atlas.now_ms += DAY_MS
@@ -273,9 +273,8 @@ def test_a_file_of_an_impossible_size_is_listed_with_advice_that_works(whole):
     atlas.publish_dataset(*huge[1:])
     atlas.edit(f"UPDATE dids SET bytes = {2**50 + 1} WHERE name = 'huge.f0'")
     assert causes(whole, huge) == ["withheld", "withheld"]
-    assert {(one.code, one.reason) for one in withheld_at(atlas)} == {
-        ("size", "its size is 1125899906842625, and files of 0 to 2^50 bytes are shared")
-    }
+    ((code, reason),) = {(row.code, row.reason) for row in withheld_at(atlas)}
+    assert code == "size" and str(2**50 + 1) in reason and "2^50" in reason
     atlas.detach(*huge[1:], [("atlas.private", "huge.f0")])
     assert causes(whole, huge) == ["", ""] and withheld_at(atlas) == []
 

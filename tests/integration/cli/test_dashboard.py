@@ -44,6 +44,7 @@ from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import NAMES
 from tests.support.idle_nodes import wait_until_idle
+from tests.support.merge_rules import DOI_RULE
 from tests.support.network.fake_peer import Behaviour, played
 from tests.support.network.postgres_nodes import places
 from tests.support.nodes import LOOPBACK, Federation, Process, Site, nsync
@@ -421,14 +422,14 @@ def test_the_sentence_is_true_whatever_happens(
         both = "running · 2 of 2 peers answer · 6 public datasets, not all complete"
         says(page, f"{both} · {to_do}, data are incomplete at 2 peers")
         loser = json.loads(nsync(cms, "conflict", "list", "--json").stdout)["conflicts"][0]["loser"].partition(":")[0]
-        conflict = ["Conflict, by the merge rule: a DOI names only one DID", f"{loser}.opendata:paper-2026"]
+        conflict = [f"Conflict, by the merge rule: {DOI_RULE}", f"{loser}.opendata:paper-2026"]
         assert problems(page)[:3] == [f"{loser} must act", *conflict]
         assert problems(page).count(conflict[1]) == 1, "its effects are no problems of their own"
         expect(page.locator("#problems")).to_contain_text("it is incomplete here, at atlas and at belle2")
         for name, row in zip(("cms", "atlas", "belle2"), rows(page)):
             assert " incomplete | " in row and (" | nothing" in row) == (name != loser), row
         listed = nsync(cms, "conflict", "list").stdout
-        assert listed.startswith(f"conflict: a DOI names only one DID\n  who must act: {loser}\n"), listed
+        assert listed.startswith(f"conflict: {DOI_RULE}\n  who must act: {loser}\n"), listed
 
         checked = [f"{name} | 90 B | 30 B | 33 % | 33 % | T ago | none known" for name in ("cms (here)", "atlas")]
         shows_rows(page, "#holders", [*checked, "belle2 | 90 B | 30 B | 0 % | 0 % | none yet | none known"])

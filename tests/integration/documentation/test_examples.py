@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.merge_rules import IDENTITY_RULE
+
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
 LINES_MAX = 59
@@ -17,7 +19,7 @@ LINES_MAX = 59
 SAID = {
     "hello.py": ["Did('atlas.open', 'd1'), DidEntry(", "origin='atlas'", "Did('atlas.open', 'f1')"],
     "two_writers.py": [
-        "the type, size and checksums of a DID never change",
+        IDENTITY_RULE,
         "atlas: file of 1 bytes is kept, cms: file of 2 bytes is not",
     ],
     "three_peers.py": ["cut off, cms shows ['cms.root'] {'checked_by': 'cms'}", "in the end"],

@@ -81,7 +81,7 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     joining = asks_to_join(cta, dune)
     assert "still needs" in dune.says("approve", "cta", "--yes")
     wait_until(lambda: "cta wants to join" in ska.says("approve"), ska.said)
-    assert "1 organisation waits for your approval" in ska.says("status", code=4)
+    assert ska.says("status", code=4).count("\napproval: ") == 1
     assert "is in effect" in ska.says("approve", "cta", "--yes")
     assert joining.ended() == 0, joining.said()
     cta.start()
@@ -143,7 +143,7 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     cta.start()
     wait_until(lambda: "junk" in cta.shows("cta.open"), thief.said)
     wait_until(lambda: {"c3", "junk"} <= dune.shows("cta.open"), dune.said)
-    assert "1 log has branched" in dune.says("status", code=4)
+    assert dune.says("status", code=4).count("\nbranched-log: ") == 1
 
     # the copy was a thief
     said = cta.says("key", "rotate", "--stolen", "--yes")

@@ -117,5 +117,5 @@ def test_data_outlive_their_home(world, with_kills, tmp_path):
         assert {name: next((tmp_path / "got").rglob(name)).read_bytes() for name in data.files} == data.files
         assert "Collisions" in succeed(reader, *NSYNC, "cite", DOI)
         heir.says("diff")
-        assert "others cannot read" not in run(heir.environment(), *NSYNC, "doctor").stdout
+        assert "[unreadable-files]" not in run(heir.environment(), *NSYNC, "doctor").stdout
         world.wait(lambda: not problems(heir), lambda: problems(heir))

@@ -9,6 +9,8 @@ import pytest
 
 import nsync
 from nsync import Namespace, NoEffect, NoEffectWarning, SigningKey, attach, close, dataset, file, opendata, remove
+from nsync.core.catalogue.collections import CLOSED_RULE
+from tests.support.merge_rules import DOI_RULE, IDENTITY_RULE, RECORD_RULE
 
 pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
 
@@ -112,7 +114,7 @@ def test_an_attachment_does_not_pass_for_shown_while_its_removal_waits(atlas, cm
     quietly(cms, release())
     settle(atlas, cms)
     quietly(cms, nsync.detach(D, F))
-    with pytest.raises(NoEffect, match="what a closed collection holds"):
+    with pytest.raises(NoEffect, match=CLOSED_RULE):
         cms.publish(attach(D, F), strict=True)
 
 
@@ -148,7 +150,7 @@ def test_a_retry_does_not_act_on_what_its_own_last_statements_did(atlas):
         atlas.publish(replace, strict=True)
         assert content(atlas) == [F]
     for _ in range(2):
-        with pytest.warns(NoEffectWarning, match="what a closed collection holds"):
+        with pytest.warns(NoEffectWarning, match=CLOSED_RULE):
             atlas.publish(dataset(E), close(E), attach(E, F))
         assert content(atlas, E) == []
     with pytest.raises(NoEffect):
@@ -184,9 +186,9 @@ def test_a_repeated_record_id_does_not_lose_to_a_concurrent_later_one(atlas, cms
 
 
 TAKES_NOTHING = {
-    "a DOI names only one": ([dataset(E), opendata(E, doi="10.5072/e")], opendata(E, doi="10.5072/d")),
-    "a record id names only one": ([dataset(E), opendata(E, record_id=2)], opendata(E, record_id=1)),
-    "of a DID never change": ([dataset(E)], [file(F, 10), nsync.replica(F, "DISK")]),
+    DOI_RULE: ([dataset(E), opendata(E, doi="10.5072/e")], opendata(E, doi="10.5072/d")),
+    RECORD_RULE: ([dataset(E), opendata(E, record_id=2)], opendata(E, record_id=1)),
+    IDENTITY_RULE: ([dataset(E)], [file(F, 10), nsync.replica(F, "DISK")]),
     "at most 1000 metadata fields": (
         [nsync.set_metadata(D, {"a": "x" * 600_000, "b": "x" * 2000})],
         nsync.set_metadata(D, "b", "x" * 600_000),
@@ -209,7 +211,7 @@ def test_a_statement_without_effect_takes_nothing_away(atlas, reason):
 def test_other_content_does_not_become_a_replica_of_the_old_one(atlas):
     atlas.publish(release())
     before = shown(atlas)
-    with pytest.raises(NoEffect, match="never change"):
+    with pytest.raises(NoEffect, match=IDENTITY_RULE):
         atlas.publish(file(F, 10), nsync.replica(F, "DISK", "other"))
     assert shown(atlas) == before
     quietly(atlas, file("atlas.o:g", 1), nsync.replica("atlas.o:g", "DISK"), file("atlas.o:g", 2))
@@ -234,7 +236,7 @@ def test_a_dataset_that_an_earlier_release_has_emptied_is_found_and_mended(atlas
     atlas.publish(release())
     quietly(atlas, [(nsync.detach(D, name), attach(D, name)) for name in FILES])
     assert content(atlas) == []
-    assert {str(key.parent) for key, conflict in atlas.conflicts() if "closed collection" in conflict.rule} == {D}
+    assert {str(key.parent) for key, conflict in atlas.conflicts() if conflict.rule == CLOSED_RULE} == {D}
     atlas.publish(close(D), strict=True)
     assert content(atlas) == FILES
 

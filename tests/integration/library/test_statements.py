@@ -12,6 +12,9 @@ from rucio.db.sqla.constants import DIDType
 
 import nsync
 from nsync import Did, Namespace, NoEffect, NoEffectWarning, Rse, SigningKey, attach, dataset, file, set_metadata
+from nsync.core.catalogue.collections import CLOSED_RULE, TYPES_RULE
+from nsync.core.catalogue.opendata import REOPEN_RULE
+from tests.support.merge_rules import DOI_RULE, IDENTITY_RULE
 
 pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
 
@@ -83,14 +86,14 @@ WITHOUT_EFFECT = {
     "cms has granted atlas none of create": dataset("cms.o:d"),
     "scope lhcb to nobody.* and 27 more": list(release("lhcb:f", "lhcb:d")),
     "shows no atlas.o:typo.* and 7 more": list(release("atlas.o:g", "atlas.o:typo")),
-    "what a closed collection holds": [nsync.close(D), *release("atlas.o:g")],
+    CLOSED_RULE: [nsync.close(D), *release("atlas.o:g")],
     "shows no RSE TAPE of atlas": nsync.replica(F, "TAPE"),
     "shows no atlas.o:x": set_metadata("atlas.o:x", "a", 1),
-    "never change": file(F, 99),
+    IDENTITY_RULE: file(F, 99),
     "it stays a file of 0 bytes": file(F, 0, md5="00" * 16),
-    "a dataset holds files": attach(C, F),
-    "stays closed": [nsync.opendata(D, "PUBLIC"), nsync.reopen(D)],
-    "a DOI names only one": [nsync.opendata(did, doi="10.5072/a") for did in (C, D)],
+    TYPES_RULE: attach(C, F),
+    REOPEN_RULE: [nsync.opendata(D, "PUBLIC"), nsync.reopen(D)],
+    DOI_RULE: [nsync.opendata(did, doi="10.5072/a") for did in (C, D)],
     "does not show this field": set_metadata(D, "events", 1),
     "removal of atlas.o:x: the namespace does not have it": nsync.remove("atlas.o:x"),
     "is not the home": nsync.grant("cms", "cms.o", "read"),

@@ -23,6 +23,7 @@ import pytest
 
 from nsync.client import FilesMissing, download_files
 from nsync.client.download import disk
+from nsync.client.reader.reader import PROBLEMS
 from tests.support import cli
 from tests.support.waiting import wait_until
 from tests.support.web.downloading import download, here
@@ -59,7 +60,7 @@ def test_each_missing_file_is_named_with_its_cause(world: MadeUpFederation) -> N
     assert {name for name, one in checked.items() if one["state"] == "FILE_NOT_FOUND"} == set(causes)
 
     done = cli.run("download", "s:d")
-    assert "s:tape  FILE_NOT_FOUND  it is only on tape" in done.stdout
+    assert f"s:tape  FILE_NOT_FOUND  {PROBLEMS['tape']}" in done.stdout
     assert done.stderr.startswith("7 files, 28 B: 1 already here and verified, 6 missing (damaged: 1, no-protocol: 1,")
     with pytest.raises(FilesMissing, match="and 3 more") as raised:
         download_files("s:d")
@@ -81,7 +82,7 @@ def test_a_damaged_local_file_is_called_so_and_kept(world: MadeUpFederation) -> 
     for wrong in (b"wrong", b"mine"):
         Path("d/f").write_bytes(wrong)
         said = download("s:d", "--verify", code=1)["f"]
-        assert said["state"] == "FAIL_VALIDATE" and "d/f is damaged" in said["reason"]
+        assert (said["state"], said["problem"]) == ("FAIL_VALIDATE", "local-damaged") and "d/f" in said["reason"]
         assert "was renamed to f.old" in download("s:d")["f"]["reason"]
     assert here() == {"d/f": b"right", "d/f.old": b"wrong", "d/f.old1": b"mine"}
     assert download("s:d")["f"]["state"] == "ALREADY_DONE" and world.atlas.asked("/data/f") == 3

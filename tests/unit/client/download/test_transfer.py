@@ -1,5 +1,6 @@
 """Tests which replica a download takes, and that transfers outlast storage that fails a while."""
 
+import re
 import sys
 from collections import Counter
 
@@ -117,7 +118,10 @@ def test_only_the_chosen_rse_is_read(world):
     for options in (["--dry-run"], []):
         said = download("s:d", "--rse", "CMS_DISK", *options, code=1)
         assert said["a"]["rses"] == ["CMS_DISK"]
-        assert said["b"]["reason"] == "it has no replica at CMS_DISK, but at ATLAS_DISK"
+        assert said["b"]["problem"] == "no-replica" and re.findall(r"\w+_DISK", said["b"]["reason"]) == [
+            "CMS_DISK",
+            "ATLAS_DISK",
+        ]
     assert here() == {"d/a": b"1"} and not world.atlas.asked(*world.atlas.stored)
     download("s:d", "--rse", "CMS_DISK|ATLAS_DISK")
 

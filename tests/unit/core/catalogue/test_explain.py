@@ -8,14 +8,16 @@ from typing import Any
 import pytest
 from hypothesis import given
 
+from nsync.core.catalogue.collections import CLOSED_RULE
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.explain import STANDS_RULE, SUPERSEDED, Explanation, RuledStatement, entries_needed, explain
-from nsync.core.catalogue.readings import SlotReader, shown
+from nsync.core.catalogue.readings import NEWEST_RULE, SlotReader, shown
 from nsync.core.charter.permissions import EFFECTIVE, VOID, WAITING, Ruling
 from nsync.core.namespace.keys import Attachment, Attribute, Key, Replica, Scope, fact_of
 from nsync.core.namespace.ops import Assert, Retract
 from tests.property.histories import COLLECTION_HISTORIES, HISTORIES
 from tests.support.fixed_keys import Writer
+from tests.support.merge_rules import IDENTITY_RULE
 from tests.support.stores.memory_federation import (
     SHARED,
     Federation,
@@ -69,7 +71,7 @@ def test_each_statement_is_told_with_what_became_of_it() -> None:
     shared.belle2.say(field("f1", "project", "data"))
     shared.sync()
     (found,) = explained(shared.atlas, key)
-    assert found.shows == "data" and found.rule == "of concurrent values, the newest is shown"
+    assert found.shows == "data" and found.rule == NEWEST_RULE
     assert standings(found) == [
         ("cms", 1, "superseded by cms 2"),
         ("cms", 2, "answered by atlas 5 and belle2 1, which had seen it"),
@@ -96,8 +98,8 @@ def test_who_silences_whom_and_what_waits_is_told() -> None:
     assert "atlas acknowledges what waits" in found.changes
     shared.atlas.say(detach("d1", "f1"))
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
-    assert found.shows == "nothing: f1 in d1 is not shown".replace("f1 in d1", str(is_in("d1", "f1")))
-    assert found.rule == "a statement is valid until an authorised instance that has seen it retracts it"
+    assert found.shows == f"nothing: {is_in('d1', 'f1')} is not shown"
+    assert found.rule == STANDS_RULE
     assert standings(found) == [
         ("cms", 1, "silenced by atlas 6"),
         ("belle2", 1, "stands, and silences no other statement"),
@@ -134,7 +136,7 @@ def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
         f"  shows: nothing: {is_in('d1', 'f2')} is not shown",
         "  statements:",
         "    cms 1, 2023-11-14T22:13:23.000Z: True: stands, and is not shown",
-        "  conflict: only its home changes what a closed collection holds",
+        f"  conflict: {CLOSED_RULE}",
         f"    in effect: atlas: closed {did('d1')}",
         f"    overruled: cms: {is_in('d1', 'f2')}",
         "    stamps: winner 2023-11-14T22:13:22.000Z, loser 2023-11-14T22:13:23.000Z",
@@ -163,7 +165,7 @@ def test_the_first_claim_of_an_identity_is_told() -> None:
     shared.sync()
     (found,) = explained(shared.atlas, did("f1"))
     assert found.shows.startswith("file of 1 bytes")
-    assert found.rule == "the type, size and checksums of a DID never change"
+    assert found.rule == IDENTITY_RULE
     assert standings(found) == [
         ("cms", 1, "superseded by cms 3; its first claim of the identity, which is permanent"),
         ("cms", 2, "superseded by cms 3"),
