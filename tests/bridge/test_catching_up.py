@@ -10,6 +10,7 @@ from nsync.core.namespace.keys import Did
 from nsync.preservation.mirrors import rules
 from nsync.rucio_bridge import catching_up, waiting_states
 from nsync.store import backlog, feed
+from tests.support import messages as phrases
 from tests.support.bridge.backlogs import announce, lacking_frames, receive, states
 from tests.support.bridge.curating import columns_of, set_meta, settle_and_compare, signed
 from tests.support.bridge.foreign_links import (
@@ -235,7 +236,7 @@ def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a
     assert cms.children(*TOP.names) == {"good", "mistake"} and read(cms, "record", MISTAKE) is None
     for path in ("files", "rucio"):
         assert dids_in(read(cms, path, TOP)["files"]) == {Did(SCOPE, "good.f")}
-    assert "cms is catching up" in read(cms, "record", TOP)["incomplete"]
+    assert phrases.MEMBER_CATCHING_UP.format("cms") in read(cms, "record", TOP)["incomplete"]
     with cms.bridge.database.quick_read() as tx:
         assert rules.settled(tx, [GOOD, MISTAKE]) == [GOOD]
 

@@ -13,6 +13,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
+from tests.support import messages
 from tests.support.databases.instances import ROOT, Instance, settle
 from tests.support.merge_rules import DOI_RULE
 
@@ -137,7 +138,7 @@ def test_a_private_scope_of_the_same_name_parks_the_whole_changeset_and_nothing_
     assert names_in(belle2, "cms") == {"before-it", "after-it"}
     waiting = belle2.parked()
     assert Did("cms.new", "d1") in waiting
-    assert "scope 'cms.new' of cms exists here too" in waiting[Did("cms.new", "d1")]
+    assert messages.SCOPE_EXISTS_HERE.format("cms.new", "cms") in waiting[Did("cms.new", "d1")]
     assert {Did("cms.new", "f1"), Did("cms.new", "d1"), Did("cms", "with-it")} <= waiting.keys()
     assert Did("cms", "after-it") not in waiting
     assert all(waiting.values())
@@ -187,7 +188,7 @@ def test_an_rse_of_the_same_name_parks_what_stands_at_it(federation: list[Instan
         add_rse("CMS_DISK", session=session)
     cms.add_files("cms", ["f1"])
     settle(federation)
-    assert "an RSE called 'CMS_DISK' exists here" in belle2.parked()[Rse("cms", "DISK")]
+    assert messages.RSE_EXISTS_HERE.format("CMS_DISK") in belle2.parked()[Rse("cms", "DISK")]
     assert len(belle2.parked()) == 2, "the RSE and the replica"
     assert names_in(atlas, "cms") == names_in(belle2, "cms") == {"f1"}
     with belle2.session() as session:
@@ -204,7 +205,7 @@ def test_a_did_of_the_same_name_parks_the_changeset_until_it_is_renamed(federati
     atlas.add_did("atlas", "d1")
     atlas.attach("atlas", "d1", [("atlas", "f1")])
     settle(federation)
-    assert "exists here as file of 7 bytes" in cms.parked()[Did("atlas", "f1")]
+    assert messages.EXISTS_HERE_AS_FILE.format(7) in cms.parked()[Did("atlas", "f1")]
     assert Did("atlas", "d1") in cms.parked() and names_in(cms, "atlas") == {"f1"}
     assert sizes(federation, "f1", "atlas") == [[1], [7], [1]]
     cms.delete_replicas("atlas", ["f1"])
@@ -299,7 +300,7 @@ def test_what_a_local_user_follows_stays_for_them(federation: list[Instance]) ->
     cms.delete_did("cms", "d1")
     settle(federation)
     assert "d1" not in names_in(atlas, "cms") and "d1" in names_in(belle2, "cms")
-    assert "local followers hold it" in belle2.parked()[Did("cms", "d1")]
+    assert messages.KEPT_FOR_LOCAL_FOLLOWERS in belle2.parked()[Did("cms", "d1")]
     assert belle2.query("SELECT state FROM dids_opendata WHERE name = 'd1'") == [("S",)]
 
 

@@ -11,6 +11,7 @@ import pytest
 from nsync import files
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import add_options
+from tests.support import messages
 
 CONFIG = """\
 # of the operators of ska
@@ -42,5 +43,5 @@ def test_a_replaced_file_keeps_its_links_owner_and_mode(link: Callable[[Path, Pa
 
 def test_only_a_plain_file_is_replaced(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
-    with pytest.raises(ConfigError, match="not a regular file"):
+    with pytest.raises(ConfigError, match=messages.NOT_A_REGULAR_FILE):
         files.replace(tmp_path / "pipe", b"")

@@ -19,6 +19,7 @@ from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies, repair
 from nsync.preservation.verify.request import VerifyWatcher
 from nsync.rucio_bridge.operations import withdrawing
+from tests.support import messages
 from tests.support.bridge import counts, mirrors, storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
@@ -54,11 +55,11 @@ def test_after_a_failed_transfer_all_copies_are_read_again(pair):
     assert atlas.fetch() == [] and atlas.query("SELECT state FROM rules") == [("S",)]
     storage.update(atlas.instance, "CMS_SE", availability_read=True)
     assert (
-        "could not fetch it: CMS_SE has an intact copy" in (why := atlas.verify().bad[0].why) and "--boost-rule" in why
+        messages.REPAIR_COULD_NOT_FETCH.format("CMS_SE") in (why := atlas.verify().bad[0].why) and "--boost-rule" in why
     )
 
     del cms.shelf.files["SE", file]
-    assert "no other intact copy was found (at CMS_SE it is missing too)" in atlas.verify().bad[0].why
+    assert messages.OTHER_COPY_MISSING_TOO.format("CMS_SE") in atlas.verify().bad[0].why
     atlas.shelf.files["SE", file] = content(file)  # from a backup
     report = atlas.verify()
     assert (report.right, report.bad, atlas.status()) == (4, (), {})
@@ -74,7 +75,7 @@ def test_a_mirror_whose_grant_is_revoked_is_no_reason_to_declare(pair):
     bridge.publish_ops(revocations, atlas.instance.now_ms)
     before = atlas.rucio_rows()
     (bad,) = atlas.verify().bad
-    assert "its grant is revoked" in bad.why and "by hand" not in bad.why and atlas.rucio_rows() == before
+    assert messages.GRANT_IS_REVOKED in bad.why and messages.BY_HAND not in bad.why and atlas.rucio_rows() == before
 
 
 def test_a_mirror_with_a_bad_file_is_not_called_done(pair):
@@ -115,7 +116,7 @@ def test_a_sidecar_declares_nothing_although_rucio_could_repair(pair, monkeypatc
     before = atlas.rucio_rows()
     monkeypatch.setitem(get_config()["nsync"], "sidecar", "0a1b")
     (bad,) = atlas.verify().bad
-    assert "a sidecar cannot declare" in bad.why and not bad.declared and atlas.rucio_rows() == before
+    assert messages.SIDECAR_CANNOT_DECLARE in bad.why and not bad.declared and atlas.rucio_rows() == before
 
 
 def test_no_row_changes_unless_rucio_can_repair(pair):
@@ -134,11 +135,14 @@ def test_no_row_changes_unless_rucio_can_repair(pair):
         assert_refused(str(status))
         assert atlas.signed("d").bad[0].also_bad == ()
     cms.shelf.status = None
-    for name, column, words in (("CMS_SE", "read", "closed for reading"), ("SE", "write", "closed for writing")):
+    for name, column, words in (
+        ("CMS_SE", "read", messages.CLOSED_FOR_READING),
+        ("SE", "write", messages.CLOSED_FOR_WRITING),
+    ):
         storage.update(at, name, **{f"availability_{column}": False})
         assert_refused(words)
         storage.update(at, name, **{f"availability_{column}": True})
-    for name, words in (("CMS_SE", "set [nsync] fts"), ("SE", "SE has no FTS server")):
+    for name, words in (("CMS_SE", "set [nsync] fts"), ("SE", messages.NO_FTS_SERVER.format("SE"))):
         storage.set_attribute(at, "fts", None, name)
         assert_refused(words)
         daemons.allow_transfers(at)
@@ -147,9 +151,9 @@ def test_no_row_changes_unless_rucio_can_repair(pair):
     assert_refused("distance set CMS_SE SE")
     daemons.allow_transfers(at)
     at.edit("UPDATE rse_protocols SET third_party_copy_write = NULL WHERE prefix = '/SE/'")
-    assert_refused("no protocol for third-party copies")
+    assert_refused(messages.NO_PROTOCOL_FOR_COPIES)
     at.edit("UPDATE rules SET expires_at = '2020-01-01 00:00:00.000000'")
-    assert_refused("no rule locks it")
+    assert_refused(messages.NO_RULE_LOCKS_IT)
     daemons.judge_cleaner(at)
     assert_refused("rucio rule add atlas:d.f00 --copies 1 --rses SE")
 
@@ -166,10 +170,10 @@ def test_both_holders_are_told_if_both_copies_are_bad(pair):
     atlas.lose(files[1])
     cms.damage(files[1])
     before = [one.rucio_rows() for one in pair]
-    assert "at CMS_SE it is damaged too" in atlas.verify().bad[0].why
+    assert messages.OTHER_COPY_DAMAGED_TOO.format("CMS_SE") in atlas.verify().bad[0].why
     exchange(atlas, cms)
     assert cms.signed("d").bad == (BadFile("atlas", files[1], "missing", False, (("cms", "SE"),)),)
-    assert "atlas has found atlas:d.f01 of atlas:d" in cms.status()["reported-file"]
+    assert messages.REPORTED_BAD_BY.format("atlas", "atlas:d.f01", "atlas:d") in cms.status()["reported-file"]
 
     cms.shelf.asked.clear()
     assert [(one.did.name, one.also_bad) for one in cms.verify().bad] == [(files[1], (("atlas", "SE"),))]
@@ -215,7 +219,7 @@ def test_two_holders_that_declare_at_the_same_time_lose_nothing(pair):
         assert len(one.query("SELECT * FROM replicas WHERE name = 'd.f00'")) == 1
         assert one.fetch() == []
         assert_nothing_is_lost(one, files)
-        assert "STUCK rule" in one.status()["bad-file"]
+        assert messages.STUCK_RULE in one.status()["bad-file"]
 
 
 ALONE = {what: (what,) for what in ("rule", "source", "replica")}
@@ -291,7 +295,7 @@ def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
     mounted, before = dict(atlas.shelf.files), atlas.rucio_rows()
     atlas.shelf.files.clear()
     for _ in range(2):
-        assert "6 of the last 6 files at SE" in str(atlas.verify().stopped)
+        assert messages.TOO_MANY_BAD_AT.format(6, 6, "SE") in str(atlas.verify().stopped)
     assert atlas.rucio_rows() == before and cms.shelf.asked == []
     assert list(atlas.status()) == ["verify-stopped"] and atlas.signed("d").undeclared == 6
     atlas.shelf.files.update(mounted)
@@ -299,7 +303,7 @@ def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
 
     class Agreeing(VerifyWatcher):
         def offer(self, question):
-            return "6 of the last 6" in question and atlas.rucio_rows() == before
+            return messages.TOO_MANY_BAD.format(6, 6) in question and atlas.rucio_rows() == before
 
     atlas.shelf.files.clear()
     report = atlas.verify(watcher=Agreeing())
@@ -331,7 +335,7 @@ def test_a_declaration_waits_for_a_daemon_that_holds_the_rule(prepared_postgresq
             before = atlas.rucio_rows()
             with monkeypatch.context() as patch:
                 patch.setattr(repair, "BUSY_S_MAX", 0)
-                assert "could not declare it just now" in atlas.verify().bad[0].why and atlas.rucio_rows() == before
+                assert messages.DECLARING_POSTPONED in atlas.verify().bad[0].why and atlas.rucio_rows() == before
             ending = threading.Timer(0.7, daemon.rollback)
             with at_point("verify-found-right", ending.start):
                 assert atlas.verify().bad[0].declared

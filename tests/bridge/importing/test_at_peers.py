@@ -8,6 +8,7 @@ from nsync.core.namespace import fields
 from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedReplica, OpenDataValues
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain import publish_limit
+from tests.support import messages
 from tests.support.bridge.importing import EOS, PUBLIC, ImportSite
 from tests.support.databases.instances import everything, settle
 
@@ -69,7 +70,7 @@ def test_states_follow_the_source_and_a_removal_arrives(site: ImportSite) -> Non
         site.settle()
         assert site.column(site.peer, "dids_opendata", "state").get("d") == shown
     assert [one.changes for one in site.importer().suspend([site.did("d"), site.did("f")])] == [
-        ("set to SUSPENDED",),
+        (messages.SET_TO_SUSPENDED,),
         (),
     ]
     assert site.write(site.dataset("d", "f")) == ["changed"]

@@ -8,6 +8,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import ImportedDid, ImportedReplica, OpenDataValues
+from tests.support import messages
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.importing import PUBLIC, ImportSite
 from tests.support.bridge.kept_copies import deleted, kept, mirror
@@ -77,7 +78,7 @@ def test_a_file_stays_until_the_last_dataset_lets_it_go(site: ImportSite) -> Non
     site.remove("a")
     site.write(site.dataset("b"))
     (outcome,) = site.importer("other").remove([site.did("c")])
-    assert outcome.changes == ("1 file retained for local attachments",)
+    assert outcome.changes == (messages.RETAINED_FOR_ATTACHMENTS.format(1),)
     assert site.column(at, "replicas", "path") == {"f": "moved"}
     at.detach(site.scope, "own", [(site.scope, "f")])
     site.remove("c", source="other")
@@ -131,7 +132,7 @@ def test_copies_of_rules_stay_here_and_at_a_peer(site: ImportSite) -> None:
         mirror(at, site.did("d"))
     site.settle()
     (outcome,) = site.importer().write([site.dataset("d", site.at_disk("stays"))])
-    assert outcome.changes == ("1 file removed", "1 file retained for local rules")
+    assert outcome.changes == ("1 file removed", messages.RETAINED_FOR_RULES.format(1))
     site.settle()
     for at in (site.home, site.peer):
         assert at.children(site.scope, "d") == {"stays"}
@@ -155,7 +156,7 @@ def test_a_checksum_is_corrected_only_before_the_file_was_shared(site: ImportSit
     site.write(site.dataset("d", "f", opendata=OpenDataValues(None)))
     site.settle()
     right = site.file("f", bytes=11, adler32="0000000b")
-    assert site.importer().write([site.dataset("d", right)])[0].changes == ("1 file corrected", "set to PUBLIC")
+    assert site.importer().write([site.dataset("d", right)])[0].changes == ("1 file corrected", messages.SET_TO_PUBLIC)
     site.settle()
     assert site.column(site.peer, "dids", "bytes") == site.column(site.home, "dids", "bytes") == {"d": 11, "f": 11}
     assert site.column(site.peer, "replicas", "adler32") == {"f": "0000000b"}

@@ -21,6 +21,7 @@ from rucio.db.sqla.constants import AccountType, IdentityType, OpenDataDIDState
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute, Did, Identity, Protocol, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract
+from tests.support import messages
 from tests.support.databases.instances import Instance, everything, settle
 
 PROXY = InternalAccount("nsync-cms")
@@ -170,15 +171,13 @@ def odd_scope(cms: Instance, atlas: Instance) -> None:
 CASES = {
     "a name": Case(
         a_file("f 1*"),
-        "name 'f 1*' is not allowed by this Rucio's schema (R_NAME of its policy package); its home must",
+        messages.NAME_NOT_ALLOWED_FOR_HOME.format("f 1*"),
         renamed("f 1*"),
     ),
-    "a long name": Case(
-        a_long_name, "has 300 characters; this Rucio's schema holds 250; its home must", retract_long_name
-    ),
+    "a long name": Case(a_long_name, messages.NAME_TOO_LONG_FOR_HOME.format(300, 250), retract_long_name),
     "a name that leads out": Case(
         a_file("a/../b"),
-        "names a path outside of its directory; its home must publish it under another name",
+        messages.NAME_LEAVES_DIRECTORY,
         renamed("a/../b"),
     ),
     "a scope": Case(
@@ -188,7 +187,7 @@ CASES = {
     ),
     "a private scope": Case(
         private_scope,
-        "give it to account 'nsync-cms'",
+        messages.GIVE_SCOPE_TO_ACCOUNT.format("nsync-cms"),
         lambda cms, atlas: run(atlas, "UPDATE scopes SET account = 'nsync-cms' WHERE scope = 'cms'"),
     ),
     "a DID of other content": Case(
@@ -196,26 +195,23 @@ CASES = {
     ),
     "a DOI": Case(
         same_identifier(doi="10.5072/CMS.1"),
-        "DOI 10.5072/CMS.1 is cms:d1 in the shared namespace, and belongs to atlas.private:d1 here; give"
-        " atlas.private:d1 another DOI",
+        messages.DOI_TAKEN_HERE,
         lambda cms, atlas: atlas.set_open_data("atlas.private", "d1", doi="10.5072/OTHER.1"),
     ),
     "an RSE's name": Case(
         rse_of_that_name,
-        "an RSE called 'CMS_TAPE' exists here and is not cms's; rename it",
+        messages.RSE_EXISTS_HERE_RENAME.format("CMS_TAPE", "cms"),
         lambda cms, atlas: run(atlas, "UPDATE rses SET rse = 'MY_TAPE' WHERE rse = 'CMS_TAPE'"),
     ),
     "an RSE's name that is not allowed": Case(
         lambda cms, atlas: publish_at_rse(cms, "no name"),
-        "with the attributes nsync_origin = cms and nsync_rse = no name: it then stands for this RSE",
+        messages.RSE_STANDS_FOR_FOREIGN.format("cms"),
         name_rse,
     ),
-    "a path": Case(
-        path("../f1"), "does not lie below its RSE's prefix; its instance must correct the replica", path("a/f1")
-    ),
+    "a path": Case(path("../f1"), messages.PATH_OUTSIDE_PREFIX_FOR_AUTHOR, path("a/f1")),
     "metadata": Case(
         campaign(200),
-        "has 200 characters; this Rucio's column holds 50; its home must change it",
+        messages.VALUE_TOO_LONG.format(200, 50),
         lambda cms, atlas: run(cms, "UPDATE dids SET campaign = 'x' WHERE name = 'f1'"),
     ),
     "a person's account": Case(
@@ -269,8 +265,8 @@ def is_written(atlas: Instance) -> bool:
 @pytest.mark.parametrize(
     ("wrong", "reason"),
     [
-        (protocol("evil.Module"), "only classes of rucio.rse.protocols are taken from a peer"),
-        (protocol("rucio.rse.protocols.xrootd.Default", "-oProxyCommand=x"), "which is no scheme and host"),
+        (protocol("evil.Module"), messages.FOREIGN_PROTOCOL_CLASS_OF_PEER),
+        (protocol("rucio.rse.protocols.xrootd.Default", "-oProxyCommand=x"), messages.IS_NO_SCHEME_AND_HOST),
     ],
 )
 def test_a_protocol_that_its_instance_fixes_is_taken(
@@ -332,5 +328,5 @@ def test_an_rse_that_its_instance_gave_another_name_waits_alone(either: list[Ins
     publish_at_rse(cms, "no name")
     settle([cms, atlas])
     reason = atlas.parked()[Rse("cms", "no name")]
-    assert "is not allowed by this Rucio's schema; add one with a name that is allowed here" in reason
+    assert messages.RSE_NEEDS_ALLOWED_NAME in reason
     assert is_written(atlas) and {type(fact) for fact in atlas.parked()} == {Rse, Replica}

@@ -21,6 +21,7 @@ from nsync.web.guests import accounts, tokens
 from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import ThreadShares
 from nsync.web.query import views
+from tests.support import messages
 from tests.support.databases.instances import Instance
 from tests.support.web.granted_scope import files
 from tests.support.web.guest_server import application, ask, guest_token, serving
@@ -114,7 +115,7 @@ def test_at_her_own_instance_even_an_admin_uploads_only_by_a_grant(template_data
         "atlas.granted": (ALL, None),
         "atlas.none": (None, "has not granted cms the verb attach"),
         "atlas.attach": (("attach",), "has not granted cms the verb create"),
-        "atlas.create": (("attach", "create"), "has not granted cms the verb replica"),
+        "atlas.create": (("attach", "create"), messages.VERB_NOT_GRANTED.format("cms", "replica")),
         "atlas.over": (ALL, "has ended"),
     }
     for scope, (verbs, _) in grants.items():

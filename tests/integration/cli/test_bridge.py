@@ -21,6 +21,7 @@ from sqlalchemy import make_url
 from nsync.rucio_access.host import engine
 from nsync.rucio_access.host.engine import engine_problem
 from nsync.rucio_bridge.capture import triggers
+from tests.support import messages
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import single_instance
 from tests.support.fixed_keys import KEYS
@@ -135,7 +136,7 @@ def test_a_dba_installs_and_removes_by_what_is_printed(desk: Desk) -> None:
     desk.as_dba(installation.out)
     assert (desk.objects() - before, before - desk.objects()) == (set(), set())
     assert desk.problems() == {}
-    assert desk.marks() == ["triggers were installed"]
+    assert desk.marks() == [messages.AUDIT_AFTER_TRIGGERS]
     assert desk.run("install", "--dry-run").out.strip() == "", "there is nothing left to do"
     desk.rucio_writes()
     assert desk.instance.query("SELECT count(*) FROM nsync_outbox") != [(0,)]
@@ -153,7 +154,7 @@ def test_a_second_installation_does_nothing_and_what_was_altered_is_repaired(des
     assert "nsync_capture_dids_insert" in desk.run("install", "--dry-run").out
     assert json.loads(desk.run("install", "--json").out)["tables_with_new_triggers"] == 1
     assert desk.problems() == {} and desk.objects() == before
-    assert desk.marks() == [*marks, "triggers were installed"], (
+    assert desk.marks() == [*marks, messages.AUDIT_AFTER_TRIGGERS], (
         "an audit must look for what the altered trigger has missed"
     )
 
@@ -163,10 +164,12 @@ def test_what_nsync_cannot_work_with_is_refused(desk: Desk, monkeypatch: pytest.
         assert engine_problem(connection.engine) is None
     monkeypatch.setattr(engine, "OLDEST", 99)
     problem = engine_problem(desk.instance.engine)
-    assert (problem is None) == (desk.name == "sqlite") and (problem is None or "needs 99 or newer" in problem)
+    assert (problem is None) == (desk.name == "sqlite") and (
+        problem is None or messages.DATABASE_TOO_OLD.format(99) in problem
+    )
     desk.options["listen"] += "\n[common]\nmulti_vo = True"
     refused = desk.run("audit")
-    assert refused.code == 1 and "several virtual organisations" in refused.out
+    assert refused.code == 1 and messages.SEVERAL_VOS in refused.out
 
 
 def test_rucio_goes_on_without_triggers_and_without_tables(desk: Desk) -> None:
@@ -181,9 +184,7 @@ def test_rucio_goes_on_without_triggers_and_without_tables(desk: Desk) -> None:
 
 def test_where_changes_are_polled_there_are_no_triggers(desk: Desk) -> None:
     desk.options["capture"] = "poll"
-    assert desk.problems()["triggers"].endswith(
-        "are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them"
-    )
+    assert desk.problems()["triggers"].endswith(messages.TRIGGERS_DESPITE_POLLING)
     printed = desk.run("install", "--dry-run")
     assert printed.out.count("DROP ") >= len(triggers.CAPTURED)
     assert desk.run("install").code == 0 and desk.problems() == {}

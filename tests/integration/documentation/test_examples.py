@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import messages
 from tests.support.merge_rules import IDENTITY_RULE
 
 ROOT = Path(__file__).parents[3]
@@ -25,7 +26,7 @@ SAID = {
     "three_peers.py": ["cut off, cms shows ['cms.root'] {'checked_by': 'cms'}", "in the end"],
     "stand_alone_store.py": [
         "a gap",
-        "its ops are not those that its header signs",
+        messages.OPS_NOT_SIGNED,
         "stored 4, refused []",
         "4 changesets took effect",
     ],

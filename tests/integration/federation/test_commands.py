@@ -10,6 +10,7 @@ from typing import Callable
 
 import pytest
 
+from tests.support import messages
 from tests.support.federation_commands import charter, member
 from tests.support.new_members import NewMember
 from tests.support.waiting import wait_until
@@ -36,12 +37,12 @@ def test_each_command_can_be_killed_at_each_step_and_run_again(member: Callable[
     assert founded["version"] == 1 and len(founded["organisations"][0]["instances"][0]["keys"]) == 1
 
     ska.start()
-    wait_until(lambda: "listens on" in ska.said(), ska.said)
+    wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
     line = ska.invitation()
     for point in SETUP:
         dune.says("join", line, *dune.described, code=-signal.SIGKILL, failpoint=point)
     killed_at(SAVE[:1], ska, "approve", "dune", "--yes")
-    assert "dune has no pending request" in ska.says("approve", "dune", "--yes", code=1)
+    assert messages.NO_PENDING_REQUEST.format("dune") in ska.says("approve", "dune", "--yes", code=1)
     assert "with ska" in killed_at(SAVE, dune, "join", line, *dune.described)
     assert [one["name"] for one in charter(dune)["organisations"]] == ["ska", "dune"]
     ska.stop()
@@ -60,11 +61,11 @@ def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_p
     ska, root, file = member("ska"), tmp_path / "root.key", str(tmp_path / "to-sign.json")
     public = ska.says("charter", "keygen", str(root)).split()[0]
     command = ["init", *ska.described, "--root", public]
-    assert "there is no root key" in ska.says(*command, code=1)
+    assert messages.NO_ROOT_KEY in ska.says(*command, code=1)
     ska.says(*command, "--export", file)
-    assert "has no signed version 1" in ska.says(*command, "--import", file, code=1)
+    assert messages.NO_SIGNED_VERSION.format(1) in ska.says(*command, "--import", file, code=1)
     ska.says("charter", "sign", file, "--root", str(root), "--yes")
-    assert "is in effect" in ska.says(*command, "--import", file)
+    assert messages.IN_EFFECT in ska.says(*command, "--import", file)
     assert not (ska.home / "nsync" / "root.key").exists()
 
     rotate = ["key", "rotate", "--yes"]
@@ -79,21 +80,21 @@ def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_p
 def test_two_who_founded_a_federation_each_come_together(member: Callable[[str], NewMember]) -> None:
     ska, dune = member("ska"), member("dune")
     for one in (ska, dune):
-        assert "as its only member; invite others" in one.says("init", *one.described)
+        assert messages.ONLY_MEMBER in one.says("init", *one.described)
     ska.start()
-    wait_until(lambda: "listens on" in ska.said(), ska.said)
+    wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
     line = ska.invitation()
     joining = dune.start("join", line, *dune.described)
-    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
+    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
     ska.says("approve", "dune", "--yes")
-    assert joining.ended() == 0 and "in which dune was alone, ends" in joining.said(), joining.said()
+    assert joining.ended() == 0 and messages.LONE_FEDERATION_ENDS.format("dune") in joining.said(), joining.said()
     assert charter(dune)["federation"] == charter(ska)["federation"]
 
     other = member("cta")
     taken = ["--url", other.url, "--name", "dune", "--scope", "cta.", "--yes"]
-    assert "has a member 'dune' with other root keys" in other.says("join", line, *taken, code=1)
+    assert messages.NAME_TAKEN_BY_MEMBER.format("dune") in other.says("join", line, *taken, code=1)
     inside = ["--url", other.url, "--name", "cta", "--scope", "ska.x", "--yes"]
-    assert "lies within 'ska.' of ska" in other.says("join", line, *inside, code=1)
+    assert messages.PREFIX_WITHIN_OTHER.format("ska.", "ska") in other.says("join", line, *inside, code=1)
     forged = re.sub(r"#(.{23}).{17}", lambda found: f"#{found[1]}{'A' * 17}", line)
-    assert "refuses it: it does not know the secret" in other.says("join", forged, *other.described, code=1)
-    assert "is not a complete invitation" in other.says("join", line[:-3], *other.described, code=1)
+    assert messages.WRONG_SECRET in other.says("join", forged, *other.described, code=1)
+    assert messages.INCOMPLETE_INVITATION in other.says("join", line[:-3], *other.described, code=1)

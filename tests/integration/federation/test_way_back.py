@@ -12,6 +12,7 @@ from nsync.clocks import wall_ms
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant
 from nsync.signing import SigningKey
 from nsync.store import documents
+from tests.support import messages
 from tests.support.federation_commands import root_of
 from tests.support.fixed_keys import KEYS
 from tests.support.nodes import Federation, Site, nsync
@@ -82,7 +83,7 @@ def test_with_stolen_the_own_changes_are_stated_again_and_the_thiefs_are_not(wro
 @pytest.mark.parametrize(("options", "kept"), [((), {"copied"}), (("--stolen",), set())])
 def test_with_an_offline_root_key_one_round_is_enough(wrong: WrongStamp, options: tuple[str, ...], kept: set[str]):
     file, rotate = wrong.cms.home / "to-sign.json", ("key", "rotate", *options)
-    assert "nsync.key.new is made" in wrong.says(*rotate, "--export", file)
+    assert messages.NEW_KEY_MADE in wrong.says(*rotate, "--export", file)
     assert valid_keys(wrong.cms) == [KEYS["cms"].public], "an export changes nothing"
     wrong.cms.publish(dataset("cms:meanwhile"))
     wrong.says("charter", "sign", file, "--root", wrong.root)
@@ -94,9 +95,9 @@ def test_with_an_offline_root_key_one_round_is_enough(wrong: WrongStamp, options
 def test_a_job_that_has_only_the_new_key_leads_back(wrong: WrongStamp) -> None:
     file = wrong.cms.home / "nsync.key"
     rotate = ("key", "rotate", "--to", file, "--root", wrong.root)
-    assert "needs a key that has signed nothing yet" in wrong.says(*rotate, code=1)
+    assert messages.NEEDS_UNUSED_KEY in wrong.says(*rotate, code=1)
     file.unlink()
     (new := SigningKey.generate()).save(file)
     assert "stated 2 changesets again" in wrong.says(*rotate)
     assert wrong.shown() == {"before", "copied", "after"} and valid_keys(wrong.atlas) == [new.public]
-    assert "is the only valid key" in wrong.says(*rotate)
+    assert messages.ONLY_VALID_KEY in wrong.says(*rotate)

@@ -11,7 +11,7 @@ from rucio.db.sqla import session as rucio_session
 
 from nsync.core.namespace.keys import Did
 from tests.compatibility.observed import json_lines
-from tests.support import json_page
+from tests.support import json_page, messages
 from tests.support.bridge.curating import causes, key, record_of
 from tests.support.databases.instances import everything, settle
 from tests.support.network.postgres_nodes import PostgresSite, places
@@ -72,7 +72,10 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     settle(sites)
     before = everything(atlas)
     said = imported(atlas, records, "--dry-run")
-    assert "atlas.open:record-1  would be created  3 files" in said and "ROOT_EOS-EXAMPLE-ORG would be made" in said
+    assert (
+        messages.WOULD_BE_CREATED.format("atlas.open:record-1", 3) in said
+        and messages.RSE_WOULD_BE_MADE.format("ROOT_EOS-EXAMPLE-ORG") in said
+    )
     assert everything(atlas) == before
 
     made = imported(atlas, records, "--json")
@@ -106,7 +109,7 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
         settle(sites)
         assert state_of(cms, did) == state
     slip = nsync(atlas, "import", "records", atlas.home / "records.json", "--scope", "atlas.opne")
-    assert slip.returncode == 1 and "Did you mean 'atlas.open'?" in slip.stderr
+    assert slip.returncode == 1 and messages.DID_YOU_MEAN.format("atlas.open") in slip.stderr
 
 
 def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(sites):
@@ -132,12 +135,12 @@ def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sit
     atlas, _ = sites
     first = record(40, file("late", None), doi="10.5072/ATLAS.40")
     said = imported(atlas, [first, record(41, doi="10.5072/atlas.40")], "--publish", code=4)
-    assert "record 41: its DOI 10.5072/atlas.40 was left out" in said
+    assert messages.DOI_LEFT_OUT.format(41, "10.5072/atlas.40") in said
     settle(sites)
     said = imported(atlas, [{**first, "files": [file("late")]}, record(42, doi="10.5072/Atlas.40")], code=4)
-    assert "does not get its new checksum" in said and "record 42: its DOI" in said
-    assert "would mean DOI removed" in imported(atlas, [{**first, "doi": None}], code=4)
-    assert "would mean DOI changed" in imported(atlas, [{**first, "doi": "10.5072/ATLAS.4"}], code=4)
+    assert messages.CHECKSUM_NOT_UPDATED in said and messages.DOI_OF_RECORD.format(42) in said
+    assert messages.WOULD_REMOVE_DOI in imported(atlas, [{**first, "doi": None}], code=4)
+    assert messages.WOULD_CHANGE_DOI in imported(atlas, [{**first, "doi": "10.5072/ATLAS.4"}], code=4)
     elsewhere = {**file("late", None), "uri": EOS.replace(".org", ".org:1095") + "late"}
     assert "replica removed" in imported(atlas, [{**first, "files": [elsewhere]}], code=4)
 
@@ -150,10 +153,10 @@ def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
     both = ["https://www.example.org:443/data/d.root", "root://eos.example.org:1094//eos/open/more/d.root"]
     assert replicas(cms, Did("atlas.open", "record-30")) == [(7, "0a1b2c3d", both)]
 
-    assert "would lose that address" in imported(
+    assert messages.WOULD_LOSE_ADDRESS in imported(
         atlas, [record(31, file("more/e"))], "--rse", "MORE", *folders[2:], code=1
     )
-    assert "is not stored at the RSE MORE" in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
+    assert messages.NOT_STORED_AT.format("MORE") in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
 
 
 def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_its_first_name(sites):
@@ -163,7 +166,7 @@ def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_it
     imported(atlas, [first, {**first, "recid": "51"}], "--publish")
     settle(sites)
     assert "--allow-corrections" in imported(atlas, second, "--allow-removals", code=4)
-    assert "old size or checksum in atlas.open:record-51" in imported(atlas, second, "--allow-corrections")
+    assert messages.OLD_CHECKSUM_IN.format("atlas.open:record-51") in imported(atlas, second, "--allow-corrections")
     assert atlas.query("SELECT name FROM nsync_withdrawn") == []
     assert "1 changed, 1 unchanged" in imported(atlas, [second, {**second, "recid": "51"}], "--allow-corrections")
     assert atlas.query("SELECT name FROM nsync_withdrawn") == [("eos--open--fix--a.txt",)]
@@ -184,10 +187,12 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
     def states():
         return {state_of(atlas, Did("atlas.open", f"record-{number}")) for number in (60, 61)}
 
-    assert "--republish matches nothing" in imported(atlas, records, "--republish")
+    assert messages.REPUBLISH_MATCHES_NOTHING in imported(atlas, records, "--republish")
     said = imported(atlas, [record(60), record(61, file("s/61", size=-1))], "--suspend", code=4)
-    assert said.count("is refused, and only set to SUSPENDED") == 2 and states() == {"SUSPENDED"}
-    assert "record-60  stays SUSPENDED" in imported(atlas, records, "--publish") and states() == {"SUSPENDED"}
+    assert said.count(messages.REFUSED_AND_SUSPENDED) == 2 and states() == {"SUSPENDED"}
+    assert messages.STAYS_SUSPENDED.format("record-60") in imported(atlas, records, "--publish") and states() == {
+        "SUSPENDED"
+    }
     assert "2 changed" in imported(atlas, records, "--republish") and states() == {"PUBLIC"}
 
 
@@ -199,5 +204,5 @@ def test_a_refused_record_leaves_no_rse_behind(sites):
     before = everything(atlas)
     elsewhere = {**file("x"), "uri": "https://new.example.org/x"}
     said = imported(atlas, [record(70, elsewhere), record(71, file("r/71", size=8), elsewhere), kept], code=4)
-    assert "1 unchanged, 2 refused" in said and "is made" not in said
+    assert "1 unchanged, 2 refused" in said and messages.RSE_IS_MADE not in said
     assert everything(atlas) == before

@@ -18,6 +18,7 @@ from nsync.core.log import segment as segments
 from nsync.core.log.heads import Head, RefusalCode, StoredSegment
 from nsync.store.logs.read import ANSWER_SEGMENTS_MAX
 from nsync.transport.protocol import sync_plan
+from tests.support import messages
 from tests.support.network.in_process import Node, members, on_a_loop, running
 from tests.support.network.store_log import NOW_MS, History, StoreLog
 from tests.support.waiting import until
@@ -208,9 +209,9 @@ class LyingLog(StoreLog):
 @pytest.mark.parametrize(
     ("lie", "reason"),
     [
-        ("more", "did not come"),
-        ("other", "did not come"),
-        ("branches", "did not come"),
+        ("more", messages.DID_NOT_COME),
+        ("other", messages.DID_NOT_COME),
+        ("branches", messages.DID_NOT_COME),
         ("fewer", "announces less than it has"),
     ],
 )
@@ -258,5 +259,5 @@ async def test_a_gap_is_no_fault_and_the_rest_passes(trio: Trio) -> None:
     async with serving(a, b):
         pulled, pushed, error = await sync(a, "b")
     assert (pulled, pushed) == (2, 0)
-    assert "announced segments" in error and "refused" not in error
+    assert messages.ANNOUNCED_SEGMENTS in error and "refused" not in error
     assert [refusal.code for refusal in a.log.received[0].refusals] == [RefusalCode.GAP]

@@ -33,6 +33,7 @@ from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import frame_stream, messages, sync_plan
 from nsync.transport.protocol.messages import Roster
+from tests.support import messages as phrases
 from tests.support.network.in_process import (
     AUTHORS,
     BEFORE_TIMERS_S,
@@ -324,7 +325,8 @@ async def test_a_row_of_failures_is_told_when_it_begins_and_when_it_ends(caplog:
     caplog.set_level(logging.INFO, "nsync.transport")
     charter, _ = members("ab")
     peer = Scripted(
-        "b", [TransportError("not reached"), TransportError("no answer in time"), ProtocolError("502"), None, None]
+        "b",
+        [TransportError("not reached"), TransportError(phrases.NO_ANSWER_IN_TIME), ProtocolError("502"), None, None],
     )
 
     @asynccontextmanager
@@ -335,8 +337,8 @@ async def test_a_row_of_failures_is_told_when_it_begins_and_when_it_ends(caplog:
     while peer.answers:
         await gossip.sync_once()
     assert [record.getMessage() for record in caplog.records] == [
-        "peer b: no answer in time (no answer since this node started; retrying until it succeeds)",
-        "peer b: recovered after 3 failures in 0 s",
+        phrases.PEER_SILENT_SINCE_START.format("b"),
+        phrases.PEER_RECOVERED.format("b", 3, 0),
     ]
 
 
@@ -365,7 +367,7 @@ async def test_an_interrupted_pull_resumes() -> None:
         a.log.append(a.me.author, 12, size=1 << 20)
         a.log.fails_after = 2
         (report,) = await b.gossip.sync_once()
-        assert report.pulled == 6 and "could not be reached" in report.error
+        assert report.pulled == 6 and phrases.UNREACHABLE in report.error
         a.log.fails_after = None
         (report,) = await b.gossip.sync_once()
         assert report == ("a", 6, 0, "")
@@ -386,7 +388,7 @@ async def test_what_is_refused_is_told_once_and_the_rest_goes_on(caplog: pytest.
         assert len(b.log.segments[other]) == 3
         assert len(a.log.segments[b.me.author]) == 2
         assert "refused" in b.peer("a").reason and "\n" not in b.peer("a").reason
-    assert len([r for r in caplog.records if "a sent a segment that is refused" in r.getMessage()]) == 1
+    assert len([r for r in caplog.records if phrases.PEER_SENT_REFUSED_SEGMENT.format("a") in r.getMessage()]) == 1
 
 
 @on_a_loop
@@ -395,7 +397,7 @@ async def test_a_refused_push_stops_and_is_told() -> None:
         a.log.append(bytes(16), 8, size=1 << 20)
         b.log.refuses = {bytes(16)}
         (report,) = await a.gossip.sync_once()
-        assert "b refuses a segment that is stored here" in report.error and report.pushed == 0
+        assert phrases.PEER_REFUSES_SEGMENT.format("b") in report.error and report.pushed == 0
         assert len(b.log.received) == 1, "the second batch is not sent"
 
 
@@ -406,7 +408,7 @@ async def test_a_peer_that_announces_what_it_does_not_send_is_backed_off() -> No
         await b.start(gossip=False)
         await a.start()
         await until(lambda: a.peer("b").failures == 1, "a has noticed that something is missing")
-        assert "did not come" in a.peer("b").reason
+        assert phrases.DID_NOT_COME in a.peer("b").reason
 
 
 @on_a_loop
@@ -565,7 +567,7 @@ async def test_beyond_its_request_slots_a_peer_is_asked_to_come_later() -> None:
         assert status == 503 and headers["Retry-After"] == "1"
         assert (await ask(c, b, "pull", messages.encode_have({})))[0] == 200, "other peers are still served"
         async with client(a, b) as peer:
-            with pytest.raises(TransportError, match="not able to answer now: 503 busy"):
+            with pytest.raises(TransportError, match=phrases.PEER_BUSY.format(503)):
                 await peer.pull({}, nothing)
         for writer in pulls:
             writer.transport.abort()
@@ -601,7 +603,7 @@ async def test_the_client_dials_from_the_address_it_is_given_and_through_no_prox
         a.source_address = "127.0.0.2"
         await a.start(gossip=False)
         (report,) = await a.gossip.sync_once()
-        assert callers == ["127.0.0.2"] and "could not be reached" in report.error
+        assert callers == ["127.0.0.2"] and phrases.UNREACHABLE in report.error
         server.close()
         await server.wait_closed()
 
@@ -614,11 +616,11 @@ async def test_the_client_believes_no_server() -> None:
     answers = {
         b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n": "unexpected answer 302",
         b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 0\r\n\r\n": "unexpected answer 200",
-        b"HTTP/1.1 200 OK\r\n\r\n" + bytes(1 << 20): "answered more than",
+        b"HTTP/1.1 200 OK\r\n\r\n" + bytes(1 << 20): phrases.ANSWER_TOO_LARGE,
         b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n\xff\xff": "hello reply",
         b"HTTP/1.1 500 \r\nContent-Length: 3\r\n\r\n\x1b\n\xff": r"500 \?\?\?",
-        b"nonsense\r\n\r\n": "could not be reached",
-        b"": "could not be reached",
+        b"nonsense\r\n\r\n": phrases.UNREACHABLE,
+        b"": phrases.UNREACHABLE,
     }
     async with federation("ab", start=False) as (a, b):
         answer = b""

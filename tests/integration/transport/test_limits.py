@@ -17,6 +17,7 @@ from nsync import metrics
 from nsync.transport.http import listener, quotas, request_checks
 from nsync.transport.http.quotas import BODY_BYTES, CPU_MS, REQUESTS, SIGNATURES, Budget
 from nsync.transport.protocol import frame_stream, messages
+from tests.support import messages as phrases
 from tests.support.network.in_process import (
     BEFORE_TIMERS_S,
     HELLO,
@@ -68,7 +69,7 @@ async def test_too_many_requests(monkeypatch: pytest.MonkeyPatch) -> None:
         assert any([await limited(a, b, REQUESTS) for _ in range(3)])
         assert not await limited(c, b, REQUESTS), "other peers are still served"
         async with client(a, b) as peer:
-            with pytest.raises(Exception, match="429 a has used up its requests"):
+            with pytest.raises(Exception, match=phrases.REQUESTS_USED_UP_ANSWER.format("a")):
                 await peer.hello(bytes(16))
 
 
@@ -333,7 +334,7 @@ async def test_refusals_fill_no_log(caplog: pytest.LogCaptureFixture) -> None:
         assert hits("malformed") == before + 100
     assert (
         1
-        <= len([r for r in caplog.records if "no nsync Authorization header" in r.getMessage()])
+        <= len([r for r in caplog.records if phrases.NO_AUTHORIZATION in r.getMessage()])
         <= quotas.REFUSAL_LOG_BUDGET.burst + 10
     )
     assert not [r for r in caplog.records if r.name.startswith("aiohttp") or r.name == "nsync.transport.http"]

@@ -10,6 +10,7 @@ from rucio.common.checksum import adler32, md5
 
 from nsync.client import upload_files
 from nsync.client.upload_files import UploadRefused, find
+from tests.support import messages
 
 
 @pytest.fixture
@@ -38,24 +39,24 @@ def test_what_rucio_cannot_hold_is_refused_or_reported(run: Path) -> None:
     (run / "circle").symlink_to(".")
     (run / "self").symlink_to("self")
     os.mkfifo(run / "pipe")
-    with pytest.raises(UploadRefused, match=r"'./circle' \(link to a folder\), .* and 1 more; --skip"):
+    with pytest.raises(UploadRefused, match=messages.UNUSABLE_PATHS):
         find(["."], None)
     skipped: dict[str, str] = {}
     assert len(find(["."], skipped.__setitem__)) == 3
-    kinds = {"circle": "link to a folder", "empty": "empty folder", "pipe": "special file", "self": "broken link"}
+    kinds = {"circle": messages.LINK_TO_FOLDER, "empty": "empty folder", "pipe": "special file", "self": "broken link"}
     assert skipped == {f"./{name}": kind for name, kind in kinds.items()}
-    with pytest.raises(UploadRefused, match="no file to upload"):
+    with pytest.raises(UploadRefused, match=messages.NOTHING_TO_UPLOAD):
         find(["empty"], skipped.__setitem__)
     with pytest.raises(FileNotFoundError):
         find(["none"], skipped.__setitem__)
 
 
 def test_two_files_never_get_one_name(run: Path) -> None:
-    with pytest.raises(UploadRefused, match="'a' and 'raw/a' would both be named 'a'"):
+    with pytest.raises(UploadRefused, match=messages.SAME_NAME_FOR_TWO.format("a", "raw/a", "a")):
         find(["a", "raw/a"], None)
 
 
 def test_too_many_files_are_refused(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upload_files, "FILES_MAX", 2)
-    with pytest.raises(UploadRefused, match="more than 2 files; split them"):
+    with pytest.raises(UploadRefused, match=messages.TOO_MANY_FILES.format(2)):
         find([run], None)

@@ -34,6 +34,7 @@ from nsync.preservation.verify.probe import (
     Prober,
     why_unmounted,
 )
+from tests.support import messages
 from tests.support.web.recording_storage import WebDav, webdav
 
 DATA = next(one for n in count() if zlib.adler32(one := random.Random(n).randbytes(5000)) < 1 << 24)
@@ -174,19 +175,19 @@ UNTOLD = {"Content-Length": None}
 STORAGES: dict[str, tuple[Script, str]] = {
     "has a flipped bit": (has(Reply(ROTTEN)), DAMAGED),
     "has half of it": (has(Reply(DATA[:2500])), DAMAGED),
-    "has none of its bytes": (has(Reply(b"")), DAMAGED),
+    messages.PROBE_NO_BYTES: (has(Reply(b"")), DAMAGED),
     "has more": (has(Reply(DATA * 2)), DAMAGED),
     "has stored a page": (digest(f"adler32={zlib.adler32(PAGE):x},md5={hashlib.md5(PAGE).hexdigest()}", PAGE), DAMAGED),
-    "does not have it": (has(ABSENT), MISSING),
+    messages.PROBE_ABSENT: (has(ABSENT), MISSING),
     "does not have it, and lists no directory": (lambda _, path: Reply(status=403) if path != PATH else None, MISSING),
-    "lists it, and does not send it": (has(Reply(), ABSENT), UNREADABLE),
+    messages.PROBE_LISTED_ONLY: (has(Reply(), ABSENT), UNREADABLE),
     "lists it, and fails to read it": (has(Reply(), Reply(PAGE, status=500)), UNREADABLE),
     "knows no HEAD": (has(Reply(status=405), Reply()), RIGHT),
     "fails": (has(Reply(PAGE, status=500)), DOWN),
     "is busy": (has(Reply(PAGE, {"Retry-After": "0"}, 503)), DOWN),
     "limits us": (has(Reply(PAGE, {"Retry-After": "0"}, 429)), DOWN),
     "will send it later": (has(Reply(b"", status=202)), DOWN),
-    "requires a login": (has(Reply(PAGE, status=401)), REFUSED),
+    messages.PROBE_NEEDS_LOGIN: (has(Reply(PAGE, status=401)), REFUSED),
     "refuses": (has(Reply(PAGE, status=403)), REFUSED),
     "redirects to a login page": (login(200), DOWN),
     "redirects to a lost page": (login(404), MISSING),
@@ -200,7 +201,7 @@ STORAGES: dict[str, tuple[Script, str]] = {
     "compresses": (has(Reply(gzip.compress(DATA), {"Content-Encoding": "gzip"})), UNCHECKABLE),
     "compresses, and HEAD does not tell": (has(Reply(), Reply(gzip.compress(DATA))), DOWN),
     "labels it as compressed": (has(Reply(DATA, {"Content-Encoding": "gzip"})), RIGHT),
-    "sends different bytes each time": (other_bytes_each_time(), DOWN),
+    messages.PROBE_BYTES_VARY: (other_bytes_each_time(), DOWN),
 }
 
 
@@ -310,7 +311,7 @@ def test_a_storage_that_cannot_prove_its_name_is_not_asked(dav: WebDav) -> None:
 
 def test_another_organisation_cannot_name_this_machine(server: Any, tmp_path: Path) -> None:
     found = play(server, has(Reply()), is_own=False, access=StorageAccess(own_url="https://nsync.example.org"))
-    assert (found.outcome, server.asked) == (DOWN, []) and "local address" in found.text
+    assert (found.outcome, server.asked) == (DOWN, []) and messages.LOCAL_ADDRESS in found.text
     (tmp_path / "f").write_bytes(DATA)
     assert probe(f"file://{tmp_path}/f", is_own=False).outcome == UNCHECKABLE
 
@@ -353,9 +354,9 @@ def test_a_missing_mount_is_no_missing_file(tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
     found = probe(f"file://{tmp_path}/link/scope/f")
-    assert found.outcome == DOWN and "is broken" in found.text
+    assert found.outcome == DOWN and messages.BROKEN_LINK in found.text
     (fstab := tmp_path / "fstab").write_text(f"# none\n/dev/a / ext4 defaults 0 1\nse:/x {tmp_path}/empty nfs ro 0 0\n")
-    assert "is not mounted" in why_unmounted(tmp_path / "empty/f", fstab)
+    assert messages.NOT_MOUNTED in why_unmounted(tmp_path / "empty/f", fstab)
     assert why_unmounted(tmp_path / "f", fstab) is None
 
 
