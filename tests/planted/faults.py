@@ -211,8 +211,8 @@ def _newest_state(reader: SlotReader, did: Any, slots: Any) -> Any:
 
 def _youngest_decides(candidates: Any) -> Any:
     found = sorted(candidates, key=lambda pair: pair[1].statement.order, reverse=True)
-    others = {candidate.holds for _, candidate in found}
-    return ("", None) if not found else (found[0][1].holds + "".join(others - {found[0][1].holds}), found[0])
+    others = {candidate.child_type for _, candidate in found}
+    return ("", None) if not found else (found[0][1].child_type + "".join(others - {found[0][1].child_type}), found[0])
 
 
 CONCURRENCY, CONFLICTS, SHEETS, SHARE, HISTORIES, DRIFTS, INVARIANTS = (
@@ -397,12 +397,12 @@ FAULTS = (
     ),
     Fault(
         "a change of a container never concerns its other attachments",
-        method(attachments._Attachments, "_needs_the_rest", lambda self, parent, its, found: False),
+        method(attachments._Attachments, "_depends_on_siblings", lambda self, parent, its, found: False),
         f"{COLLECTIONS}::test_a_container_holds_the_others_once_the_oldest_are_gone",
     ),
     Fault(
         "a change of a container always concerns all its attachments",
-        method(attachments._Attachments, "_needs_the_rest", lambda self, parent, its, found: True),
+        method(attachments._Attachments, "_depends_on_siblings", lambda self, parent, its, found: True),
         f"{COLLECTIONS}::test_what_a_container_holds_is_not_read_again_when_it_grows",
     ),
     Fault(
@@ -432,7 +432,7 @@ FAULTS = (
     ),
     Fault(
         "attachments stay hidden after the mark of the scope is gone",
-        method(derive._Derivation, "_remarked_scopes", lambda self: []),
+        method(derive._Derivation, "_scopes_with_changed_marks", lambda self: []),
         f"{COLLECTIONS}::test_what_a_mark_hid_shows_once_it_is_taken_back_or_set_anew",
     ),
     Fault(

@@ -1,5 +1,5 @@
-"""Decides what a collection holds: the rules about attachments, each a short pure function (R5.5,
-R6.1, R6.2, R6.5).
+"""Decides what a collection contains: the rules about attachments, each a short pure function
+(R5.5, R6.1, R6.2, R6.5).
 
 They apply in this order, each only to what the rules before it have left: both ends are shown
 (R6.4), their types fit (R6.1), the child's scope is attachable (R5.5), the collection was open
@@ -10,12 +10,12 @@ They apply in this order, each only to what the rules before it have left: both 
   attachment made with knowledge of the mark has no effect. An attachment that the mark had seen
   stays, and so does a concurrent one. As with a close, a new mark accepts every attachment that it
   has seen.
-- **Closed** (R6.2): the home decides what a closed collection holds. An attachment is shown if the
-  home closed or reopened the collection after it had seen a standing Assert of it, which neither
-  the home nor its author has replaced. So two branches of the home's log that close the same
-  dataset hide nothing, and nobody else can add anything. An open-data state closes a collection
-  too, but does not decide what it holds.
-- **Mixed** (R6.1): the attachment with the smallest key decides whether a container holds datasets
+- **Closed** (R6.2): the home decides what a closed collection contains. An attachment is shown if
+  the home closed or reopened the collection after it had seen a standing Assert of it, which
+  neither the home nor its author has replaced. So two branches of the home's log that close the
+  same dataset hide nothing, and nobody else can add anything. An open-data state closes a
+  collection too, but does not decide what it contains.
+- **Mixed** (R6.1): the attachment with the smallest key decides whether a container has datasets
   or containers.
 - **Monotonic** hides nothing, as in Rucio's own core. It does not change who may withdraw an
   attachment.
@@ -39,23 +39,22 @@ CLOSED_RULE = "only its home changes what a closed collection holds"  # R6.2
 CYCLE_RULE = "a container cannot contain itself, directly or through others"  # R6.3
 
 CHILD_TYPES = {DATASET: (FILE,), CONTAINER: (DATASET, CONTAINER), FILE: ()}
-"""The types that a DID of each type may hold."""
+"""The types that a DID of each type may contain."""
 
 _PLURALS = {DATASET: "datasets", CONTAINER: "containers"}
 
 
 class Candidate(NamedTuple):
-    """Holds an attachment that every rule about it alone shows."""
+    """An attachment that every rule about it alone shows."""
 
     statement: Slot
     """The statement that gives the attachment its key among others."""
-    holds: str
-    """The type of its child."""
+    child_type: str
 
 
 def type_conflict(edge: Attachment, parent: Identity, child: Identity) -> Optional[Conflict]:
-    """Returns a conflict unless the types fit: a dataset holds files, a container holds datasets or
-    containers (R6.1)."""
+    """Returns a conflict unless the types fit: a dataset contains files, and a container datasets
+    or containers (R6.1)."""
     if child.type in CHILD_TYPES[parent.type]:
         return None
     return Conflict(TYPES_RULE, f"{edge.parent} is a {parent}", f"{edge.child} is a {child}", "its author detaches it")
@@ -74,15 +73,17 @@ class ClosedCollection(NamedTuple):
 def closed_collection(
     reader: SlotReader, did: Did, closing: Sequence[Slot], states: Sequence[Slot]
 ) -> Optional[ClosedCollection]:
-    """Returns what holds for a closed collection, by the statements about open/closed (`closing`)
-    and about its open-data state (`states`). None if nothing closes it any more: in a large change,
-    its own entry may be derived after its attachments."""
-    closing = reader.standing(close_key(did), closing)
-    closes = [slot for slot in reader.maximal(closing) if slot.value is True]
+    """Returns what has closed a collection, by the statements about open/closed (`closing`) and
+    about its open-data state (`states`). None if nothing closes it any more: in a large change, its
+    own entry may be derived after its attachments."""
+    standing_slots = reader.standing(close_key(did), closing)
+    closes = [slot for slot in reader.maximal(standing_slots) if slot.value is True]
     closed_by = closes or reader.current(open_data_key(did), states)
     home = reader.home(did.scope)
-    home_statements = [slot for slot in closing if reader.organisation(slot.dot.author) == home]
-    return ClosedCollection(max(closed_by, key=lambda slot: slot.order), home_statements) if closed_by else None
+    home_statements = [slot for slot in standing_slots if reader.organisation(slot.dot.author) == home]
+    if not closed_by:
+        return None
+    return ClosedCollection(max(closed_by, key=lambda slot: slot.order), home_statements)
 
 
 def attached_too_late(
@@ -92,6 +93,7 @@ def attached_too_late(
     its standing Asserts."""
     home = reader.home(edge.parent.scope)
     by_home = [slot for slot in standing_slots if reader.organisation(slot.dot.author) == home]
+    # If the home has repeated the attachment, only a close that has seen the repetition accepts it.
     unreplaced = [slot for slot in standing_slots if not any(reader.saw(later, slot) for later in by_home)]
     return not any(reader.saw(later, slot) for later in home_statements for slot in unreplaced)
 
@@ -130,13 +132,14 @@ def cycle_conflict(reader: SlotReader, edge: Attachment, statement: Slot) -> Con
 
 def content(candidates: Iterable[tuple[Attachment, Candidate]]) -> tuple[str, Optional[tuple[Attachment, Candidate]]]:
     """Returns the types among the candidates of one container, the shown one first, and the
-    candidate that decides it."""
-    found = list(candidates)
-    if not found:
+    candidate that decides it: the oldest one."""
+    by_edge = dict(candidates)
+    if not by_edge:
         return "", None
-    first = min(found, key=lambda pair: (pair[1].statement.order, pair[0]))
-    others = {candidate.holds for _, candidate in found} - {first[1].holds}
-    return first[1].holds + "".join(others), first
+    oldest = min(by_edge, key=lambda edge: (by_edge[edge].statement.order, edge))
+    shown_type = by_edge[oldest].child_type
+    hidden_types = {candidate.child_type for candidate in by_edge.values()} - {shown_type}
+    return shown_type + "".join(hidden_types), (oldest, by_edge[oldest])
 
 
 def mixed_conflicts(
@@ -145,8 +148,9 @@ def mixed_conflicts(
     """Returns a conflict for each candidate of one container whose child has another type than that
     of the deciding one."""
     first, chosen = deciding
-    winner = f"{reader.name(chosen.statement.dot.author)}: {first.parent} holds {_PLURALS[chosen.holds]}, since {first}"
-    resolve = f"its author detaches it, or the {_PLURALS[chosen.holds]} are detached"
+    children = _PLURALS[chosen.child_type]
+    winner = f"{reader.name(chosen.statement.dot.author)}: {first.parent} holds {children}, since {first}"
+    resolve = f"its author detaches it, or the {children} are detached"
     return {
         edge: Conflict(
             MIXED_RULE,
@@ -156,7 +160,7 @@ def mixed_conflicts(
             stamps_of(chosen.statement, candidate.statement),
         )
         for edge, candidate in candidates.items()
-        if candidate.holds != chosen.holds
+        if candidate.child_type != chosen.child_type
     }
 
 

@@ -15,8 +15,8 @@ work.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Callable
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, Callable, NamedTuple
 
 from nsync.core.namespace.keys import Attachment, Did
 
@@ -30,17 +30,24 @@ ReadAttachments = Callable[[Collection[Did]], Iterable[Attachment]]
 def affected(changed: Collection[Attachment], below: ReadAttachments, above: ReadAttachments) -> set[Attachment]:
     """Returns the attachments that may lie on a cycle with one of `changed`. `below` and `above`
     read the attachments between containers below and above given ones."""
-    down, up = _Reachable({edge.child for edge in changed}, below), _Reachable({edge.parent for edge in changed}, above)
-    while down.frontier and up.frontier:
-        (down if down.cost <= up.cost else up).step()
-    reached = up if down.frontier else down
-    edges = {
-        edge for edge in reached.edges.union(changed) if edge.parent in reached.seen and edge.child in reached.seen
-    }
+    edges = _neighbourhood(changed, below, above)
     component = components((0, edge.parent, edge.child) for edge in edges)
     on_cycles = {edge for edge in edges if component[edge.parent] == component[edge.child]}
-    touched = {component[edge.parent] for edge in on_cycles.intersection(changed)}
-    return {edge for edge in on_cycles if component[edge.parent] in touched}
+    changed_components = {component[edge.parent] for edge in on_cycles.intersection(changed)}
+    return {edge for edge in on_cycles if component[edge.parent] in changed_components}
+
+
+def _neighbourhood(changed: Collection[Attachment], below: ReadAttachments, above: ReadAttachments) -> set[Attachment]:
+    """Returns the attachments among all containers below `changed`, or among all above them,
+    whichever are fewer. Each cycle through one of `changed` lies within both."""
+    down = _Reachable({edge.child for edge in changed}, below)
+    up = _Reachable({edge.parent for edge in changed}, above)
+    while down.frontier and up.frontier:
+        cheaper = down if down.cost <= up.cost else up
+        cheaper.step()
+    finished = up if down.frontier else down
+    edges = finished.edges.union(changed)
+    return {edge for edge in edges if edge.parent in finished.seen and edge.child in finished.seen}
 
 
 class _Reachable:
@@ -55,38 +62,63 @@ class _Reachable:
         self._read = read
 
     def step(self) -> None:
-        found = set(self._read(self.frontier))
-        self.cost += len(found) + len(self.frontier)
-        self.edges |= found
-        self.frontier = {end for edge in found for end in (edge.parent, edge.child)} - self.seen
+        """Reads the next level."""
+        edges = set(self._read(self.frontier))
+        self.cost += len(edges) + len(self.frontier)
+        self.edges |= edges
+        self.frontier = {end for edge in edges for end in (edge.parent, edge.child)} - self.seen
         self.seen |= self.frontier
+
+
+class _Interval(NamedTuple):
+    """A step of the bisection. The ends of each arc lie in different components when the first
+    `low` arcs are added, and in one component when the first `high` are."""
+
+    low: int
+    high: int
+    arcs: list[Arc]
 
 
 def hidden(orders: Mapping[Attachment, Order]) -> list[Attachment]:
     """Returns the attachments to hide, given the keys of all that the other rules show. The names
     decide between equal keys."""
     edges = sorted(orders, key=lambda edge: (orders[edge], edge))
-    number = {did: n for n, did in enumerate({end for edge in edges for end in (edge.parent, edge.child)})}
-    found: list[Attachment] = []
-    work: list[tuple[int, int, list[Arc]]] = [
-        (0, len(edges) + 1, [(place, number[edge.parent], number[edge.child]) for place, edge in enumerate(edges, 1)])
-    ]
-    while work:
-        low, high, arcs = work.pop()  # the ends of each arc come together after `low` arcs, and by `high`
-        if high - low == 1:
-            found += [edges[place - 1] for place, _, _ in arcs if place == high]
+    never = len(edges) + 1  # the moment for arcs that lie on no cycle
+    to_hide: list[Attachment] = []
+    intervals = [_Interval(0, never, _numbered_arcs(edges))]
+    while intervals:
+        interval = intervals.pop()
+        if interval.high - interval.low > 1:
+            intervals += [half for half in _halves(interval) if half.arcs]
             continue
-        middle = (low + high) // 2
-        component = components(arc for arc in arcs if arc[0] <= middle)
-        sooner = [arc for arc in arcs if arc[0] <= middle and component[arc[1]] == component[arc[2]]]
-        later = [
-            (p, component.get(t, t), component.get(h, h))
-            for p, t, h in arcs
-            if p > middle or component[t] != component[h]
-        ]
-        work += [(low, middle, sooner)] if sooner else []
-        work += [(middle, high, later)] if later else []
-    return sorted(found)
+        # The moment is found. The arc that was added at that moment has closed a cycle.
+        for position, _, _ in interval.arcs:
+            if position == interval.high:
+                to_hide.append(edges[position - 1])
+    return sorted(to_hide)
+
+
+def _numbered_arcs(edges: Sequence[Attachment]) -> list[Arc]:
+    """Returns an arc for each attachment, with positions from 1, and with numbers for the DIDs."""
+    dids = {end for edge in edges for end in (edge.parent, edge.child)}
+    numbers = {did: number for number, did in enumerate(dids)}
+    return [(position, numbers[edge.parent], numbers[edge.child]) for position, edge in enumerate(edges, 1)]
+
+
+def _halves(interval: _Interval) -> tuple[_Interval, _Interval]:
+    """Splits the arcs into those that lie on a cycle by the middle of the interval, and the
+    others."""
+    middle = (interval.low + interval.high) // 2
+    component = components((position, tail, head) for position, tail, head in interval.arcs if position <= middle)
+    sooner: list[Arc] = []
+    later: list[Arc] = []
+    for position, tail, head in interval.arcs:
+        if position <= middle and component[tail] == component[head]:
+            sooner.append((position, tail, head))
+        else:
+            # Each component becomes one node, so the later half does not need the arcs within it.
+            later.append((position, component.get(tail, tail), component.get(head, head)))
+    return _Interval(interval.low, middle, sooner), _Interval(middle, interval.high, later)
 
 
 def components(arcs: Iterable[Arc]) -> dict[Any, Any]:
@@ -98,6 +130,7 @@ def components(arcs: Iterable[Arc]) -> dict[Any, Any]:
         heads.setdefault(tail, []).append(head)
         heads.setdefault(head, [])
         tails.setdefault(head, []).append(tail)
+    # In this order, a walk against the arcs reaches only the component of its root.
     component: dict[Any, Any] = {}
     for root in reversed(_finished(heads)):
         if root in component:

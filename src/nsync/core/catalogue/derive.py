@@ -10,6 +10,7 @@ beginning. Tests compare the incremental results with that.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Any, Optional
 
 from nsync.core.catalogue import collections, identity
@@ -71,7 +72,7 @@ _LINKS = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
 
 
 def derive(state: State, reader: SlotReader, changed_keys: Collection[Key]) -> Derived:
-    """Returns the entries and conflicts of every fact that statements about the `changed_keys` keys
+    """Returns the entries and conflicts of every fact that statements about `changed_keys`
     can have changed, except for the links to `Derived.ends`."""
     return _Derivation(CatalogueUpdate(state, reader)).run(set(changed_keys))
 
@@ -111,17 +112,23 @@ class _Derivation:
         self.reader = update.reader
 
     def run(self, changed_keys: set[Key]) -> Derived:
+        """Derives scopes, DIDs and RSEs, and then the links, whose rules read the new entries of
+        their ends."""
         facts = _Facts(map(fact_of, changed_keys))
         self._scopes(facts.scopes)
         derive_dids(self.update, set(facts.dids))
         self._rses(facts.rses)
+
         ends_changed = self._changed_ends(changed_keys)
         late = self._late_attachments(changed_keys, ends_changed)
         dids = [end for end in ends_changed if isinstance(end, Did)]
         self.update.load_entries(dids)
+        # The attachments of a container depend on each other (R6.1), so they are derived together.
+        # Those of datasets, and the replicas at RSEs, are left to the caller (`Derived.ends`).
         containers = set(filter(self.update.may_be_container, dids))
         inside = self.state.links_to(containers) if containers else ()
         links = _Facts(self._links_of(dids).union(inside, late, facts.attachments, facts.constituents, facts.replicas))
+
         derive_attachments(self.update, links.attachments, containers)
         self._constituents(links.constituents)
         self._replicas(links.replicas)
@@ -139,9 +146,9 @@ class _Derivation:
         for key in changed_keys:
             if isinstance(key, Did) and _is_file(update.did_entry(key)):
                 ends_changed.add(key)  # a statement about its content can concern its replicas
-        return (
-            ends_changed.union(self.state.dids_in(self._remarked_scopes())) if self._remarked_scopes() else ends_changed
-        )
+        if scopes := self._scopes_with_changed_marks():
+            ends_changed.update(self.state.dids_in(scopes))
+        return ends_changed
 
     def _late_attachments(
         self, changed_keys: Collection[Key], ends_changed: Collection[LinkEnd]
@@ -155,13 +162,12 @@ class _Derivation:
             if isinstance(did, Did) and did not in ends_changed and self.update.did_entry(did) is not None
         ]
         closed = closed_collections(self.update, dids)
-        return (
-            self.state.late_attachments({did: closed[did].home_statements if did in closed else None for did in dids})
-            if dids
-            else ()
-        )
+        if not dids:
+            return ()
+        home_statements = {did: closed[did].home_statements if did in closed else None for did in dids}
+        return self.state.late_attachments(home_statements)
 
-    def _remarked_scopes(self) -> list[str]:
+    def _scopes_with_changed_marks(self) -> list[str]:
         """Returns the scopes whose marks as not attachable have changed."""
         return [
             fact.scope
@@ -170,16 +176,17 @@ class _Derivation:
         ]
 
     def _links_of(self, dids: Collection[Did]) -> set[Link]:
-        """Returns the replicas of `dids`, and their links to the DIDs that hold them."""
+        """Returns the replicas of `dids`, and their links to the DIDs that contain them."""
         self.update.load_statements(dids)
         return {key for did in dids for key in self.update.statements[did].slots if key[0] in _LINKS}  # type: ignore[misc]
 
     # ---- scopes and RSEs
 
     def _scopes(self, scopes: Sequence[Scope]) -> None:
+        """Shows each scope that is asserted and has a home, with its marks as not attachable."""
         self.update.load_entries(scopes)
-        wanted: list[Key] = [key for scope in scopes for key in (scope, attachable_key(scope.scope))]
-        slots = self.state.slots(wanted)
+        keys: list[Key] = [key for scope in scopes for key in (scope, attachable_key(scope.scope))]
+        slots = self.state.slots(keys)
         for scope in scopes:
             home = self.reader.home(scope.scope)
             if home is None or not self.reader.standing(scope, slots.get(scope, ())):
@@ -194,63 +201,70 @@ class _Derivation:
             self.update.put(scope, entry, conflicts)
 
     def _rses(self, rses: Sequence[Rse]) -> None:
+        """Shows each RSE that is asserted, with the protocols and attributes from its fields."""
         self.update.load_entries(rses)
-        keys = {rse: [Attribute(rse, field) for field in _OF_RSES] for rse in rses}
-        slots = self.state.slots([*rses, *(key for group in keys.values() for key in group)])
+        field_keys = {rse: [Attribute(rse, field) for field in _OF_RSES] for rse in rses}
+        slots = self.state.slots([*rses, *chain.from_iterable(field_keys.values())])
         for rse in rses:
             if not self.reader.standing(rse, slots.get(rse, ())):
                 self.update.put(rse, None, [])
                 continue
-            read = [self.reader.attribute(key, slots.get(key, ())) for key in keys[rse]]
-            entry = RseEntry(*shown_storage(*(slot.value if slot else () for slot, _ in read)))
-            self.update.put(rse, entry, [conflict for _, conflicts in read for conflict in conflicts])
+            values, conflicts = [], []
+            for key in field_keys[rse]:
+                chosen, field_conflicts = self.reader.attribute(key, slots.get(key, ()))
+                values.append(chosen.value if chosen else ())
+                conflicts += field_conflicts
+            self.update.put(rse, RseEntry(*shown_storage(*values)), conflicts)
 
     # ---- constituents and replicas
 
     def _constituents(self, constituents: Sequence[Constituent]) -> None:
-        """Shows each constituent between two shown files. The others wait, invisible (R6.4)."""
+        """Shows each constituent between two shown files. If an end is missing, it waits without a
+        conflict (R6.4)."""
         update = self.update
         update.load_entries(end for constituent in constituents for end in (constituent.archive, constituent.child))
         update.load_statements(constituent.child for constituent in constituents)
         for constituent in constituents:
-            standing_slots = self.reader.standing(
-                constituent, update.statements[constituent.child].slots.get(constituent, ())
-            )
+            slots = update.statements[constituent.child].slots.get(constituent, ())
+            standing_slots = self.reader.standing(constituent, slots)
             archive, child = update.did_entry(constituent.archive), update.did_entry(constituent.child)
             if not standing_slots or archive is None or child is None:
                 update.put(constituent, None, [])
-                continue
-            fits = _is_file(archive) and _is_file(child) and constituent.archive != constituent.child
-            resolve = f"its author takes it out of {constituent.archive}"
-            winner, loser = (
-                f"{constituent.archive} is a {archive.identity}",
-                f"{constituent.child} is a {child.identity}",
-            )
-            first = min(standing_slots, key=lambda slot: slot.order)
-            conflicts = (
-                [] if fits else [Conflict(collections.TYPES_RULE, winner, loser, resolve, stamps_of(None, first))]
-            )
-            update.put(constituent, ConstituentEntry() if fits else None, conflicts)
+            elif _is_file(archive) and _is_file(child) and constituent.archive != constituent.child:
+                update.put(constituent, ConstituentEntry(), [])
+            else:
+                conflict = Conflict(
+                    rule=collections.TYPES_RULE,
+                    winner=f"{constituent.archive} is a {archive.identity}",
+                    loser=f"{constituent.child} is a {child.identity}",
+                    resolve=f"its author takes it out of {constituent.archive}",
+                    stamps=stamps_of(None, min(standing_slots, key=lambda slot: slot.order)),
+                )
+                update.put(constituent, None, [conflict])
 
     def _replicas(self, replicas: Sequence[Replica]) -> None:
-        """Shows each replica of a shown file, with its content, at a shown RSE."""
+        """Shows each replica of a shown file at a shown RSE, unless its instance has registered
+        other content under that name (R3.6)."""
         update, reader = self.update, self.reader
         ends = [(replica, replica.did, replica.rse) for replica in replicas]
         update.load_entries(end for _, did, rse in ends for end in (did, rse))
         update.load_statements(did for _, did, _ in ends)
         for replica, did, rse in ends:
             about, entry = update.statements[did], update.did_entry(did)
-            chosen = reader.value(replica, about.slots.get(replica, ()))
-            if chosen is None or entry is None or entry.identity.type != fields.FILE or update.entry(rse) is None:
+            path = reader.value(replica, about.slots.get(replica, ()))
+            if path is None or entry is None or entry.identity.type != fields.FILE or update.entry(rse) is None:
                 update.put(replica, None, [])
                 continue
             claims_now = about.slots.get(did, ())
-            conflicts = identity.replica_conflicts(reader, replica, chosen, entry.identity, claims_now, about.claims)
-            state, state_conflicts = reader.attribute(
-                Attribute(replica, fields.STATE), about.slots.get(Attribute(replica, fields.STATE), ())
-            )
-            shown = ReplicaEntry(chosen.value, state.value) if state is not None else ReplicaEntry(chosen.value)
-            update.put(replica, None if conflicts else shown, conflicts or state_conflicts)
+            conflicts = identity.replica_conflicts(reader, replica, path, entry.identity, claims_now, about.claims)
+            state_key = Attribute(replica, fields.STATE)
+            state, state_conflicts = reader.attribute(state_key, about.slots.get(state_key, ()))
+            if conflicts:
+                update.put(replica, None, conflicts)
+            elif state is None:
+                update.put(replica, ReplicaEntry(path.value), state_conflicts)
+            else:
+                update.put(replica, ReplicaEntry(path.value, state.value), state_conflicts)
 
 
 def _links_depend_on(entry: Optional[Entry]) -> object:

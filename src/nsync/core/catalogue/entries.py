@@ -58,7 +58,7 @@ class DidEntry(NamedTuple):
     """For a container, the types of its attachments: "D" or "C". If it has both, the first is
     shown and the other is hidden (R6.1). Empty for other DIDs."""
     inventory: Optional[fields.Inventory] = None
-    """What the Rucio of its home holds in this public collection, if the home has stated
+    """What the Rucio of its home has in this public collection, if the home has stated
     that."""
 
     @property
@@ -85,14 +85,14 @@ class DidEntry(NamedTuple):
     def metadata(self) -> dict[str, Any]:
         """Returns the columns, flags and JSON keys that are set, as plain values. A JSON key with
         the name of a column keeps its prefix "json."."""
-        found: dict[str, Any] = {flag: True for flag in FLAGS if getattr(self, flag)}
+        plain_values: dict[str, Any] = {flag: True for flag in FLAGS if getattr(self, flag)}
         for field, value in self.meta:
             key = field.removeprefix(fields.JSON_PREFIX)
             if key == field:
-                found[key] = value.hex() if isinstance(value, bytes) else value
+                plain_values[key] = value.hex() if isinstance(value, bytes) else value
             else:
-                found[field if key in fields.METADATA or key in FLAGS else key] = json.loads(value)
-        return found
+                plain_values[field if key in fields.METADATA or key in FLAGS else key] = json.loads(value)
+        return plain_values
 
     @property
     def document(self) -> dict[str, Any]:
@@ -102,10 +102,10 @@ class DidEntry(NamedTuple):
     def stated(self) -> dict[str, Any]:
         """Returns the value of each field that a row of Rucio stands for, and that has one. A flag
         that is false is no value."""
-        found = {field: value for field, value in self.meta if value is not False}
+        values = {field: value for field, value in self.meta if value is not False}
         own = zip(_STATED, _stated_values(self))
-        found.update((field, value) for field, value in own if value is not None and value is not False)
-        return found
+        values.update((field, value) for field, value in own if value is not None and value is not False)
+        return values
 
     def with_values(self, values: Mapping[str, Any]) -> DidEntry:
         """Returns this entry with other values for some fields; None takes a value away."""
@@ -158,19 +158,19 @@ Entry = Union[ScopeEntry, DidEntry, AttachmentEntry, ConstituentEntry, RseEntry,
 def stated_entries(stated: Mapping[Wire, Any], origin: str) -> dict[Fact, Entry]:
     """Returns the entries of a new file of `origin`, if the catalogue shows all that one op states
     about it. `stated` has the value of each wire key."""
-    found: dict[Fact, Entry] = {}
+    entries: dict[Fact, Entry] = {}
     meta = {}
     for key, value in stated.items():
         if key[0] == fields.ATTRIBUTE:
             meta[key[1]] = value
         elif key[0] == fields.REPLICA:
-            found[key_of(key)] = ReplicaEntry(value)  # type: ignore[index]
+            entries[key_of(key)] = ReplicaEntry(value)  # type: ignore[index]
         elif key[0] != fields.DID:
-            found[key_of(key)] = AttachmentEntry() if key[0] == fields.ATTACHMENT else ConstituentEntry()  # type: ignore[index]
+            entries[key_of(key)] = AttachmentEntry() if key[0] == fields.ATTACHMENT else ConstituentEntry()  # type: ignore[index]
     (did,) = (key for key in stated if key[0] == fields.DID)
     identity = Identity._make(stated[did])
-    found[key_of(did)] = DidEntry(identity, origin, None, None, None, meta=tuple(sorted(meta.items())))  # type: ignore[index]
-    return found
+    entries[key_of(did)] = DidEntry(identity, origin, None, None, None, meta=tuple(sorted(meta.items())))  # type: ignore[index]
+    return entries
 
 
 class Conflict(NamedTuple):

@@ -36,14 +36,14 @@ SUPERSEDED = "superseded"
 
 
 class RuledStatement(NamedTuple):
-    """Holds a statement about the key, and whether it is valid."""
+    """A statement about the key, and whether it is valid."""
 
     slot: Slot
     ruling: Ruling
 
 
 class StatementLine(NamedTuple):
-    """Holds the texts about one statement: its author, its position in that log, its time by the
+    """The texts about one statement: its author, its position in that log, its time by the
     author's clock, its value, and its effect."""
 
     author: str
@@ -57,7 +57,7 @@ class StatementLine(NamedTuple):
 
 
 class Explanation(NamedTuple):
-    """Holds the explanation of a key."""
+    """The explanation of a key."""
 
     key: Key
     """The fact or field that is explained."""
@@ -75,19 +75,22 @@ class Explanation(NamedTuple):
 
     def text(self) -> str:
         """Returns the explanation as text, with several lines."""
-        found = [f"{self.key}", f"  shows: {self.shows}", *([f"  rule: {self.rule}"] if self.rule else [])]
-        found += [
-            "  statements:",
-            *(f"    {line.author} {line.seq}, {line.time}: {line.said}: {line.standing}" for line in self.lines),
-        ]
+        rows = [f"{self.key}", f"  shows: {self.shows}"]
+        if self.rule:
+            rows.append(f"  rule: {self.rule}")
+        rows.append("  statements:")
+        for line in self.lines:
+            rows.append(f"    {line.author} {line.seq}, {line.time}: {line.said}: {line.standing}")
         for conflict in self.conflicts:
-            found += [
-                f"  conflict: {conflict.rule}",
-                f"    in effect: {conflict.winner}",
-                f"    overruled: {conflict.loser}",
-            ]
-            found += [f"    stamps: {conflict.stamps}"] if conflict.stamps else []
-        return "\n".join([*found, "  to change it:", *(f"    {change}" for change in self.changes)])
+            rows.append(f"  conflict: {conflict.rule}")
+            rows.append(f"    in effect: {conflict.winner}")
+            rows.append(f"    overruled: {conflict.loser}")
+            if conflict.stamps:
+                rows.append(f"    stamps: {conflict.stamps}")
+        rows.append("  to change it:")
+        for change in self.changes:
+            rows.append(f"    {change}")
+        return "\n".join(rows)
 
 
 def explain(
@@ -103,6 +106,13 @@ def explain(
 
 
 class _Explaining:
+    """Explains one key.
+
+    The statements pass three filters, each applied to what the one before has left. `slots` has the
+    last valid statement of each instance. `standing_slots` has those of their Asserts that no
+    Retract silences. `maximal_slots` has those of them that no other one has seen.
+    """
+
     def __init__(
         self,
         reader: SlotReader,
@@ -132,48 +142,56 @@ class _Explaining:
 
     def _line(self, statement: RuledStatement) -> StatementLine:
         slot = statement.slot
-        said = "withdrawn" if slot.retract else shown(slot.value)  # programs compare this word
+        said = "withdrawn" if slot.retract else shown(slot.value)  # programs compare this text
         return StatementLine(
             self.reader.name(slot.dot.author),
             slot.dot.seq,
             time_of(slot.stamp),
             said,
             self._outcome(statement),
-            self._standing(statement),
+            self._describe_effect(statement),
         )
 
     def _outcome(self, statement: RuledStatement) -> str:
         slot = statement.slot
         if not statement.ruling.effective:
             return statement.ruling.validity
-        is_kept = slot in self.slots and (slot.retract or slot in self.maximal_slots)
-        return EFFECTIVE if is_kept else SUPERSEDED
+        is_in_effect = slot in self.slots and (slot.retract or slot in self.maximal_slots)
+        return EFFECTIVE if is_in_effect else SUPERSEDED
 
-    def _standing(self, statement: RuledStatement) -> str:
-        slot = statement.slot
-        if not statement.ruling.effective:
-            return f"{'waits' if statement.ruling.validity == WAITING else 'void'}: {statement.ruling.reason}"
-        claim = (
-            "; its first claim of the identity, which is permanent"
-            if isinstance(self.key, Did) and slot in self.claims
-            else ""
-        )
+    def _describe_effect(self, statement: RuledStatement) -> str:
+        """Says for people what effect a statement has. It names the first filter that drops it."""
+        slot, ruling = statement
+        if not ruling.effective:
+            verdict = "waits" if ruling.validity == WAITING else "void"
+            return f"{verdict}: {ruling.reason}"
         if slot not in self.slots:
             later = [other for other in self.slots if self._same(other, slot) and self.reader.saw(other, slot)]
-            return f"superseded by {self._positions(later)}{claim}"
-        if slot.retract:
-            silenced = [
-                other for other in self.slots if other not in self.standing_slots and self._silences(slot, other)
-            ]
-            return f"silences {self._positions(silenced)}" if silenced else "stands, and silences no other statement"
+            effect = f"superseded by {self._positions(later)}"
+        elif slot.retract:
+            effect = self._describe_retract(slot)
+        else:
+            effect = self._describe_assert(slot)
+        if isinstance(self.key, Did) and slot in self.claims:
+            effect += "; its first claim of the identity, which is permanent"
+        return effect
+
+    def _describe_retract(self, slot: Slot) -> str:
+        """Says what effect a Retract has that is the last statement of its instance."""
+        silenced = [other for other in self.slots if other not in self.standing_slots and self._silences(slot, other)]
+        if silenced:
+            return f"silences {self._positions(silenced)}"
+        return "stands, and silences no other statement"
+
+    def _describe_assert(self, slot: Slot) -> str:
+        """Says what effect an Assert has that is the last statement of its instance."""
         if slot not in self.standing_slots:
-            return (
-                f"silenced by {self._positions([other for other in self.slots if self._silences(other, slot)])}{claim}"
-            )
+            retracts = [other for other in self.slots if self._silences(other, slot)]
+            return f"silenced by {self._positions(retracts)}"
         if slot not in self.maximal_slots:
             answers = [other for other in self.maximal_slots if self.reader.saw(other, slot)]
-            return f"answered by {self._positions(answers)}, which had seen it{claim}"
-        return ("stands, and is shown" if self._is_shown(slot) else "stands, and is not shown") + claim
+            return f"answered by {self._positions(answers)}, which had seen it"
+        return "stands, and is shown" if self._is_shown(slot) else "stands, and is not shown"
 
     def _silences(self, retract: Slot, asserted: Slot) -> bool:
         """Tells whether this Retract alone would silence the Assert."""
@@ -199,12 +217,13 @@ class _Explaining:
         return {**self.entry._asdict(), **dict(getattr(self.entry, "meta", ()))}.get(self.key.field)
 
     def _shows(self) -> str:
+        """Says what the catalogue shows for the key."""
         if self.entry is None:
-            missing = [end for end in ends_of(fact_of(self.key)) if end not in self.entries]
-            waits = (
-                f", because {' and '.join(map(str, missing))} is not shown" if missing and self.maximal_slots else ""
-            )
-            return f"nothing: {fact_of(self.key)} is not shown{waits}"
+            fact = fact_of(self.key)
+            missing_ends = [str(end) for end in ends_of(fact) if end not in self.entries]
+            if missing_ends and self.maximal_slots:
+                return f"nothing: {fact} is not shown, because {' and '.join(missing_ends)} is not shown"
+            return f"nothing: {fact} is not shown"
         if not isinstance(self.key, Attribute):
             return str(self.entry.identity) if isinstance(self.entry, DidEntry) else "it exists"
         value = self._value()
@@ -221,40 +240,40 @@ class _Explaining:
     # ---- what would change it
 
     def _changes(self) -> list[str]:
+        """Returns the actions that would change what is shown, each once."""
         scope = scope_of(self.key)
         home = self.reader.home(scope) if scope is not None else None
-        found = [conflict.resolve for conflict in self.conflicts]
+        actions = [conflict.resolve for conflict in self.conflicts]
         if home is not None and any(statement.ruling.validity == WAITING for statement in self.statements):
-            found.append(f"{home} acknowledges what waits")
-        authors = sorted({self.reader.name(slot.dot.author) for slot in self.maximal_slots})
-        if self.maximal_slots:
-            who = (
-                f"the home {home}, or each author ({', '.join(authors)}),"
-                if home is not None and authors != [home]
-                else " and ".join(authors)
-            )
-            found.append(
-                f"{who} retracts it"
-                if not isinstance(self.key, Attribute)
-                else f"{who} sets another value, having seen this one"
-            )
-        elif not self.statements:
-            found.append("an instance with the right to do so makes a statement about it")
+            actions.append(f"{home} acknowledges what waits")
+        if not self.statements:
+            actions.append("an instance with the right to do so makes a statement about it")
+        elif not self.maximal_slots:
+            actions.append("an instance with the right to do so asserts it, having seen these statements")
+        elif isinstance(self.key, Attribute):
+            actions.append(f"{self._who_can_replace(home)} sets another value, having seen this one")
         else:
-            found.append("an instance with the right to do so asserts it, having seen these statements")
-        return list(dict.fromkeys(found))
+            actions.append(f"{self._who_can_replace(home)} retracts it")
+        return list(dict.fromkeys(actions))
 
-    # ---- leaves
+    def _who_can_replace(self, home: Optional[str]) -> str:
+        """Names who can replace all maximal statements: their authors together, or the home."""
+        authors = sorted({self.reader.name(slot.dot.author) for slot in self.maximal_slots})
+        if home is None or authors == [home]:
+            return " and ".join(authors)
+        return f"the home {home}, or each author ({', '.join(authors)}),"
+
+    # ---- helpers
 
     def _same(self, one: Slot, other: Slot) -> bool:
         """Tells whether one instance made both statements."""
         return self.reader.name(one.dot.author) == self.reader.name(other.dot.author)
 
-    def _place(self, slot: Slot) -> str:
+    def _position(self, slot: Slot) -> str:
         return f"{self.reader.name(slot.dot.author)} {slot.dot.seq}"
 
     def _positions(self, slots: Sequence[Slot]) -> str:
-        return " and ".join(sorted(map(self._place, slots)))
+        return " and ".join(sorted(map(self._position, slots)))
 
 
 def entries_needed(key: Key) -> list[Fact]:

@@ -55,7 +55,7 @@ def replica_conflicts(
     claims_now: Sequence[Slot],
     claims: Sequence[Slot],
 ) -> list[Conflict]:
-    """Returns a conflict if the instance that holds a replica claims another identity for the file,
+    """Returns a conflict if the instance that has a replica claims another identity for the file,
     since the replica then has other content.
 
     The last claim of this instance in `claims_now` decides. If the instance has withdrawn it, its

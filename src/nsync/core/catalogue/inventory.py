@@ -1,4 +1,4 @@
-"""Sums up what a public collection holds, and says who states that inventory (R7.9)."""
+"""Sums up what a public collection contains, and says who states that inventory (R7.9)."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from nsync.core.catalogue.entries import Conflict, stamps_of
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.catalogue.state import DidStatements, State
 from nsync.core.namespace import fields, large_values
-from nsync.core.namespace.keys import Attribute, Did, Key
+from nsync.core.namespace.keys import Attribute, Did, Key, did_of
 from nsync.crdt import Slot, latest_per_instance
 
 RULE = "a large value counts only if all its parts are there"  # R3.8
@@ -26,40 +26,52 @@ def merged(
     """Returns the slots of each field of `did` that has a large value, with the text as its value.
     Also returns a conflict for each large value that is not whole. `shown_document` is the
     open-data document that is shown so far, and so is not validated again."""
-    found: dict[Key, Sequence[Slot]] = {}
+    slots_by_field: dict[Key, Sequence[Slot]] = {}
     conflicts = []
     for key, slots in about.slots.items():
         if not isinstance(key, Attribute) or not key.field.startswith(fields.LARGE_PREFIX) or key.fact != did:
             continue
         for slot in slots:
-            large = large_values.named_by(key.field, slot.value)
+            large = large_values.named_by(key.field, slot.value)  # None for a part, or a Retract
             if large is None or _is_of_a_removed_did(reader, did, about, slot):
                 continue
             field = Attribute(did, large.field)
-            others = found.get(field, about.slots.get(field, ()))
-            if any(_same(reader, other, slot) and reader.saw(other, slot) for other in others):
+            field_slots = slots_by_field.get(field, about.slots.get(field, ()))
+            # This comes before the parts are joined: a replaced value causes no conflict.
+            if _is_replaced(reader, slot, field_slots):
                 continue
             text = large_values.joined(large, partial(_values, reader, about, did, slot), shown_document)
             if text is None:
                 conflicts.append(_conflict(reader, field, slot))
             else:
-                both = [*others, slot._replace(value=text)]
-                found[field] = latest_per_instance(both, reader.past, partial(_same, reader))
-    return found, conflicts
+                with_large = [*field_slots, slot._replace(value=text)]
+                slots_by_field[field] = latest_per_instance(with_large, reader.past, partial(_same, reader))
+    return slots_by_field, conflicts
 
 
-def slots_of(state: State, reader: SlotReader, wanted: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
-    """Returns the effective slots of each of `wanted` that has any, large values included."""
-    heads = {
-        Attribute(key.fact, large_values.large_field(key.field)): key
-        for key in wanted
+def _is_replaced(reader: SlotReader, slot: Slot, field_slots: Sequence[Slot]) -> bool:
+    """Tells whether the instance of `slot` has made one of `field_slots` after it."""
+    return any(_same(reader, other, slot) and reader.saw(other, slot) for other in field_slots)
+
+
+def slots_of(state: State, reader: SlotReader, keys: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
+    """Returns the effective slots of each of `keys` that has any, large values included."""
+    large_keys = {
+        Attribute(key.fact, large_values.large_field(key.field))
+        for key in keys
         if isinstance(key, Attribute) and key.fact_tag == fields.DID and large_values.can_be_large(key.field)
     }
-    found = dict(state.slots([*wanted, *heads]))
-    dids = {Did(*head[3:]) for head in heads if found.pop(head, None)}
-    for did, about in state.about(dids).items() if dids else ():
-        found.update(merged(reader, did, about)[0])
-    return found
+    slots = dict(state.slots([*keys, *large_keys]))
+    # The parts are read only of DIDs that have a large value.
+    dids = set()
+    for large_key in large_keys:
+        if slots.pop(large_key, None):
+            dids.add(did_of(large_key.fact))
+    if dids:
+        for did, about in state.about(dids).items():
+            with_large_values, _ = merged(reader, did, about)
+            slots.update(with_large_values)
+    return slots
 
 
 def _is_of_a_removed_did(reader: SlotReader, did: Did, about: DidStatements, slot: Slot) -> bool:
@@ -71,6 +83,7 @@ def _is_of_a_removed_did(reader: SlotReader, did: Did, about: DidStatements, slo
 
 
 def _values(reader: SlotReader, about: DidStatements, did: Did, head: Slot, field: str) -> list[Any]:
+    """Returns what the instance that made the statement `head` states about a field."""
     return [slot.value for slot in about.slots.get(Attribute(did, field), ()) if _same(reader, slot, head)]
 
 

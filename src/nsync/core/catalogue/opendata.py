@@ -35,7 +35,7 @@ UniqueName = tuple[str, Union[str, int]]
 
 
 class NameClaim(NamedTuple):
-    """Holds the statement by which a shown DID claims a unique name."""
+    """The statement by which a shown DID claims a unique name."""
 
     did: Did
     slot: Slot
@@ -57,6 +57,7 @@ def state(reader: SlotReader, did: Did, slots: Sequence[Slot]) -> tuple[Optional
     """Returns PUBLIC, SUSPENDED or None, and a conflict for each other maximal statement."""
     key = Attribute(did, fields.OPENDATA)
     maximal_slots = reader.current(key, slots)
+    # SUSPENDED sorts after PUBLIC, so it wins.
     winner = max(maximal_slots, key=lambda slot: (slot.value, slot.order), default=None)
     if winner is None:
         return None, []
@@ -73,27 +74,20 @@ def closed(reader: SlotReader, did: Did, slots: Sequence[Slot], state: Optional[
     """Tells whether a collection is closed, and returns a conflict for each maximal reopen that has
     no effect."""
     maximal_slots = reader.current(Attribute(did, fields.CLOSED), slots)
-    closes, reopens = [slot for slot in maximal_slots if slot.value], [slot for slot in maximal_slots if not slot.value]
+    closes = [slot for slot in maximal_slots if slot.value]
+    reopens = [slot for slot in maximal_slots if not slot.value]
     if closes:
+        close = max(closes, key=lambda slot: slot.order)
+        rule, winner = CLOSE_RULE, f"{reader.name(close.dot.author)}: closed"
         resolve = f"the home of {did} reopens it, having seen the close"
-        winner = max(closes, key=lambda slot: slot.order)
-        conflicts = [
-            Conflict(
-                CLOSE_RULE,
-                f"{reader.name(winner.dot.author)}: closed",
-                _reopen(reader, slot),
-                resolve,
-                stamps_of(winner, slot),
-            )
-            for slot in reopens
-        ]
-    else:
+    elif state is not None:
+        close = None
+        rule, winner = REOPEN_RULE, f"{did} is {state}"
         resolve = "the instance that reopened it closes it again: open data cannot be reopened"
-        conflicts = [
-            Conflict(REOPEN_RULE, f"{did} is {state}", _reopen(reader, slot), resolve, stamps_of(None, slot))
-            for slot in reopens
-        ]
-    return bool(closes) or state is not None, sorted(conflicts) if closes or state is not None else []
+    else:
+        return False, []
+    conflicts = [Conflict(rule, winner, _reopen(reader, slot), resolve, stamps_of(close, slot)) for slot in reopens]
+    return True, sorted(conflicts)
 
 
 def _reopen(reader: SlotReader, slot: Slot) -> str:
@@ -106,6 +100,7 @@ def winning_claim(reader: SlotReader, field: str, claims: Sequence[NameClaim]) -
 
 
 def _order(reader: SlotReader, field: str, slot: Slot) -> tuple[Any, ...]:
+    """Returns the sort key of a claim, by the rules in the header. The least one wins."""
     if field != fields.DOI:
         return (True, slot.order)
     own = reader.doi_home(slot.value) == reader.organisation(slot.dot.author)

@@ -75,7 +75,7 @@ class SlotReader:
     def maximal(self, slots: Sequence[Slot]) -> Sequence[Slot]:
         """Returns the maximal Asserts.
 
-        A Retract takes the place of its author's own statement in the slot. It has no effect on the
+        A Retract replaces its author's own statement in the slot. It has no effect on the
         statements of others here.
         """
         if len(slots) < 2:
@@ -85,13 +85,9 @@ class SlotReader:
     def value(self, key: Key, slots: Sequence[Slot]) -> Optional[Slot]:
         """Returns the statement that gives an attribute its value (R3.5)."""
         standing_slots = self.standing(key, slots)
-        return (
-            newest(standing_slots, self.past)
-            if len(standing_slots) > 1
-            else standing_slots[0]
-            if standing_slots
-            else None
-        )
+        if len(standing_slots) > 1:
+            return newest(standing_slots, self.past)
+        return standing_slots[0] if standing_slots else None
 
     def own_statement(self, instance: str, slots: Sequence[Slot]) -> Optional[Slot]:
         """Returns what `instance` states about a key; None if another instance has replaced it

@@ -19,7 +19,7 @@ Link = Union[Attachment, Constituent, Replica]
 
 
 class DidStatements(NamedTuple):
-    """Holds the valid statements about a DID, and about what is indexed under it
+    """The valid statements about a DID, and about what is indexed under it
     (`keys.anchor_of`)."""
 
     slots: Mapping[Key, Sequence[Slot]]
@@ -40,7 +40,7 @@ class State(Protocol):
         """Returns the valid statements about each DID that has any statement."""
         ...
 
-    def slots(self, wanted: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
+    def slots(self, keys: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
         """Returns the effective slots of each key that has any."""
         ...
 
@@ -83,7 +83,7 @@ def other_end(key: Key) -> Optional[LinkEnd]:
 
 
 class Derived(NamedTuple):
-    """Holds the result of `derive`: for each fact that it derived, the entry (None if it is not
+    """The result of `derive`: for each fact that it derived, the entry (None if it is not
     shown), and the conflicts."""
 
     entries: Mapping[Fact, Optional[Entry]]
@@ -98,7 +98,7 @@ class Derived(NamedTuple):
 
 
 class CatalogueUpdate:
-    """Collects the new entries and conflicts, and keeps what was read of the catalogue and the
+    """Collects the new entries and conflicts, and caches what was read of the catalogue and the
     state."""
 
     def __init__(self, state: State, reader: SlotReader) -> None:
@@ -112,22 +112,22 @@ class CatalogueUpdate:
 
     def load_entries(self, facts: Iterable[Fact]) -> None:
         """Reads the current entries of `facts`, which `entry_before` and `entry` need."""
-        fresh = {fact for fact in facts if fact not in self._before}
-        if fresh:
-            known = self.state.entries(fresh)
-            for fact in fresh:
-                self._before[fact] = known.get(fact)
+        unread = {fact for fact in facts if fact not in self._before}
+        if unread:
+            entries = self.state.entries(unread)
+            for fact in unread:
+                self._before[fact] = entries.get(fact)
 
     def load_statements(self, dids: Iterable[Did]) -> None:
         """Reads the valid statements about `dids` into `statements`."""
-        fresh = {did for did in dids if did not in self.statements}
-        if fresh:
-            found = self.state.about(fresh)
-            for did in fresh:
-                self.statements[did] = found.get(did, NO_STATEMENTS)
+        unread = {did for did in dids if did not in self.statements}
+        if unread:
+            statements = self.state.about(unread)
+            for did in unread:
+                self.statements[did] = statements.get(did, NO_STATEMENTS)
 
     def learn(self, derived: Derived, dids: Collection[Did]) -> None:
-        """Takes what was derived of `dids` in the place of reading it."""
+        """Takes what was derived of `dids` instead of reading it."""
         for did, statements in derived.statements.items():
             if did in dids and did in derived.entries:
                 self._before[did], self.statements[did] = derived.entries[did], statements

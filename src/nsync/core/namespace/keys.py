@@ -101,6 +101,8 @@ class Attachment(_Key):
     __slots__ = ()
     parent_names: tuple[Any, ...] = _part(slice(1, 3))
     """The same as `parent.names`, but faster."""
+    child_scope: str = _part(3)
+    """The same as `child.scope`, but faster."""
 
     def __new__(cls, parent: Did, child: Did) -> Attachment:
         return _new(cls, (fields.ATTACHMENT, *parent[1:], *child[1:]))

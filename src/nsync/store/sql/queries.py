@@ -49,8 +49,8 @@ def streamed(connection: Connection, query: str, values: Mapping[str, Any], rows
         if len(first) <= FEW_ROWS:
             yield from chunks(first, rows)
             return
-    with connection.execute(direct.prepared(query), values, execution_options={"stream_results": True}) as found:
-        yield from found.partitions(rows)
+    with connection.execute(direct.prepared(query), values, execution_options={"stream_results": True}) as result:
+        yield from result.partitions(rows)
 
 
 def using_indexes(connection: Connection) -> AbstractContextManager[None]:
@@ -58,7 +58,7 @@ def using_indexes(connection: Connection) -> AbstractContextManager[None]:
     statistics about the stage. Otherwise it may read a large table of Rucio from end to end, which
     can take an hour.
 
-    Foreign keys are checked with plans that PostgreSQL keeps. Writing transactions usually make a
+    Foreign keys are checked with plans that PostgreSQL caches. Writing transactions usually make a
     new plan for each row, which takes four times as long here.
     """
     return avoiding_plans(connection, *NOT_BY_INDEX, plans="auto")
@@ -72,17 +72,17 @@ def avoiding_plans(connection: Connection, *methods: str, plans: str = USUAL.pla
     In a transaction with the write lock this sends nothing itself. The settings change before the
     first statement that needs others (`watch`).
     """
-    wish = PlannerSettings(frozenset(methods), plans)
+    settings = PlannerSettings(frozenset(methods), plans)
     if connection.dialect.name != "postgresql":
         yield
-    elif (found := watch.of(connection)) is not None:
-        found.wishes.append(wish)
+    elif (writer := watch.of(connection)) is not None:
+        writer.requested.append(settings)
         try:
             yield
         finally:
-            found.wishes.remove(wish)
+            writer.requested.remove(settings)
     else:
-        # An avoided method that is needed counts as so dear that the query would be compiled.
-        connection.exec_driver_sql(f"SET LOCAL jit = off; {wish.sql(USUAL.avoided)}")
+        # An avoided method that is needed counts as so expensive that the query would be compiled.
+        connection.exec_driver_sql(f"SET LOCAL jit = off; {settings.sql(USUAL.avoided)}")
         yield
-        connection.exec_driver_sql(USUAL.sql(wish.avoided))
+        connection.exec_driver_sql(USUAL.sql(settings.avoided))
