@@ -22,7 +22,7 @@ Ends = Mapping[AuthorId, Sequence[Place]]
 def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Document:
     """Returns the next version of the charter, without signatures. `entries` replace those of the
     same organisations, or are added."""
-    before = known.document(known.charter_chain()[-1])
+    before = known.current_document()
     organisations = {listed["name"]: listed for listed in before.body["organisations"]}
     organisations.update({entry["name"]: entry for entry in entries})
     body = {
@@ -42,11 +42,7 @@ def leaving(known: KnownDocuments, organisation: str, ends: Ends) -> ListedEntry
     member = known.charter().organisation(organisation)
     if member is None or member.has_left:
         raise ConfigError(f"the charter has no member {organisation!r}; 'nsync charter show' lists them")
-    (entry,) = (
-        entry
-        for entry in known.document(known.charter_chain()[-1]).body["organisations"]
-        if entry["name"] == organisation
-    )
+    (entry,) = (entry for entry in known.current_document().body["organisations"] if entry["name"] == organisation)
     left = [{"key": key.key.hex(), "ends": ends_json(ends.get(key.author, key.ends or ()))} for key in member.keys]
     return {**entry, "left": left}
 
@@ -72,17 +68,18 @@ def instance_entries(known: KnownDocuments, organisation: str) -> dict[str, dict
     there to be revoked, and to outlive a change of the root keys.
     """
     manifests = known.counted_manifests(organisation)
-    instances: dict[str, dict[str, Any]] = {}
-    seen: set[bytes] = set()
-    for manifest in reversed(manifests):
+    entries: dict[str, dict[str, Any]] = {}
+    seen_keys: set[bytes] = set()
+    for manifest in reversed(manifests):  # the newest mention of an instance or a key decides
         for instance in manifest.body["instances"]:
-            keys = [dict(key) for key in instance["keys"] if bytes.fromhex(key["key"]) not in seen]
+            keys = [dict(key) for key in instance["keys"] if bytes.fromhex(key["key"]) not in seen_keys]
             for key in keys:
-                seen.add(bytes.fromhex(key["key"]))
-                if manifest is not manifests[-1]:
+                seen_keys.add(bytes.fromhex(key["key"]))
+                if manifest is not manifests[-1]:  # only the manifest in effect revokes
                     key.pop("ends", None)
-            instances.setdefault(instance["name"], {**instance, "keys": []})["keys"][:0] = keys
-    return {name: entry for name, entry in instances.items() if entry["keys"]}
+            entry = entries.setdefault(instance["name"], {**instance, "keys": []})
+            entry["keys"] = keys + entry["keys"]  # older keys first, since the last one is in use
+    return {name: entry for name, entry in entries.items() if entry["keys"]}
 
 
 def instance_entry(known: KnownDocuments, name: str, organisation: str) -> dict[str, Any]:
@@ -100,24 +97,24 @@ def entry_with_key(known: KnownDocuments, organisation: str, public: bytes) -> d
         for instance in manifest.body["instances"]:
             if named := [key for key in instance["keys"] if bytes.fromhex(key["key"]) == public]:
                 entry = instance_entries(known, organisation).get(instance["name"], {**instance, "keys": []})
-                others = [key for key in entry["keys"] if bytes.fromhex(key["key"]) != public]
-                return {**entry, "keys": [*named, *others]}
+                other_keys = [key for key in entry["keys"] if bytes.fromhex(key["key"]) != public]
+                return {**entry, "keys": [*named, *other_keys]}
     raise ConfigError(f"no manifest of {organisation} names the key {public.hex()}; see 'nsync charter show'")
 
 
 def close_keys(entry: dict[str, Any], ends: Ends, dropped: Collection[Place] = ()) -> None:
     """Revokes the keys of the authors in `ends` in the entry of an instance, at these positions.
     Positions that a key has stay, unless they are `dropped`."""
-    for number, listed in enumerate(entry["keys"]):
-        author = author_id(bytes.fromhex(listed["key"]))
+    for index, key in enumerate(entry["keys"]):
+        author = author_id(bytes.fromhex(key["key"]))
         if author in ends:
-            before = {Place(seq, bytes.fromhex(hash_)) for seq, hash_ in listed.get("ends", ())}
-            entry["keys"][number] = {**listed, "ends": ends_json(before.union(ends[author]).difference(dropped))}
+            old_ends = {Place(seq, bytes.fromhex(hash_)) for seq, hash_ in key.get("ends", ())}
+            entry["keys"][index] = {**key, "ends": ends_json(old_ends.union(ends[author]).difference(dropped))}
 
 
 def ends_json(ends: Iterable[Place]) -> list[list[Any]]:
     """Returns the last valid positions of a log as a document has them."""
-    return [[place.seq, place.hash.hex()] for place in sorted(ends)]
+    return [[end.seq, end.hash.hex()] for end in sorted(ends)]
 
 
 def title(document: Document) -> str:
@@ -131,29 +128,29 @@ def title(document: Document) -> str:
 def changed_in(document: Document, known: KnownDocuments) -> set[str]:
     """Returns the organisations that a charter admits, lets leave, or gives another entry, beyond
     the one in effect; none for a manifest."""
-    members = {entry["name"]: known.member(entry["name"]) for entry in document.body.get("organisations", ())}
-    leaving_ = {entry["name"] for entry in document.body.get("organisations", ()) if "left" in entry}
-    moving = {
-        name
-        for name, organisation in members.items()
-        if organisation is None or (name in leaving_ and not organisation.has_left)
-    }
-    return moving.union(amended_members(document, known))
+    joining_or_leaving = set()
+    for entry in document.body.get("organisations", ()):
+        member = known.member(entry["name"])
+        if member is None or ("left" in entry and not member.has_left):
+            joining_or_leaving.add(entry["name"])
+    return joining_or_leaving | amended_members(document, known)
 
 
 def open_proposals(known: KnownDocuments) -> list[Proposal]:
     """Returns the proposals that would still change something. Others have been overtaken by later
     documents, or are for another line."""
-    found = []
-    for proposal in known.proposals:
-        if not known.is_of_own_line(proposal.document):
-            continue
-        body = proposal.document.body
-        in_effect = known.manifest(body["organisation"]) if proposal.document.kind == MANIFEST else None
-        newest = 0 if in_effect is None else in_effect.body["number"]
-        if body["number"] > newest if proposal.document.kind == MANIFEST else changed_in(proposal.document, known):
-            found.append(proposal)
-    return found
+    return [
+        proposal
+        for proposal in known.proposals
+        if known.is_of_own_line(proposal.document) and not _is_overtaken(proposal.document, known)
+    ]
+
+
+def _is_overtaken(proposal: Document, known: KnownDocuments) -> bool:
+    if proposal.kind != MANIFEST:
+        return not changed_in(proposal, known)
+    in_effect = known.manifest(proposal.body["organisation"])
+    return in_effect is not None and proposal.body["number"] <= in_effect.body["number"]
 
 
 def changes(document: Document, known: KnownDocuments) -> str:
@@ -165,7 +162,7 @@ def changes(document: Document, known: KnownDocuments) -> str:
     elif document.body["version"] > 1:
         before = known.document(bytes.fromhex(document.body["previous"]))
     lines = difflib.unified_diff(_lines(before), _lines(document), n=1 << 20, lineterm="")
-    return "\n".join([*lines][3:])
+    return "\n".join(list(lines)[3:])  # without the header of the diff: "---", "+++" and "@@"
 
 
 def _lines(document: Optional[Document]) -> list[str]:

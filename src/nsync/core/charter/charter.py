@@ -41,6 +41,7 @@ def organisation_of(instance: str) -> str:
     return instance.partition("-")[0]
 
 
+# Everywhere else this is called a position. The class keeps its name because that is public.
 class Place(NamedTuple):
     """Names a position in one author's log: the segment that ends at `seq` and whose header has
     this hash."""
@@ -112,12 +113,11 @@ class Instance:
     def with_key(self, key: bytes) -> Optional[Instance]:
         """Returns the instance as the node that signs with `key` sees it: with that key in use.
         Returns None if the instance does not have this key."""
-        found = [instance_key for instance_key in self.keys if instance_key.key == key]
-        return (
-            replace(self, keys=(*(instance_key for instance_key in self.keys if instance_key.key != key), *found))
-            if found
-            else None
-        )
+        matching = [instance_key for instance_key in self.keys if instance_key.key == key]
+        if not matching:
+            return None
+        other_keys = [instance_key for instance_key in self.keys if instance_key.key != key]
+        return replace(self, keys=(*other_keys, *matching))
 
 
 @dataclass(frozen=True)
@@ -178,18 +178,18 @@ class Charter:
 
     def by_author(self, author: bytes) -> Optional[Instance]:
         """Returns the instance that `author` speaks for, or None for an unknown author."""
-        found: Optional[Instance] = self.__dict__["_by_author"].get(author)
-        return found
+        instance: Optional[Instance] = self.__dict__["_by_author"].get(author)
+        return instance
 
     def by_name(self, name: str) -> Optional[Instance]:
         """Returns the instance called `name`, or None."""
-        found: Optional[Instance] = self.__dict__["_by_name"].get(name)
-        return found
+        instance: Optional[Instance] = self.__dict__["_by_name"].get(name)
+        return instance
 
     def organisation(self, name: str) -> Optional[Organisation]:
         """Returns the organisation called `name`, or None."""
-        found: Optional[Organisation] = self.__dict__["_organisations"].get(name)
-        return found
+        organisation: Optional[Organisation] = self.__dict__["_organisations"].get(name)
+        return organisation
 
     def name_of(self, author: bytes) -> str:
         """Returns the name of `author`'s instance; for an unknown author, the beginning of the
@@ -199,8 +199,8 @@ class Charter:
 
     def key_of(self, author: bytes) -> Optional[InstanceKey]:
         """Returns the key by which `author` signs, or None for an unknown author."""
-        found: Optional[InstanceKey] = self.__dict__["_keys"].get(author)
-        return found
+        key: Optional[InstanceKey] = self.__dict__["_keys"].get(author)
+        return key
 
     def deciding_organisation(self, key: Key) -> Optional[str]:
         """Returns the name of the organisation that decides about statements on `key`; None if the
@@ -212,20 +212,16 @@ class Charter:
     def home(self, scope: str) -> Optional[Organisation]:
         """Returns the organisation that owns `scope`, or None if the charter delegates it to nobody
         (R5.2)."""
-        found: Optional[Organisation] = self.__dict__["_home"](scope)
-        return found
+        home: Optional[Organisation] = self.__dict__["_home"](scope)
+        return home
 
     def doi_home(self, doi: str) -> Optional[Organisation]:
         """Returns the organisation that decides which DID has `doi`, or None if its prefix is
         delegated to nobody."""
-        return next(
-            (
-                organisation
-                for organisation in self.organisations
-                if doi.upper().startswith(tuple(p.upper() for p in organisation.dois))
-            ),
-            None,
-        )
+        for organisation in self.organisations:
+            if doi.upper().startswith(tuple(prefix.upper() for prefix in organisation.dois)):
+                return organisation
+        return None
 
     def is_home(self, instance: Instance, scope: str) -> bool:
         """Tells whether `scope` belongs to the organisation of `instance`."""
@@ -234,8 +230,9 @@ class Charter:
 
 
 def _home(organisations: tuple[Organisation, ...], scope: str) -> Optional[Organisation]:
-    return (
-        next((organisation for organisation in organisations if scope.startswith(organisation.scopes)), None)
-        if scope
-        else None
-    )
+    if not scope:
+        return None
+    for organisation in organisations:
+        if scope.startswith(organisation.scopes):
+            return organisation
+    return None

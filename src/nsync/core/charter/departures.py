@@ -23,7 +23,7 @@ from nsync.core.charter.quorum import Proposal, has_signed
 
 def voters(known: KnownDocuments) -> set[str]:
     """Returns the members of the charter in effect that have not left."""
-    return {member.name for member in known.lines.versions[known.charter_chain()[-1]].present}
+    return {member.name for member in known.current_version().present}
 
 
 def majority(known: KnownDocuments) -> int:
@@ -43,37 +43,41 @@ def staying(known: KnownDocuments) -> set[str]:
 
 def pending(known: KnownDocuments) -> dict[str, ListedEntry]:
     """Returns the next entry of each member that has signed its own departure, and still waits."""
-    current = {entry["name"]: entry for entry in known.document(known.charter_chain()[-1]).body["organisations"]}
+    current = {entry["name"]: entry for entry in known.current_document().body["organisations"]}
     leaving = voters(known) - staying(known)
-    found: dict[str, ListedEntry] = {}
+    entries: dict[str, ListedEntry] = {}
     for proposal in amendments.open_proposals(known):
         if proposal.document.kind != CHARTER:
             continue
         for entry in proposal.document.body["organisations"]:
             member = known.member(entry["name"]) if entry["name"] in leaving else None
             if member is not None and "left" in entry and has_signed(proposal.document, member):
-                found[member.name] = {**current[member.name], "left": entry["left"]}
-    return found
+                entries[member.name] = {**current[member.name], "left": entry["left"]}
+    return entries
 
 
 def to_sign(known: KnownDocuments, own: ListedEntry, earlier: Sequence[ListedEntry]) -> list[Document]:
-    """Returns the versions to sign, in order. `own` is the entry of the leaving organisation, and
-    `earlier` has those of the other pending departures."""
+    """Returns the versions to sign, in order, by the table above. `own` is the entry of the leaving
+    organisation, and `earlier` has those of the other pending departures."""
     name, entries = own["name"], [*earlier, own]
-    together = amendments.charter_with(known, entries)
+    all_departures = amendments.charter_with(known, entries)
     proposals = _with_only(known, entries)
     if not proposals:
-        return [together]
-    first = replace(proposals[0].document, signatures={})
-    if name in amendments.changed_in(first, known):
-        return [first]
-    signed = voters(known).difference(proposals[0].asked)
-    if len(signed | {name}) >= majority(known):
-        following = {**together.body, "version": first.body["version"] + 1, "previous": first.hash.hex()}
-        return [first, Document(CHARTER, following, {})]
-    if len((signed | staying(known)) - {name}) < majority(known):
-        return [first]
-    return [together]
+        return [all_departures]
+    preferred = proposals[0]
+    proposed = replace(preferred.document, signatures={})
+    if name in amendments.changed_in(proposed, known):  # it has this departure too
+        return [proposed]
+
+    signers = voters(known).difference(preferred.asked)
+    lacks_only_this_vote = len(signers | {name}) >= majority(known)
+    if lacks_only_this_vote:
+        following = {**all_departures.body, "version": proposed.body["version"] + 1, "previous": proposed.hash.hex()}
+        return [proposed, Document(CHARTER, following, {})]
+    needs_this_vote = len((signers | staying(known)) - {name}) < majority(known)
+    if needs_this_vote:
+        return [proposed]
+    return [all_departures]
 
 
 def has_voted(known: KnownDocuments, organisation: str) -> bool:
@@ -85,8 +89,8 @@ def has_voted(known: KnownDocuments, organisation: str) -> bool:
 
 def is_needed(known: KnownDocuments, organisation: str) -> bool:
     """Tells whether the members that stay may still need a signature of one that leaves."""
-    others = staying(known)
-    return organisation in voters(known) - others and 0 < len(others) < majority(known)
+    staying_members = staying(known)
+    return organisation in voters(known) - staying_members and 0 < len(staying_members) < majority(known)
 
 
 def preference(known: KnownDocuments, proposal: Document) -> tuple[int, int, bytes]:
@@ -99,10 +103,10 @@ def preference(known: KnownDocuments, proposal: Document) -> tuple[int, int, byt
 def _with_only(known: KnownDocuments, entries: Sequence[ListedEntry]) -> list[Proposal]:
     """Returns the proposals for the next version that change nothing but some of `entries`, the
     preferred one first."""
-    found = []
+    proposals = []
     for proposal in amendments.open_proposals(known):
         changed = amendments.changed_in(proposal.document, known)
         expected = amendments.charter_with(known, [entry for entry in entries if entry["name"] in changed])
         if proposal.document.hash == expected.hash:
-            found.append(proposal)
-    return sorted(found, key=lambda proposal: preference(known, proposal.document))
+            proposals.append(proposal)
+    return sorted(proposals, key=lambda proposal: preference(known, proposal.document))

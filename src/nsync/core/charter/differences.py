@@ -1,8 +1,8 @@
-"""Puts the difference between two versions of the charter into words (R5.1).
+"""Describes the difference between two versions of the charter, for those who vote (R5.1).
 
-The words come from a comparison of every field, so a version can change nothing that they leave
-out. A field without words of its own is shown as JSON. Anybody may have written the texts in a
-proposal, so each is quoted unless it is plain.
+The description comes from a comparison of every field, so a version can change nothing that it
+leaves out. A field without a phrase of its own is shown as JSON. Anybody may have written the texts
+in a proposal, so each is quoted unless it is plain.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from nsync.core.charter.roots import HEIR, STOLEN
 from nsync.wording import quoted
 
 _OF_EACH_VERSION = ("version", "previous", "federation", "organisations")
-"""The fields of a charter that name its place in the line, and the one that has the entries."""
+"""The fields of a charter that name its position in the line, and the one that has the entries."""
 
 
 class CharterDifference(NamedTuple):
@@ -44,19 +44,24 @@ class CharterDifference(NamedTuple):
 def between(before: Document, after: Document) -> list[CharterDifference]:
     """Returns all that the version `after` changes."""
     old, new = entries_of(before), entries_of(after)
-    found = []
+    differences = []
     for name, entry in new.items():
         if name not in old:
-            found.append(CharterDifference(name, _admission(entry)))
+            differences.append(CharterDifference(name, _admission(entry)))
         elif clauses := list(_clauses(old[name], entry, _ENTRY_FIELDS)):
-            found.append(CharterDifference(name, clauses, "left" in entry and "left" not in old[name]))
-    found += [CharterDifference(name, ["be erased from the charter"]) for name in old if name not in new]
-    general = list(_clauses(_outside_entries(before), _outside_entries(after), {}))
-    if [*new][: len(old)] != [*old]:
-        general.append(f"list the organisations in the order {', '.join(new)}")
-    if general:
-        found.append(CharterDifference(None, general))
-    return found
+            is_departure = "left" in entry and "left" not in old[name]
+            differences.append(CharterDifference(name, clauses, is_departure))
+    for name in old:
+        if name not in new:
+            differences.append(CharterDifference(name, ["be erased from the charter"]))
+
+    general_clauses = list(_clauses(_outside_entries(before), _outside_entries(after), {}))
+    keeps_order = list(new)[: len(old)] == list(old)  # newcomers are appended
+    if not keeps_order:
+        general_clauses.append(f"list the organisations in the order {', '.join(new)}")
+    if general_clauses:
+        differences.append(CharterDifference(None, general_clauses))
+    return differences
 
 
 def is_same(entry: ListedEntry, other: ListedEntry) -> bool:
@@ -69,24 +74,29 @@ def _outside_entries(charter: Document) -> dict[str, Any]:
 
 
 def _admission(entry: ListedEntry) -> list[str]:
-    said = {field: entry[field] for field in ("name", "scopes", "dois", "roots") if field in entry}
+    """Describes the entry of a newcomer. Fields beyond the usual ones get clauses of their own."""
+    described = {field: entry[field] for field in ("name", "scopes", "dois", "roots") if field in entry}
     joining = (
         f"join, with the scopes {_listed(entry['scopes'])}; DOI prefixes {_listed(entry.get('dois', ()))};"
         f" root keys {_listed(entry['roots'])}"
     )
-    return [joining, *_clauses({**said, "threshold": 1}, entry, _ENTRY_FIELDS)]
+    return [joining, *_clauses({**described, "threshold": 1}, entry, _ENTRY_FIELDS)]
 
 
-_Words = Callable[[Any, Any], list[str]]
+_Describer = Callable[[Any, Any], list[str]]
 """Says how a field changes from one value to another. A missing field has the value None. It
-returns nothing for a change that it has no words for."""
+returns nothing for a change that it cannot describe."""
 
 
-def _clauses(before: Mapping[str, Any], after: Mapping[str, Any], words: Mapping[str, _Words]) -> Iterator[str]:
-    for field in dict.fromkeys([*words, *sorted({*before, *after})]):
+def _clauses(
+    before: Mapping[str, Any], after: Mapping[str, Any], describers: Mapping[str, _Describer]
+) -> Iterator[str]:
+    """Yields a clause for each field that differs: first for those that have `describers`, and then
+    for the others, as JSON."""
+    for field in dict.fromkeys([*describers, *sorted({*before, *after})]):
         if _written(before, field) == _written(after, field):
             continue
-        if field in words and (clauses := words[field](before.get(field), after.get(field))):
+        if field in describers and (clauses := describers[field](before.get(field), after.get(field))):
             yield from clauses
         elif field in after:
             yield f"set the field {json.dumps(field)} to {_written(after, field)}"
@@ -113,17 +123,19 @@ def _departure(_: Any, left: Any) -> list[str]:
 
 
 def _valid_part(ends: Iterable[Sequence[Any]]) -> str:
-    places = [quoted(f"{seq}:{hash_}") for seq, hash_ in ends]
-    return f"up to {' and '.join(places)}" if places else "not at all"
+    positions = [quoted(f"{seq}:{hash_}") for seq, hash_ in ends]
+    return f"up to {' and '.join(positions)}" if positions else "not at all"
 
 
 def _items(singular: str, plural: str, before: Any, after: Any) -> list[str]:
+    """Says which items a list gains and loses."""
     old, new = set(before or ()), set(after or ())
-    return [
-        f"{verb} the {plural if len(values) > 1 else singular} {_listed(sorted(values))}"
-        for verb, values in (("add", new - old), ("remove", old - new))
-        if values
-    ]
+    clauses = []
+    for verb, values in (("add", new - old), ("remove", old - new)):
+        if values:
+            noun = plural if len(values) > 1 else singular
+            clauses.append(f"{verb} the {noun} {_listed(sorted(values))}")
+    return clauses
 
 
 def _threshold(before: int, after: int) -> list[str]:
@@ -138,7 +150,7 @@ def _theft(_: Any, is_stolen: Any) -> list[str]:
     return ["record that a root key was stolen"] if is_stolen is True else []
 
 
-_ENTRY_FIELDS: Mapping[str, _Words] = {
+_ENTRY_FIELDS: Mapping[str, _Describer] = {
     "left": _departure,
     "scopes": partial(_items, "scope prefix", "scope prefixes"),
     "dois": partial(_items, "DOI prefix", "DOI prefixes"),

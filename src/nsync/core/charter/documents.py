@@ -220,23 +220,39 @@ def manifest_body(document: Document) -> ManifestBody:
     """Returns what a manifest says. Raises ConfigError."""
     body = document.body
     with config_error_if_malformed(MANIFEST):
-        federation, organisation = FederationId(_bytes(body["federation"], ID_BYTES)), _text(body["organisation"])
-        instances = [_instance(entry) for entry in body["instances"]]
-        keys = [key for instance in instances for key in instance.keys]
-        if not 1 <= len(instances) <= INSTANCES_MAX or len(keys) > KEYS_MAX:
+        federation = FederationId(_bytes(body["federation"], ID_BYTES))
+        organisation = _text(body["organisation"])
+        instances = tuple(_instance(entry) for entry in body["instances"])
+        _check_instances(organisation, instances)
+        return ManifestBody(federation, organisation, _count(body["number"], "number"), instances)
+
+
+def _check_instances(organisation: str, instances: Sequence[Instance]) -> None:
+    """Raises ConfigError unless one manifest of `organisation` may list these instances."""
+    keys = [key.key.hex() for instance in instances for key in instance.keys]
+    if not 1 <= len(instances) <= INSTANCES_MAX or len(keys) > KEYS_MAX:
+        raise ConfigError(
+            f"manifest of {organisation} has {len(instances)} instances and {len(keys)} keys; too many, or none"
+        )
+    if name := _first_duplicate(instance.name for instance in instances):
+        raise ConfigError(f"manifest of {organisation}: instance {name} is listed twice")
+    if key := _first_duplicate(keys):
+        raise ConfigError(f"manifest of {organisation}: key {key} is listed twice")
+    for instance in instances:
+        if instance.organisation != organisation:
             raise ConfigError(
-                f"manifest of {organisation} has {len(instances)} instances and {len(keys)} keys; too many, or none"
+                f"manifest of {organisation}: instance {instance.name!r} should be called {organisation} or"
+                f" {organisation}-…"
             )
-        for what, values in (("instance", [i.name for i in instances]), ("key", [key.key.hex() for key in keys])):
-            for value in {v for v in values if values.count(v) > 1}:
-                raise ConfigError(f"manifest of {organisation}: {what} {value} is listed twice")
-        for instance in instances:
-            if instance.organisation != organisation:
-                raise ConfigError(
-                    f"manifest of {organisation}: instance {instance.name!r} should be called {organisation} or"
-                    f" {organisation}-…"
-                )
-        return ManifestBody(federation, organisation, _count(body["number"], "number"), tuple(instances))
+
+
+def _first_duplicate(names: Iterable[str]) -> Optional[str]:
+    seen = set()
+    for name in names:
+        if name in seen:
+            return name
+        seen.add(name)
+    return None
 
 
 def check_consents(document: Document, body: ManifestBody, verify: Verify) -> None:
@@ -255,11 +271,10 @@ def check_consents(document: Document, body: ManifestBody, verify: Verify) -> No
 
 
 def _organisation(entry: Mapping[str, Any]) -> Organisation:
-    name, roots, threshold = (
-        entry["name"],
-        frozenset(_bytes(root, KEY_BYTES) for root in entry["roots"]),
-        entry["threshold"],
-    )
+    """Reads the entry of an organisation in a charter. Raises ConfigError."""
+    name = entry["name"]
+    roots = frozenset(_bytes(root, KEY_BYTES) for root in entry["roots"])
+    threshold = entry["threshold"]
     if not ORGANISATION_NAME.fullmatch(name) or len(name) > NAME_LENGTH_MAX:
         raise ConfigError(
             f"charter: organisation {name!r} is not 1 to {NAME_LENGTH_MAX} of [a-z0-9] starting with a letter"
@@ -272,6 +287,7 @@ def _organisation(entry: Mapping[str, Any]) -> Organisation:
 
 
 def _instance(entry: Mapping[str, Any]) -> Instance:
+    """Reads the entry of an instance in a manifest. Raises ConfigError."""
     name, url, pins = entry["name"], entry["url"], entry.get("tls", [])
     if not INSTANCE_NAME.fullmatch(name) or len(name) > NAME_LENGTH_MAX:
         raise ConfigError(
@@ -302,10 +318,10 @@ def _key(entry: Mapping[str, Any]) -> InstanceKey:
 def _ends(value: Sequence[Sequence[Any]]) -> tuple[Place, ...]:
     """Returns the sorted last valid positions of a revoked key. There are none if the key signed
     nothing."""
-    return tuple(sorted(map(_place, value)))
+    return tuple(sorted(map(_position, value)))
 
 
-def _place(value: Sequence[Any]) -> Place:
+def _position(value: Sequence[Any]) -> Place:
     seq, header = value
     if type(seq) is not int or seq < 1:
         raise ConfigError(f"{value!r} is not a position in a log; it is [seq, hash of the segment's header]")
@@ -341,37 +357,46 @@ def _prefixes(values: Iterable[Any]) -> tuple[str, ...]:
 def _check_disjoint(organisations: Sequence[Organisation]) -> None:
     """Raises ConfigError if a name is listed twice, or a prefix lies within the prefix of another
     organisation. So every scope has at most one home."""
-    names = [organisation.name for organisation in organisations]
-    for name in {name for name in names if names.count(name) > 1}:
+    if name := _first_duplicate(organisation.name for organisation in organisations):
         raise ConfigError(f"charter: organisation {name} is listed twice")
-    for what, owned in (
-        ("scope", [(p, organisation.name) for organisation in organisations for p in organisation.scopes]),
-        ("DOI", [(p.upper(), organisation.name) for organisation in organisations for p in organisation.dois]),
-    ):
-        prefix, owner = None, ""
-        for longer, other in sorted(owned):  # what lies within a prefix comes right after it
-            if prefix is None or not longer.startswith(prefix):
-                prefix, owner = longer, other
-            elif owner != other:
-                raise ConfigError(
-                    f"charter: {what} prefix {longer!r} of {other} lies within {prefix!r} of {owner}; prefixes must be"
-                    " disjoint"
-                )
+    scope_prefixes, doi_prefixes = [], []
+    for organisation in organisations:
+        for prefix in organisation.scopes:
+            scope_prefixes.append((prefix, organisation.name))
+        for prefix in organisation.dois:
+            doi_prefixes.append((prefix.upper(), organisation.name))  # DOIs ignore case
+    _check_not_nested("scope", scope_prefixes)
+    _check_not_nested("DOI", doi_prefixes)
+
+
+def _check_not_nested(kind: str, prefixes_and_owners: Iterable[tuple[str, str]]) -> None:
+    """Raises ConfigError if a prefix lies within one that has another owner."""
+    outer_prefix, outer_owner = None, ""
+    for prefix, owner in sorted(prefixes_and_owners):  # what lies within a prefix comes right after it
+        if outer_prefix is None or not prefix.startswith(outer_prefix):
+            outer_prefix, outer_owner = prefix, owner
+        elif owner != outer_owner:
+            raise ConfigError(
+                f"charter: {kind} prefix {prefix!r} of {owner} lies within {outer_prefix!r} of {outer_owner}; prefixes"
+                " must be disjoint"
+            )
 
 
 def check_succession(before: CharterBody, after: CharterBody) -> None:
     """Raises ConfigError unless `after` may follow `before`. Does not check the signatures."""
     if after.version != before.version + 1 or after.federation != before.federation:
         raise ConfigError(f"charter: version {after.version} cannot follow version {before.version}")
-    for was in before.organisations:
-        now = after.organisation(was.name)
-        if now is None:
-            raise ConfigError(f"charter: organisation {was.name} is missing; one that leaves stays listed, with 'left'")
-        if was.has_left and not now.has_left:
-            raise ConfigError(f"charter: organisation {was.name} has left, and cannot come back under its name")
-        lost = [prefix for prefix in was.scopes if not prefix.startswith(now.scopes)]
-        if lost:
-            raise ConfigError(f"charter: {was.name} loses its scopes {lost}; a home keeps them: put the prefixes back")
+    for old in before.organisations:
+        new = after.organisation(old.name)
+        if new is None:
+            raise ConfigError(f"charter: organisation {old.name} is missing; one that leaves stays listed, with 'left'")
+        if old.has_left and not new.has_left:
+            raise ConfigError(f"charter: organisation {old.name} has left, and cannot come back under its name")
+        lost_prefixes = [prefix for prefix in old.scopes if not prefix.startswith(new.scopes)]
+        if lost_prefixes:
+            raise ConfigError(
+                f"charter: {old.name} loses its scopes {lost_prefixes}; a home keeps them: put the prefixes back"
+            )
     for key, ends in before.closed.items():
         if not set(ends) <= set(after.closed.get(key, ())):
             raise ConfigError(f"charter: a last valid position of the revoked key {key.hex()} is missing; none may go")

@@ -48,13 +48,13 @@ class Invitation(NamedTuple):
     def read(cls, mailed: str) -> Invitation:
         """Reads the line that `str` makes, also as it appears in a mail: wrapped, quoted, in
         brackets, or within a sentence or the whole command. Raises ConfigError."""
-        found = _LINE.search(_unwrapped(mailed))
-        if found is None or not _has_host(found["url"]):
+        line = _LINE.search(_unwrapped(mailed))
+        if line is None or not _has_host(line["url"]):
             raise ConfigError(
                 f"{mailed!r} is not a complete invitation; it is https://HOST/#CODE, as 'nsync invite' of a member"
                 f" prints it. {_ADVICE}"
             )
-        url, code = f"{found['scheme'].lower()}{found['url']}", found["code"]
+        url, code = f"{line['scheme'].lower()}{line['url']}", line["code"]
         if len(code) not in _CODE_CHARS:
             raise ConfigError(
                 f"{mailed!r} is not a complete invitation: its code after '#' has {len(code)} characters, and should"
@@ -67,7 +67,7 @@ class Invitation(NamedTuple):
             url,
             data[:ID_BYTES],
             data[ID_BYTES : ID_BYTES + SECRET_BYTES],
-            tuple(pins[at : at + PIN_BYTES] for at in range(0, len(pins), PIN_BYTES)),
+            tuple(pins[offset : offset + PIN_BYTES] for offset in range(0, len(pins), PIN_BYTES)),
         )
 
     def __str__(self) -> str:

@@ -14,18 +14,19 @@ R5.1).
     a key is valid           when a manifest that counts names it, until the one in effect revokes
                              it. Other keys are known, and revoked from their start
 
-A document that lacks signatures is a *proposal*. It is kept and forwarded like any other, and its
+A document that lacks signatures is a *proposal*. It is stored and forwarded like any other, and its
 signatures are collected.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
 from functools import cached_property, reduce
-from typing import Callable, Optional, Union
+from typing import Callable, NamedTuple, Optional, Union
 
 from nsync.core.charter.charter import Charter, FederationId, Instance, InstanceKey, Organisation, Verify
 from nsync.core.charter.documents import (
@@ -52,7 +53,7 @@ from nsync.errors import ConfigError
 NO_CHARTER = "this database belongs to no federation yet; found one with 'nsync init', or join one with 'nsync join'"
 
 PROPOSALS_MAX = 16
-"""How many documents without enough signatures are kept for one root key."""
+"""How many documents without enough signatures are stored for one root key."""
 MANIFESTS_BYTES_MAX = 4 << 20
 """How many bytes the manifests that one root key has signed may have together: enough for a
 new address each week for twenty years."""
@@ -61,7 +62,27 @@ DocumentBody = Union[CharterBody, ManifestBody]
 
 NeededAuthors = Callable[[], Collection[bytes]]
 """Returns the authors that segments of other organisations name and no document here does. There is
-always room for their manifests, so that nobody can hold up another's log (R4.6)."""
+always room for their manifests, so that nobody can block another's log (R4.6)."""
+
+
+class _Authority(NamedTuple):
+    """The root keys whose signatures under one document are stored."""
+
+    deciding: frozenset[bytes]
+    """One of these must have signed, or the document is refused."""
+    named: frozenset[bytes] = frozenset()
+    """Those that a later version of the charter lists itself, such as a newcomer's."""
+
+
+class _RankedManifest(NamedTuple):
+    signed_in: int
+    """The last version of the line in effect whose root keys have signed it; 0 if there is none."""
+    document: Document
+
+
+class _ListedKey(NamedTuple):
+    instance: str
+    key: InstanceKey
 
 
 class KnownDocuments:
@@ -81,9 +102,9 @@ class KnownDocuments:
     def anchored(self, anchor: Optional[Anchor]) -> KnownDocuments:
         """Returns the same documents as a node reads them that had reached `anchor`, which must
         name a valid version."""
-        found = copy(self)
-        found.anchor = None if anchor is None else self.lines.advanced(anchor)
-        return found
+        anchored = copy(self)
+        anchored.anchor = None if anchor is None else self.lines.advanced(anchor)
+        return anchored
 
     @classmethod
     def read(cls, text: str, verify: Verify) -> KnownDocuments:
@@ -92,10 +113,10 @@ class KnownDocuments:
         with config_error_if_malformed():
             values = json.loads(text)
             documents = [plain_document(value) for value in (values if isinstance(values, list) else [values])]
-        found, refused = cls().with_documents(documents, verify)
+        known, refused = cls().with_documents(documents, verify)
         if refused:
             raise ConfigError("; ".join(refused))
-        return found
+        return known
 
     def text(self) -> str:
         """Returns all documents as the text of a file."""
@@ -103,16 +124,12 @@ class KnownDocuments:
 
     def __iter__(self) -> Iterator[Document]:
         """Yields the documents in a fixed order, each after those that it names."""
-        return iter(
-            sorted(
-                self._documents.values(),
-                key=lambda document: (
-                    document.kind,
-                    document.body.get("version", document.body.get("number")),
-                    document.hash,
-                ),
-            )
-        )
+
+        def order(document: Document) -> tuple[str, int, bytes]:
+            number = document.body.get("version", document.body.get("number"))
+            return document.kind, number, document.hash  # "charter" sorts before "manifest"
+
+        return iter(sorted(self._documents.values(), key=order))
 
     def __len__(self) -> int:
         return len(self._documents)
@@ -139,73 +156,81 @@ class KnownDocuments:
         With `needed`, each root key has a limit on what its documents take. Use it for
         everything that a peer sends.
         """
-        found, waiting, reasons = KnownDocuments(), list(documents), list[str]()
-        found._documents, found._bodies = dict(self._documents), dict(self._bodies)
+        extended = KnownDocuments()
+        extended._documents, extended._bodies = dict(self._documents), dict(self._bodies)
+        waiting = list(documents)
+        reasons: list[str] = []
+        # A document may come before the charter that it needs, so the refused ones are tried again.
         while waiting:
-            left, reasons = [], []
-            for document in sorted(waiting, key=lambda document: document.kind):
+            refused, reasons = [], []
+            for document in sorted(waiting, key=lambda document: document.kind):  # charters first
                 try:
-                    found._add(document, verify, needed)
+                    extended._add(document, verify, needed)
                 except ConfigError as error:
-                    left.append(document)
+                    refused.append(document)
                     reasons.append(str(error))
-            if len(left) == len(waiting):  # none of them was waiting for another
+            if len(refused) == len(waiting):  # nothing was added, so another pass cannot help
                 break
-            waiting = left
-        return found.anchored(self.anchor), reasons
+            waiting = refused
+        return extended.anchored(self.anchor), reasons
 
     def _add(self, document: Document, verify: Verify, needed: Optional[NeededAuthors]) -> None:
         """Adds a document, or its new signatures. Raises ConfigError if nobody who decides about it
         has signed it, or if it could never be valid."""
-        known = self._documents.get(document.hash)
-        signatures = {} if known is None else dict(known.signatures)
-        if known is not None and not document.signatures.keys() - signatures.keys():
+        stored = self._documents.get(document.hash)
+        old_signatures: Mapping[bytes, bytes] = {} if stored is None else stored.signatures
+        if stored is not None and document.signatures.keys() <= old_signatures.keys():
             return
-        body, deciding, others = self._body_and_roots(document)
-        signatures |= {
-            key: signature
-            for key, signature in document.signatures.items()
-            if key in deciding | others
-            and key not in signatures
-            and verify(key, document.kind, document.signed, signature)
-        }
-        if deciding.isdisjoint(signatures):  # so outsiders can store nothing here
-            raise ConfigError(f"{document.kind}: no authorised root key has signed it")
-        if known is not None and signatures.keys() == known.signatures.keys():
-            return
-        document = replace(document, signatures=signatures)
-        if known is None:
-            if needed is not None:
-                self._check_room(document, body, needed)
-            if isinstance(body, ManifestBody):
-                check_consents(document, body, verify)
-        self._documents[document.hash], self._bodies[document.hash] = document, body
-        for cached in (
-            "digests",
-            "digest",
-            "federation",
-            "_manifests",
-            *(["_charters"] if document.kind == CHARTER else []),
-        ):
-            self.__dict__.pop(cached, None)
 
-    def _body_and_roots(self, document: Document) -> tuple[DocumentBody, frozenset[bytes], frozenset[bytes]]:
-        """Returns what `document` says, the root keys that decide about it, and those of
-        organisations that it admits. Raises ConfigError."""
+        body, authority = self._body_and_authority(document)
+        new_signatures = _verified_signatures(document, authority, old_signatures, verify)
+        signatures = {**old_signatures, **new_signatures}
+        if authority.deciding.isdisjoint(signatures):  # so outsiders can store nothing here
+            raise ConfigError(f"{document.kind}: no authorised root key has signed it")
+        if not new_signatures:
+            return
+
+        # The limits are charged to the signers, so they must see only verified signatures.
+        verified = replace(document, signatures=signatures)
+        if stored is None:
+            if needed is not None:
+                self._check_room(verified, body, needed)
+            if isinstance(body, ManifestBody):
+                check_consents(verified, body, verify)
+        self._documents[verified.hash] = verified
+        self._bodies[verified.hash] = body
+        self._clear_caches(verified.kind)
+
+    def _clear_caches(self, added_kind: str) -> None:
+        """Forgets the cached properties that a document of this kind can change."""
+        for name in ("digests", "digest", "federation", "_manifests"):
+            self.__dict__.pop(name, None)
+        if added_kind == CHARTER:
+            self.__dict__.pop("_charters", None)
+
+    def _body_and_authority(self, document: Document) -> tuple[DocumentBody, _Authority]:
+        """Returns what `document` says, and which root keys may sign it. Raises ConfigError if it
+        does not fit the documents here."""
         if document.kind == CHARTER:
             charter = charter_body(document)
-            if charter.previous is None:
-                if self._documents and self.federation != charter.federation:
-                    raise ConfigError(f"charter {charter.name!r} is of another federation, {charter.federation.hex()}")
-                return charter, roots_of(charter.organisations), frozenset()
-            before = self._charters.get(charter.previous)
-            if before is None:
-                raise ConfigError(
-                    f"charter: the version before version {charter.version} is not known here, or is not valid"
-                )
-            check_succession(before, charter)
-            return charter, roots_of(before.present), roots_of(charter.organisations)
+            return charter, self._authority_for_charter(charter)
         manifest = manifest_body(document)
+        return manifest, self._authority_for_manifest(manifest)
+
+    def _authority_for_charter(self, charter: CharterBody) -> _Authority:
+        if charter.previous is None:
+            if self._documents and self.federation != charter.federation:
+                raise ConfigError(f"charter {charter.name!r} is of another federation, {charter.federation.hex()}")
+            return _Authority(deciding=roots_of(charter.organisations))
+        before = self._charters.get(charter.previous)
+        if before is None:
+            raise ConfigError(
+                f"charter: the version before version {charter.version} is not known here, or is not valid"
+            )
+        check_succession(before, charter)
+        return _Authority(deciding=roots_of(before.present), named=roots_of(charter.organisations))
+
+    def _authority_for_manifest(self, manifest: ManifestBody) -> _Authority:
         if not self._documents or manifest.federation != self.federation:
             raise ConfigError(
                 f"manifest of {manifest.organisation} is of another federation, {manifest.federation.hex()}"
@@ -215,29 +240,37 @@ class KnownDocuments:
             raise ConfigError(
                 f"manifest of {manifest.organisation}: the charter has no such organisation; have it admitted first"
             )
-        return manifest, roots, frozenset()
+        return _Authority(deciding=roots)
 
     def _check_room(self, document: Document, body: DocumentBody, needed: NeededAuthors) -> None:
         """Raises ConfigError if `document`, which is new here, exceeds the limits of those who
-        signed it."""
+        signed it. It is enough that one of them has room."""
         if not self._is_valid(document, body, self._charters):
-            open_ones = [proposal.document.signatures for proposal in self.proposals]
-            if all(sum(signer in signers for signers in open_ones) >= PROPOSALS_MAX for signer in document.signatures):
-                raise ConfigError(
-                    f"{document.kind}: those who signed it already have {PROPOSALS_MAX} proposals here that lack"
-                    " signatures"
-                )
+            self._check_room_for_proposal(document)
         if isinstance(body, ManifestBody):
-            manifests = [document for document in self._documents.values() if document.kind != CHARTER]
-            size = min(
-                sum(len(document.signed) for document in manifests if root in document.signatures)
-                for root in document.signatures
+            self._check_room_for_manifest(document, body, needed)
+
+    def _check_room_for_proposal(self, document: Document) -> None:
+        proposals_by_root: Counter[bytes] = Counter()
+        for proposal in self.proposals:
+            proposals_by_root.update(proposal.document.signatures.keys())
+        if all(proposals_by_root[root] >= PROPOSALS_MAX for root in document.signatures):
+            raise ConfigError(
+                f"{document.kind}: those who signed it already have {PROPOSALS_MAX} proposals here that lack signatures"
             )
-            if size + len(document.signed) > MANIFESTS_BYTES_MAX and body.authors.isdisjoint(needed()):
-                raise ConfigError(
-                    f"manifest of {body.organisation}: its other manifests already take {size} bytes here;"
-                    f" {MANIFESTS_BYTES_MAX} are allowed for one root key"
-                )
+
+    def _check_room_for_manifest(self, document: Document, body: ManifestBody, needed: NeededAuthors) -> None:
+        used_bytes = min(self._manifest_bytes_of(root) for root in document.signatures)
+        if used_bytes + len(document.signed) > MANIFESTS_BYTES_MAX and body.authors.isdisjoint(needed()):
+            raise ConfigError(
+                f"manifest of {body.organisation}: its other manifests already take {used_bytes} bytes here;"
+                f" {MANIFESTS_BYTES_MAX} are allowed for one root key"
+            )
+
+    def _manifest_bytes_of(self, root: bytes) -> int:
+        """Returns the size of all manifests here that one root key has signed."""
+        manifests = (document for document in self._documents.values() if document.kind != CHARTER)
+        return sum(len(manifest.signed) for manifest in manifests if root in manifest.signatures)
 
     # ---- what is valid
 
@@ -252,12 +285,12 @@ class KnownDocuments:
     @cached_property
     def _charters(self) -> dict[bytes, CharterBody]:
         """Returns the valid charters, by hash."""
-        found: dict[bytes, CharterBody] = {}
-        for document in self:
+        valid: dict[bytes, CharterBody] = {}
+        for document in self:  # by version, so the one before has been judged already
             body = self._bodies[document.hash]
-            if isinstance(body, CharterBody) and self._is_valid(document, body, found):
-                found[document.hash] = body
-        return found
+            if isinstance(body, CharterBody) and self._is_valid(document, body, valid):
+                valid[document.hash] = body
+        return valid
 
     @cached_property
     def _manifests(self) -> dict[bytes, ManifestBody]:
@@ -279,7 +312,8 @@ class KnownDocuments:
 
     def _versions_of(self, organisation: str) -> list[Organisation]:
         """Returns an organisation as each valid charter lists it."""
-        return [one for body in self._charters.values() if (one := body.organisation(organisation)) is not None]
+        listings = (charter.organisation(organisation) for charter in self._charters.values())
+        return [listing for listing in listings if listing is not None]
 
     @property
     def proposals(self) -> list[Proposal]:
@@ -310,6 +344,15 @@ class KnownDocuments:
             raise ConfigError(NO_CHARTER)
         return self.lines.line_to(self.lines.ends()[0] if self.anchor is None else self.anchor.version)
 
+    def current_document(self) -> Document:
+        """Returns the document of the charter in effect. Raises ConfigError if there is none."""
+        return self._documents[self.charter_chain()[-1]]
+
+    def current_version(self) -> CharterBody:
+        """Returns what the charter in effect says, without the manifests. Raises ConfigError if
+        there is none."""
+        return self._charters[self.charter_chain()[-1]]
+
     def rivals(self) -> list[bytes]:
         """Returns the ends of the lines that would win without the anchor, unless an invitation has
         decided against them."""
@@ -324,11 +367,14 @@ class KnownDocuments:
 
     def is_of_own_line(self, document: Document) -> bool:
         """Tells whether a known document belongs to the line in effect, or is proposed for it."""
-        body, chain = self._bodies[document.hash], self.charter_chain() if self._charters else []
-        if isinstance(body, CharterBody):
-            return document.hash in chain if document.hash in self._charters else body.previous in (None, *chain)
-        listed = (self._charters[version].organisation(body.organisation) for version in chain)
-        return not roots_of(filter(None, listed)).isdisjoint(document.signatures)
+        body = self._bodies[document.hash]
+        chain = self.charter_chain() if self._charters else []
+        if isinstance(body, ManifestBody):
+            listings = (self._charters[version].organisation(body.organisation) for version in chain)
+            return not roots_of(filter(None, listings)).isdisjoint(document.signatures)
+        if document.hash in self._charters:
+            return document.hash in chain
+        return body.previous is None or body.previous in chain
 
     def document(self, hash_: bytes) -> Document:
         """Returns the document with this hash, which must be known."""
@@ -336,34 +382,29 @@ class KnownDocuments:
 
     def charter(self) -> Charter:
         """Returns what all documents say together. Raises ConfigError if no charter is valid."""
-        body = self._charters[self.charter_chain()[-1]]
+        body = self.current_version()
         listed = (*body.organisations, *self._outsiders(body))
-        counted = {manifest.hash for organisation in listed for manifest in self.counted_manifests(organisation.name)}
-        authors = {author for hash_ in counted for author in self._manifests[hash_].authors}
+        counted_hashes: set[bytes] = set()
+        counted_authors: set[bytes] = set()
+        for organisation in listed:
+            for manifest in self.counted_manifests(organisation.name):
+                counted_hashes.add(manifest.hash)
+                counted_authors |= self._manifests[manifest.hash].authors
         organisations = tuple(
-            replace(organisation, instances=self._instances(organisation, body, counted, authors))
+            replace(organisation, instances=self._instances(organisation, body, counted_hashes, counted_authors))
             for organisation in listed
         )
-        content = repr(
-            [
-                (body.version, replace(organisation, roots=frozenset()), sorted(organisation.roots))
-                for organisation in organisations
-            ]
-        )
-        return Charter(body.name, body.version, body.federation, organisations, hash=digest(content.encode()))
+        return Charter(body.name, body.version, body.federation, organisations, _content_hash(body, organisations))
 
     def _outsiders(self, charter: CharterBody) -> list[Organisation]:
         """Returns the organisations that only a competing charter lists. What they sign is void,
-        but it is kept and passed on, since others may have seen it (R4.6)."""
-        versions = (
-            organisation for hash_ in sorted(self._charters) for organisation in self._charters[hash_].organisations
-        )
-        outside = {
-            organisation.name: organisation
-            for organisation in versions
-            if charter.organisation(organisation.name) is None
-        }
-        return [replace(organisation, scopes=(), dois=(), has_left=True) for _, organisation in sorted(outside.items())]
+        but it is stored and passed on, since others may have seen it (R4.6)."""
+        outsiders = {}
+        for version in sorted(self._charters):  # so that all nodes take the same of several listings
+            for organisation in self._charters[version].organisations:
+                if charter.organisation(organisation.name) is None:
+                    outsiders[organisation.name] = organisation
+        return [replace(outsiders[name], scopes=(), dois=(), has_left=True) for name in sorted(outsiders)]
 
     def manifest(self, organisation: str) -> Optional[Document]:
         """Returns the manifest of `organisation` that is in effect, or None."""
@@ -372,57 +413,97 @@ class KnownDocuments:
 
     def manifests(self, organisation: str) -> list[Document]:
         """Returns the valid manifests of an organisation, of all lines. Later ones win."""
-        return [document for _, document in self._ranked(organisation)]
+        return [manifest.document for manifest in self._ranked(organisation)]
 
     def counted_manifests(self, organisation: str) -> list[Document]:
         """Returns those of the `manifests` that the organisation's newest roots have signed."""
         ranked = self._ranked(organisation)
-        return [document for version, document in ranked if version and version == ranked[-1][0]]
+        newest_version = ranked[-1].signed_in if ranked else 0
+        if not newest_version:
+            return []
+        return [manifest.document for manifest in ranked if manifest.signed_in == newest_version]
 
     def _instances(
         self, organisation: Organisation, charter: CharterBody, counted: Collection[bytes], authors: Collection[bytes]
     ) -> tuple[Instance, ...]:
         """Returns the instances that any manifest lists, each as the newest of these describes it.
         `counted` has the manifests of all organisations that count, and `authors` their keys."""
-        instances: dict[str, Instance] = {}
-        keys: dict[bytes, tuple[str, InstanceKey]] = {}
         manifests = self.manifests(organisation.name)
+        newest: dict[str, Instance] = {}
         for manifest in manifests:
             for instance in self._manifests[manifest.hash].instances:
                 # Users' queries go to the Rucio of an instance, even if its keys are revoked.
-                instances[instance.name] = instance if manifest.hash in counted else replace(instance, rucio=None)
+                newest[instance.name] = instance if manifest.hash in counted else replace(instance, rucio=None)
+
+        keys_by_instance: dict[str, list[InstanceKey]] = {}
+        for name, key in self._listed_keys(manifests, counted, authors):
+            if organisation.has_left:  # then the charter says where its logs end, and no manifest
+                key = key._replace(ends=charter.closed.get(key.key, ()))
+            keys_by_instance.setdefault(name, []).append(key)
+
+        instances = []
+        for name, keys in sorted(keys_by_instance.items()):
+            # The last key is the one in use, so valid keys follow revoked ones.
+            revoked_first = sorted(keys, key=lambda key: key.ends is None)
+            instances.append(replace(newest[name], keys=tuple(revoked_first)))
+        return tuple(instances)
+
+    def _listed_keys(
+        self, manifests: Sequence[Document], counted: Collection[bytes], authors: Collection[bytes]
+    ) -> list[_ListedKey]:
+        """Returns each key that one organisation's `manifests` name, as it is in effect, in the
+        order of their last mention."""
+        keys: dict[bytes, _ListedKey] = {}
+        for manifest in manifests:
+            for instance in self._manifests[manifest.hash].instances:
                 for key in instance.keys:
-                    if manifest.hash in counted:
+                    if manifest.hash in counted:  # only the one in effect revokes
                         ends = key.ends if manifest is manifests[-1] else None
                     elif key.author in authors:
                         continue  # a manifest that does not count takes no key from anybody
                     else:
-                        ends = ()
-                    keys.pop(key.key, None)  # so that its position is that in the newest manifest
-                    keys[key.key] = (instance.name, key._replace(ends=ends))
-        if organisation.has_left:
-            keys = {
-                key: (name, instance_key._replace(ends=charter.closed.get(key, ())))
-                for key, (name, instance_key) in keys.items()
-            }
-        found = []
-        for name, instance in sorted(instances.items()):
-            its = sorted((key for of, key in keys.values() if of == name), key=lambda key: key.ends is None)
-            found += [replace(instance, keys=tuple(its))] if its else []
-        return tuple(found)
+                        ends = ()  # revoked from its start
+                    keys.pop(key.key, None)  # so that it moves to the end
+                    keys[key.key] = _ListedKey(instance.name, key._replace(ends=ends))
+        return list(keys.values())
 
-    def _ranked(self, organisation: str) -> list[tuple[int, Document]]:
-        """Returns an organisation's manifests, the winning one last. With each comes the last
-        version of the line in effect whose roots have signed it, or 0."""
-        listed = [self._charters[digest].organisation(organisation) for digest in self.charter_chain()]
-        last_versions = {member: version for version, member in enumerate(listed, 1) if member is not None}
+    def _ranked(self, organisation: str) -> list[_RankedManifest]:
+        """Returns an organisation's manifests, the winning one last. Newer root keys win, then the
+        greater number, then the smaller hash."""
+        last_versions: dict[Organisation, int] = {}
+        for version, charter_hash in enumerate(self.charter_chain(), 1):
+            listing = self._charters[charter_hash].organisation(organisation)
+            if listing is not None:
+                last_versions[listing] = version
+
         ranked = []
-        for hash_, body in sorted(self._manifests.items(), reverse=True):
+        for hash_, body in sorted(self._manifests.items(), reverse=True):  # the sort below keeps this order in a tie
             if body.organisation == organisation:
                 document = self._documents[hash_]
-                signed = (version for member, version in last_versions.items() if has_signed(document, member))
-                ranked.append((max(signed, default=0), document))
-        return sorted(ranked, key=lambda pair: (pair[0], pair[1].body["number"]))
+                versions = (version for listing, version in last_versions.items() if has_signed(document, listing))
+                ranked.append(_RankedManifest(max(versions, default=0), document))
+        return sorted(ranked, key=lambda manifest: (manifest.signed_in, manifest.document.body["number"]))
+
+
+def _verified_signatures(
+    document: Document, authority: _Authority, already_stored: Collection[bytes], verify: Verify
+) -> dict[bytes, bytes]:
+    """Returns the valid signatures of `document` that are new here, by root keys that may sign."""
+    signatures = {}
+    for root, signature in document.signatures.items():
+        may_sign = root in authority.deciding or root in authority.named
+        if may_sign and root not in already_stored and verify(root, document.kind, document.signed, signature):
+            signatures[root] = signature
+    return signatures
+
+
+def _content_hash(charter: CharterBody, organisations: Iterable[Organisation]) -> bytes:
+    """Returns the value of `Charter.hash`."""
+    content = []
+    for organisation in organisations:
+        # The order of a set differs between processes, so the root keys are listed apart.
+        content.append((charter.version, replace(organisation, roots=frozenset()), sorted(organisation.roots)))
+    return digest(repr(content).encode())
 
 
 def trial_charter(keys: Mapping[str, KeyHolder], urls: Optional[Mapping[str, str]] = None) -> Charter:

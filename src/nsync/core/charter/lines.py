@@ -87,18 +87,26 @@ class CharterLines(NamedTuple):
         return anchor.version in line or (self._has_majority(anchor, line) and self.keeps_member(anchor, line))
 
     def _has_majority(self, anchor: Anchor, line: Sequence[bytes]) -> bool:
-        held = self.versions[anchor.version]
-        later = line[held.version - 1 :]
-        earlier_members = (
-            member for digest in self.line_to(anchor.version) for member in self.versions[digest].present
-        )
-        retired = roots_of(earlier_members) - roots_of(held.present)
-        if later and retired & roots_of(self.versions[later[0]].present):
-            later = later[1:]  # else an expelled member could come back by completing an old proposal
-        voters = [
-            member for member in held.present if any(has_signed(self.documents[digest], member) for digest in later)
-        ]
-        return 2 * len(voters) > len(held.present)
+        """Tells whether more than half of the anchor's members have signed a version of `line` that
+        has the anchor's number, or a later one."""
+        anchored = self.versions[anchor.version]
+        deciding_versions = line[anchored.version - 1 :]
+        if deciding_versions and self._retired_roots(anchor) & roots_of(self.versions[deciding_versions[0]].present):
+            # Otherwise an expelled member could come back by completing an old proposal.
+            deciding_versions = deciding_versions[1:]
+
+        votes = 0
+        for member in anchored.present:
+            if any(has_signed(self.documents[version], member) for version in deciding_versions):
+                votes += 1
+        return 2 * votes > len(anchored.present)
+
+    def _retired_roots(self, anchor: Anchor) -> frozenset[bytes]:
+        """Returns the root keys that had a vote before the anchor, and have none in it."""
+        roots: frozenset[bytes] = frozenset()
+        for version in self.line_to(anchor.version):
+            roots |= roots_of(self.versions[version].present)
+        return roots - roots_of(self.versions[anchor.version].present)
 
     def keeps_member(self, anchor: Anchor, line: Sequence[bytes]) -> bool:
         """Tells whether `line` has the version that admitted the anchor's organisation, or one that
@@ -115,12 +123,15 @@ class CharterLines(NamedTuple):
     def restored(self, stored: Anchor, saved: Anchor) -> Anchor:
         """Chooses between the anchor in a database, which may come from a backup, and the one that
         was saved beside the key, which may be out of date."""
-        if saved.chosen_ms < stored.chosen_ms:
+        if saved.chosen_ms < stored.chosen_ms:  # the database has the later decision of an operator
             return stored
-        if saved.version in self.line_to(stored.version):
+        if saved.version in self.line_to(stored.version):  # it is further along the same line
             return saved._replace(version=stored.version)
-        has_moved_on = saved.chosen_ms == stored.chosen_ms and self.may_follow(saved, stored.version)
-        return stored if has_moved_on and self._rank(stored.version) < self._rank(saved.version) else saved
+        # The database also wins if a node could have moved there from the saved anchor by itself.
+        may_have_moved = saved.chosen_ms == stored.chosen_ms and self.may_follow(saved, stored.version)
+        if may_have_moved and self._rank(stored.version) < self._rank(saved.version):
+            return stored
+        return saved
 
     def invited(self, anchor: Anchor, version: bytes, now_ms: int) -> Anchor:
         """Returns the anchor after its operator has accepted an invitation that names `version`.
@@ -128,9 +139,11 @@ class CharterLines(NamedTuple):
         An old invitation of the same line takes no anchor back, and decides nothing about the lines
         that have parted since.
         """
-        stays = version in self.line_to(anchor.version)
-        found = self.advanced(anchor if stays else anchor._replace(version=version, declined=frozenset()))
-        declined = {end for end in self.ends() if end != found.version and version not in self.line_to(end)}
-        if stays and declined <= anchor.declined:
-            return found
-        return found._replace(chosen_ms=max(now_ms, anchor.chosen_ms + 1), declined=found.declined | declined)
+        is_same_line = version in self.line_to(anchor.version)
+        start = anchor if is_same_line else anchor._replace(version=version, declined=frozenset())
+        moved = self.advanced(start)
+        declined = {end for end in self.ends() if end != moved.version and version not in self.line_to(end)}
+        if is_same_line and declined <= anchor.declined:  # the invitation decides nothing new
+            return moved
+        # The later decision wins in `restored`, so it must be later even if the clock was set back.
+        return moved._replace(chosen_ms=max(now_ms, anchor.chosen_ms + 1), declined=moved.declined | declined)

@@ -129,11 +129,9 @@ class Rulings:
             return Ruling(
                 WAITING, f"it removes, closes or publishes, so it takes effect once {home.name} acknowledges it"
             )
-        return (
-            Ruling(VOID, f"it only asks {home.name} to close the collection itself")
-            if closes(key, slot.value)
-            else granted
-        )
+        if closes(key, slot.value):
+            return Ruling(VOID, f"it only asks {home.name} to close the collection itself")
+        return granted
 
     def may(
         self, instance: Instance, scope: str, name: Optional[str], verb: str, now_ms: Optional[int] = None
@@ -179,9 +177,13 @@ class Rulings:
         owner, scope = owner_of(key), scope_of(key)
         if owner is not None and owner != instance.name:
             return False
-        home = self.charter.home(scope) if scope is not None else None
-        if scope is None or home is None or home.name == instance.organisation:
-            return scope is None or home is not None
+        if scope is None:  # it is about an RSE of its own
+            return True
+        home = self.charter.home(scope)
+        if home is None:
+            return False
+        if home.name == instance.organisation:
+            return True
         return any(
             self.may(instance, scope, name_for_prefix(key), verb).effective for verb in verbs_for(key, retract, value)
         )
@@ -189,8 +191,8 @@ class Rulings:
     def granted_scopes(self, instance: Instance, scope: Optional[str] = None) -> set[str]:
         """Returns the scopes of other organisations in which `instance` may state more than its
         replicas. If `scope` is given, no other is examined."""
-        in_force = (given.grant for given in self.grants_to(instance, scope) if not given.revocations)
-        return {grant.scope for grant in in_force if not WRITING_VERBS.isdisjoint(grant.verbs)}
+        unrevoked = (given.grant for given in self.grants_to(instance, scope) if not given.revocations)
+        return {grant.scope for grant in unrevoked if not WRITING_VERBS.isdisjoint(grant.verbs)}
 
     def grants_to(self, instance: Instance, scope: Optional[str] = None) -> Iterator[RecordedGrant]:
         """Yields what other organisations have granted `instance` in their scopes, revoked grants
@@ -212,6 +214,8 @@ class Rulings:
         return scope is None or self._can_write_in(instance, scope)
 
     def _can_write_in(self, instance: Instance, scope: str) -> bool:
+        """Tells whether `instance` is of the scope's home, or has ever had a grant there. The
+        answer is cached."""
         if (instance.name, scope) not in self._writers:
             home = self.charter.home(scope)
             grants = (given.grant for given in self.past.grants_of(home, scope)) if home is not None else ()
@@ -260,6 +264,8 @@ class Rulings:
         return NEVER if seen is None else (seen, True)
 
     def _granted(self, key: Key, slot: Slot, scope: str, home: Organisation, verbs: Sequence[str]) -> Ruling:
+        """Decides whether a grant of `home` allows a statement of another organisation. Its author
+        must have seen the grant, and each revocation must have seen the statement."""
         instance = self.charter.by_author(slot.dot.author)
         assert instance is not None
         if not verbs:

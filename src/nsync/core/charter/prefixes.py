@@ -66,18 +66,18 @@ def entry_with(
 ) -> Optional[ListedEntry]:
     """Returns the entry of a member with more prefixes, and without `removed_dois`; None if that
     changes nothing. A prefix that lies within one of its own is not added. Raises ConfigError."""
-    before = entries_of(known.document(known.charter_chain()[-1])).get(organisation)
+    before = entries_of(known.current_document()).get(organisation)
     if before is None:
         raise ConfigError(f"the charter has no member {organisation!r}; 'nsync charter show' lists them")
-    had_dois = before.get("dois", [])
+    old_dois = before.get("dois", [])
     removed = {doi.upper() for doi in removed_dois}
-    if unknown := sorted(removed - {doi.upper() for doi in had_dois}):
-        raise ConfigError(f"{organisation} has no DOI prefix {unknown[0]}; it has {', '.join(had_dois) or 'none'}")
-    kept_dois = [doi for doi in had_dois if doi.upper() not in removed]
+    if unknown := sorted(removed - {doi.upper() for doi in old_dois}):
+        raise ConfigError(f"{organisation} has no DOI prefix {unknown[0]}; it has {', '.join(old_dois) or 'none'}")
+    remaining_dois = [doi for doi in old_dois if doi.upper() not in removed]
     after = {
         **before,
         "scopes": _extended(before["scopes"], scopes, str),
-        "dois": _extended(kept_dois, dois, str.upper),
+        "dois": _extended(remaining_dois, dois, str.upper),
     }
     if _prefixes(after) == _prefixes(before):
         return None
@@ -95,15 +95,17 @@ def amended_members(document: Document, known: KnownDocuments) -> set[str]:
     if document.kind != CHARTER or document.body["version"] == 1:
         return set()
     before = entries_of(known.document(bytes.fromhex(document.body["previous"])))
-    since = [entries_of(known.document(digest)) for digest in known.charter_chain()[document.body["version"] - 2 :]]
-    return {
-        name
-        for name, entry in entries_of(document).items()
-        if name in before
-        and "left" not in entry
-        and entry != before[name]
-        and all(entries.get(name) == before[name] for entries in since)
-    }
+    previous_index = document.body["version"] - 2  # version 1 has the index 0
+    versions_since = [entries_of(known.document(version)) for version in known.charter_chain()[previous_index:]]
+
+    amended = set()
+    for name, entry in entries_of(document).items():
+        if name not in before or "left" in entry or entry == before[name]:
+            continue
+        is_overtaken = any(entries.get(name) != before[name] for entries in versions_since)
+        if not is_overtaken:
+            amended.add(name)
+    return amended
 
 
 def entries_of(charter: Document) -> dict[str, ListedEntry]:
@@ -115,9 +117,10 @@ def _prefixes(entry: ListedEntry) -> tuple[set[str], set[str]]:
     return set(entry["scopes"]), set(entry.get("dois", ()))
 
 
-def _extended(prefixes: Iterable[str], more: Iterable[str], compared: Callable[[str], str]) -> list[str]:
-    found = list(prefixes)
-    for one in more:
-        if not compared(one).startswith(tuple(map(compared, found))):
-            found.append(one)
-    return found
+def _extended(prefixes: Iterable[str], more: Iterable[str], normalised: Callable[[str], str]) -> list[str]:
+    """Returns `prefixes`, and those of `more` that do not lie within an earlier one."""
+    extended = list(prefixes)
+    for prefix in more:
+        if not normalised(prefix).startswith(tuple(map(normalised, extended))):
+            extended.append(prefix)
+    return extended

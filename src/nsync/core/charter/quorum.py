@@ -44,21 +44,23 @@ class Quorum(NamedTuple):
 
     def is_reached(self, document: Document) -> bool:
         """Tells whether enough organisations have signed `document`."""
-        return sum(has_signed(document, organisation) for organisation in self.organisations) >= self.needed
+        signers = [organisation for organisation in self.organisations if has_signed(document, organisation)]
+        return len(signers) >= self.needed
 
     def proposal(self, document: Document) -> Proposal:
         """Returns `document` with the signatures that it lacks."""
         lacking = [organisation for organisation in self.organisations if not has_signed(document, organisation)]
-        texts = [
-            f"{organisation.name} has not signed"
-            if organisation.threshold == 1
-            else f"{organisation.name} has {_count(document, organisation)} valid signatures"
-            f" of the {organisation.threshold} needed"
-            for organisation in lacking
-        ]
+        texts = [_describe_lack(document, organisation) for organisation in lacking]
         signed = len(self.organisations) - len(lacking)
         count = f"{signed} of the {self.needed} organisations needed have signed {self.what}"
         return Proposal(document, (count, *texts), tuple(organisation.name for organisation in lacking))
+
+
+def _describe_lack(document: Document, organisation: Organisation) -> str:
+    if organisation.threshold == 1:
+        return f"{organisation.name} has not signed"
+    count = _count(document, organisation)
+    return f"{organisation.name} has {count} valid signatures of the {organisation.threshold} needed"
 
 
 def has_signed(document: Document, organisation: Organisation) -> bool:

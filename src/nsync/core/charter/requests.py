@@ -46,7 +46,7 @@ class Request(NamedTuple):
     entries: Mapping[str, ListedEntry]
     """The new entries of the organisations that it concerns."""
     proposers: Sequence[str]
-    """Names the members that have signed one of these entries, in this document or another."""
+    """The members that have signed one of these entries, in this document or another."""
     description: Sequence[str]
     """Sentences that say all that it changes."""
     url: Optional[str] = None
@@ -78,6 +78,7 @@ def waiting(known: KnownDocuments, joining: Iterable[JoinRequest] = ()) -> list[
     """Returns each distinct request once: the open proposals, and then those who are `joining`."""
     proposals = _open_charters(known)
     documents = {proposal.hash: proposal for proposal in proposals if _is_next(known, proposal)}
+    # `setdefault` lets a stored proposal win over an equal one made here, which has no signatures.
     for proposal in proposals:
         if not _is_next(known, proposal):
             renewed = amendments.charter_with(known, _open_entries(known, proposal).values())
@@ -99,6 +100,7 @@ class _SignedEntry(NamedTuple):
 def _request(
     known: KnownDocuments, document: Document, signed: Sequence[_SignedEntry], applicant: Optional[JoinRequest]
 ) -> Request:
+    """Describes one version that waits, and says why it cannot be approved if that is so."""
     obstacle = None
     try:
         # A peer or an older release may have stored it unchecked, and the charter may have changed.
@@ -111,7 +113,7 @@ def _request(
     entries = _open_entries(known, document)
     proposers = _proposers(entries.values(), signed)
     url = None if applicant is None else applicant.url
-    return Request(document, entries, proposers, _words(known, document, signed, ()), url, obstacle)
+    return Request(document, entries, proposers, _description(known, document, signed, ()), url, obstacle)
 
 
 def _open_charters(known: KnownDocuments) -> list[Document]:
@@ -124,21 +126,23 @@ def _is_next(known: KnownDocuments, charter: Document) -> bool:
 
 def _open_entries(known: KnownDocuments, charter: Document) -> dict[str, ListedEntry]:
     """Returns the entries that a proposal wants in the next version."""
-    changed, current = amendments.changed_in(charter, known), entries_of(known.document(known.charter_chain()[-1]))
-    found = {name: entry for name, entry in entries_of(charter).items() if name in changed}
+    changed, current = amendments.changed_in(charter, known), entries_of(known.current_document())
+    entries = {name: entry for name, entry in entries_of(charter).items() if name in changed}
     if not _is_next(known, charter):
-        for name, entry in found.items():
+        for name, entry in entries.items():
             if "left" in entry and name in current:  # a departure undoes no later change
-                found[name] = {**current[name], "left": entry["left"]}
-    return found
+                entries[name] = {**current[name], "left": entry["left"]}
+    return entries
 
 
 def _signed_entries(known: KnownDocuments) -> list[_SignedEntry]:
-    found = []
+    """Returns each entry that an open proposal asks for, with the members who have signed that
+    proposal."""
+    signed = []
     for proposal in _open_charters(known):
         signed_by = signers(known, proposal.signatures)
-        found += [_SignedEntry(entry, signed_by) for entry in _open_entries(known, proposal).values()]
-    return found
+        signed += [_SignedEntry(entry, signed_by) for entry in _open_entries(known, proposal).values()]
+    return signed
 
 
 def _proposers(entries: Collection[ListedEntry], signed: Sequence[_SignedEntry]) -> list[str]:
@@ -150,31 +154,38 @@ def signers(known: KnownDocuments, keys: Collection[bytes]) -> list[str]:
     return [member.name for member in known.charter().organisations if not member.roots.isdisjoint(keys)]
 
 
-# ---- the words
+# ---- the description
 
 
 def describe(known: KnownDocuments, charter: Document, keys: Collection[bytes]) -> list[str]:
     """Says all that a later version of the charter changes, and how many votes its proposers would
-    hold. The holder of the root keys `keys` proposes what nobody has signed yet."""
-    return _words(known, charter, _signed_entries(known), signers(known, keys))
+    hold. The owner of the root keys `keys` proposes what nobody has signed yet."""
+    return _description(known, charter, _signed_entries(known), signers(known, keys))
 
 
-def _words(known: KnownDocuments, charter: Document, signed: Sequence[_SignedEntry], own: Sequence[str]) -> list[str]:
+def _description(
+    known: KnownDocuments, charter: Document, signed: Sequence[_SignedEntry], about_to_sign: Sequence[str]
+) -> list[str]:
+    """Returns a sentence for each change, with who proposes it, and then their numbers of votes."""
     before = known.document(bytes.fromhex(charter.body["previous"]))
     old, new = entries_of(before), entries_of(charter)
     signatures = _signatures(known, charter)
-    signed_by = signers(known, signatures)
-    lines, proposers = list[str](), list[str]()
+    default_proposers = signers(known, signatures) or about_to_sign
+
+    lines: list[str] = []
+    all_proposers: list[str] = []
     for difference in differences.between(before, charter):
         name = difference.organisation
-        asking = (_proposers([new[name]], signed) if name in new else []) or signed_by or own
-        if name is not None and name not in old:
-            asking = [*asking, name]
-        lines.append(difference.describe(asking))
-        proposers += asking
+        # The same entry may have been signed in another document, such as one that was overtaken.
+        signers_of_entry = _proposers([new[name]], signed) if name in new else []
+        proposers = list(signers_of_entry or default_proposers)
+        if name is not None and name not in old:  # a newcomer asks for its own admission
+            proposers.append(name)
+        lines.append(difference.describe(proposers))
+        all_proposers += proposers
         if name in old and name in new:
             lines += roots.remarks(known, old[name], new[name], signatures)
-    return [*lines, *Votes(before, charter).describe(proposers)]
+    return [*lines, *Votes(before, charter).describe(all_proposers)]
 
 
 def _signatures(known: KnownDocuments, charter: Document) -> set[bytes]:
@@ -190,11 +201,13 @@ def check_version(known: KnownDocuments, charter: Document) -> None:
     """Raises ConfigError if `charter` cannot be the next version, or if an entry that it changes is
     malformed. Nodes accept such an entry once a majority has signed it, so voters must refuse it.
     """
-    current, after = known.document(known.charter_chain()[-1]), charter_body(charter)
+    current, after = known.current_document(), charter_body(charter)
     before, entries = charter_body(current), entries_of(charter)
     check_succession(before, after)
     changed = {difference.organisation for difference in differences.between(current, charter)}
-    for member in (member for member in after.organisations if member.name in changed):
+    for member in after.organisations:
+        if member.name not in changed:
+            continue
         for field in ("roots", "scopes", "dois", "left"):
             if not isinstance(entries[member.name].get(field, []), list):
                 raise ConfigError(f"the field {field!r} of {member.name} must be a list")
@@ -237,48 +250,61 @@ def check_applicant(known: KnownDocuments, applicant: JoinRequest) -> None:
 def with_id(requests: Sequence[Request], id_: str) -> Optional[Request]:
     """Returns the one request whose id is or begins with `id_`, or None. Raises ConfigError if it
     cannot be approved."""
-    found = [request for request in requests if len(id_) >= ID_DIGITS_MIN and request.id.startswith(id_)]
-    if len(found) != 1:
+    matching = [request for request in requests if len(id_) >= ID_DIGITS_MIN and request.id.startswith(id_)]
+    if len(matching) != 1:
         return None
-    _require_approvable(found)
-    return found[0]
+    _require_approvable(matching)
+    return matching[0]
 
 
 def to_sign(known: KnownDocuments, requests: Sequence[Request], names: Sequence[str], id_: Optional[str]) -> Document:
     """Returns the version that approves the requests of the organisations `names`. Without an id
     it changes nothing else. Raises ConfigError unless the choice is clear."""
-    asking = dict.fromkeys(name for request in requests for name in request.entries)
-    for name in names:
-        if name not in asking:
-            raise ConfigError(f"{name} has no pending request. Pending: {choices(name, asking)}")
+    _require_pending(requests, names)
     fitting = [request for request in requests if not request.entries.keys().isdisjoint(names)]
     if id_ is not None:
-        chosen = with_id([request for request in fitting if request.entries.keys() >= set(names)], id_)
-        if chosen is None:
-            raise _refusal(
-                f"{quoted(id_)} is not the id of a request of {' and '.join(names)}, or it has changed", fitting
-            )
-        return chosen.document
+        return _chosen_by_id(fitting, names, id_)
+
+    # Without an id, the names must determine all that is signed.
     entries = [_only_entry(fitting, name) for name in names]
     _require_only_named(known, fitting, names)
     _require_approvable(fitting)
+
     # With a version of its own for each member, none would get enough signatures.
-    if signed := [request.document for request in fitting if request.document.signatures]:
-        return min(signed, key=lambda document: departures.preference(known, document))
-    together = fitting[0].document if len(fitting) == 1 else amendments.charter_with(known, entries)
-    check_version(known, together)
-    return together
+    signed_by_others = [request.document for request in fitting if request.document.signatures]
+    if signed_by_others:
+        return min(signed_by_others, key=lambda document: departures.preference(known, document))
+    combined = fitting[0].document if len(fitting) == 1 else amendments.charter_with(known, entries)
+    check_version(known, combined)  # requests that are each right may contradict each other
+    return combined
+
+
+def _require_pending(requests: Sequence[Request], names: Sequence[str]) -> None:
+    """Raises ConfigError unless there is a request for each of `names`."""
+    pending = dict.fromkeys(name for request in requests for name in request.entries)
+    for name in names:
+        if name not in pending:
+            raise ConfigError(f"{name} has no pending request. Pending: {choices(name, pending)}")
+
+
+def _chosen_by_id(fitting: Sequence[Request], names: Sequence[str], id_: str) -> Document:
+    """Returns the version with this id. Raises ConfigError unless it concerns all of `names`."""
+    concerning_all = [request for request in fitting if request.entries.keys() >= set(names)]
+    chosen = with_id(concerning_all, id_)
+    if chosen is None:
+        raise _refusal(f"{quoted(id_)} is not the id of a request of {' and '.join(names)}, or it has changed", fitting)
+    return chosen.document
 
 
 def departures_to_sign(known: KnownDocuments) -> dict[str, ListedEntry]:
     """Returns the pending departures that are well formed, so that a leaving member may sign them
     with its own."""
-    found = {}
+    well_formed = {}
     for name, entry in departures.pending(known).items():
         with suppress(ConfigError):
             check_version(known, amendments.charter_with(known, [entry]))
-            found[name] = entry
-    return found
+            well_formed[name] = entry
+    return well_formed
 
 
 def _only_entry(fitting: Sequence[Request], name: str) -> ListedEntry:
@@ -289,7 +315,7 @@ def _only_entry(fitting: Sequence[Request], name: str) -> ListedEntry:
 
 
 def _require_only_named(known: KnownDocuments, fitting: Sequence[Request], names: Sequence[str]) -> None:
-    current = known.document(known.charter_chain()[-1])
+    current = known.current_document()
     for request in fitting:
         if any(difference.organisation not in names for difference in differences.between(current, request.document)):
             raise _refusal(f"a request for {' and '.join(names)} has other changes too", fitting)

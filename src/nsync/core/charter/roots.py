@@ -18,7 +18,7 @@ from nsync.core.charter.quorum import has_signed
 from nsync.errors import ConfigError
 
 HEIR = "heir"
-"""The field of a member's entry that names the member which holds its root keys."""
+"""The field of a member's entry that names the member which owns its root keys."""
 STOLEN = "roots_stolen"
 """The field which says that its last root keys were replaced because of a theft."""
 
@@ -43,7 +43,7 @@ def heir_of(known: KnownDocuments, organisation: str) -> Optional[str]:
 
 
 def _entry_in_effect(known: KnownDocuments, organisation: str) -> ListedEntry:
-    return entries_of(known.document(known.charter_chain()[-1])).get(organisation, {})
+    return entries_of(known.current_document()).get(organisation, {})
 
 
 def heir_in(entry: ListedEntry) -> Optional[str]:
@@ -133,12 +133,12 @@ def _used_keys(documents: Iterable[Document]) -> set[bytes]:
 def require_same_manifest(known: KnownDocuments, after: Organisation) -> None:
     """Raises ConfigError if the vote would bring an older manifest back. That would undo
     revocations, and void what newer keys have signed."""
-    staying = [manifest for manifest in known.manifests(after.name) if has_signed(manifest, after)]
-    counted = known.counted_manifests(after.name)
-    if not staying:
+    counted_after = [manifest for manifest in known.manifests(after.name) if has_signed(manifest, after)]
+    counted_now = known.counted_manifests(after.name)
+    if not counted_after:
         return
-    newest = min(staying, key=lambda manifest: (-manifest.body["number"], manifest.hash))
-    if counted and newest.hash == counted[-1].hash and _authors(staying) == _authors(counted):
+    newest = min(counted_after, key=lambda manifest: (-manifest.body["number"], manifest.hash))
+    if counted_now and newest.hash == counted_now[-1].hash and _authors(counted_after) == _authors(counted_now):
         return
     roots = ", ".join(sorted(root.hex() for root in after.roots & newest.signatures.keys()))
     raise ConfigError(
@@ -161,21 +161,29 @@ def manifest_after_theft(known: KnownDocuments, member: Organisation, trusted: D
     It also revokes each other key from its start, because nodes without an anchor accept a key
     until it is revoked by name. Keys beyond the limits of a manifest are left out.
     """
-    instances: dict[str, dict[str, Any]] = {
-        entry["name"]: {**entry, "keys": list(entry["keys"])} for entry in trusted.body["instances"]
-    }
-    listed = {bytes.fromhex(key["key"]) for entry in instances.values() for key in entry["keys"]}
+    entries = {entry["name"]: {**entry, "keys": list(entry["keys"])} for entry in trusted.body["instances"]}
     manifests = known.manifests(member.name)
-    for other in (entry for manifest in manifests for entry in manifest.body["instances"]):
-        name = other["name"]
-        for key in other["keys"]:
-            public = bytes.fromhex(key["key"])
-            has_room = len(listed) < KEYS_MAX and (name in instances or len(instances) < INSTANCES_MAX)
-            if public not in listed and has_room:
-                listed.add(public)
-                entry = instances.setdefault(name, {"name": name, "url": "https://revoked.invalid", "keys": []})
-                entry["keys"].insert(0, {"key": public.hex(), "signature": key["signature"], "ends": []})
+    _add_as_revoked(entries, [entry for manifest in manifests for entry in manifest.body["instances"]])
+
     # The thief's numbers are ignored, since they may have reached the limit.
-    own = [trusted, *(manifest for manifest in manifests if has_signed(manifest, member))]
-    number = 1 + max(manifest.body["number"] for manifest in own)
-    return new_manifest(known.federation, member.name, number, instances.values())
+    by_new_roots = [manifest for manifest in manifests if has_signed(manifest, member)]
+    number = 1 + max(manifest.body["number"] for manifest in [trusted, *by_new_roots])
+    return new_manifest(known.federation, member.name, number, entries.values())
+
+
+def _add_as_revoked(entries: dict[str, dict[str, Any]], suspect_entries: Iterable[ListedEntry]) -> None:
+    """Adds to `entries` each key that only `suspect_entries` have, revoked from its start, as far
+    as a manifest has room."""
+    listed_keys = {bytes.fromhex(key["key"]) for entry in entries.values() for key in entry["keys"]}
+    for suspect in suspect_entries:
+        name = suspect["name"]
+        if name not in entries and len(entries) >= INSTANCES_MAX:
+            continue
+        for key in suspect["keys"]:
+            public = bytes.fromhex(key["key"])
+            if public in listed_keys or len(listed_keys) >= KEYS_MAX:
+                continue
+            listed_keys.add(public)
+            entry = entries.setdefault(name, {"name": name, "url": "https://revoked.invalid", "keys": []})
+            # It goes first, since the last key of an instance is the one in use.
+            entry["keys"].insert(0, {"key": public.hex(), "signature": key["signature"], "ends": []})

@@ -2,7 +2,7 @@
 
 Two versions *compete* if they follow the same one. Any two majorities share a member, so both
 become valid only if a member signs both. If neither changes the members, all nodes then choose the
-same one. Otherwise anchors can hold them on different lines.
+same one. Otherwise anchors can keep them on different lines.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ VERB_SETS = {
     "publish": ("publish", "suspend"),
     "remove": (REMOVE,),
 }
-"""The sets of verbs that an operator can grant with one word."""
+"""The sets of verbs that an operator can grant by one name."""
 WRITING_VERBS = frozenset((*VERB_SETS["write"], *VERB_SETS["publish"], REMOVE)) - {"replica", "upload"}
 """The verbs that let an instance make statements about the DIDs of a scope."""
 

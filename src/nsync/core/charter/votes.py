@@ -28,51 +28,56 @@ class Votes:
 
     def describe(self, proposers: Sequence[str]) -> list[str]:
         """Says how many votes each of `proposers` would hold, and anybody else with several."""
-        with_several = [name for name in self._voters if len(self._held_by([name])) > 1]
+        with_several = [name for name in self._voters if len(self._votes_of([name])) > 1]
         counts = [self._count(name, name in proposers) for name in dict.fromkeys([*proposers, *with_several])]
-        return [*counts, *self._kept_by_leavers()]
+        return [*counts, *self._votes_of_leavers()]
 
     def _count(self, name: str, is_proposer: bool) -> str:
-        held = self._held_by([name])
-        text = f"{name} would hold {self._share(held)}"
-        if others := [voter for voter in held if voter != name]:
-            text += f": it votes for {' and '.join(others)}"
-        rekeyed = [voter for voter in self._voters if voter not in held and self._gets_a_key(voter)]
+        votes = self._votes_of([name])
+        text = f"{name} would hold {self._share(votes)}"
+        if foreign_votes := [voter for voter in votes if voter != name]:
+            text += f": it votes for {' and '.join(foreign_votes)}"
+        rekeyed = [voter for voter in self._voters if voter not in votes and self._gets_a_key(voter)]
         if is_proposer and rekeyed:
-            most = self._held_by([name, *rekeyed])
-            text += f". If it holds the new root keys of {' and '.join(rekeyed)}, it has {self._share(most)}"
+            possible_votes = self._votes_of([name, *rekeyed])
+            text += f". If it holds the new root keys of {' and '.join(rekeyed)}, it has {self._share(possible_votes)}"
         return text
 
-    def _share(self, held: Collection[str]) -> str:
+    def _share(self, votes: Collection[str]) -> str:
         total = len(self._voters)
-        majority = ", which is A MAJORITY ON ITS OWN" if total > 1 and 2 * len(held) > total else ""
-        return f"{len(held)} of {total} votes{majority}"
+        majority = ", which is A MAJORITY ON ITS OWN" if total > 1 and 2 * len(votes) > total else ""
+        return f"{len(votes)} of {total} votes{majority}"
 
-    def _kept_by_leavers(self) -> Iterator[str]:
+    def _votes_of_leavers(self) -> Iterator[str]:
+        """Warns of each vote that a leaving member could still cast for another one."""
         for name, entry in self._new.items():
             if "left" in entry and "left" not in self._old.get(name, {}):
-                for kept in self._held_by([name]):
+                for voter in self._votes_of([name]):
                     yield (
-                        f"{name} KEEPS the vote of {kept}, and the instances that it runs for {kept}, such as a"
-                        f" sidecar, stay. To end that, another heir runs 'nsync charter roots {kept} --root KEY'"
+                        f"{name} KEEPS the vote of {voter}, and the instances that it runs for {voter}, such as a"
+                        f" sidecar, stay. To end that, another heir runs 'nsync charter roots {voter} --root KEY'"
                     )
 
-    def _held_by(self, names: Collection[str]) -> list[str]:
+    def _votes_of(self, names: Collection[str]) -> list[str]:
         """Returns the voters for which the organisations `names` can sign together."""
-        held = set(names)
-        while True:
-            keys = {root for name in held for root in self._roots.get(name, ())}
-            gained = {name for name in self._new if name not in held and self._is_held(name, held, keys)}
+        controlled = set(names)
+        while True:  # a member that is gained may be the heir of another one
+            keys = {root for name in controlled for root in self._roots.get(name, ())}
+            gained = {
+                name for name in self._new if name not in controlled and self._is_controlled(name, controlled, keys)
+            }
             if not gained:
-                return [name for name in self._voters if name in held]
-            held |= gained
+                return [name for name in self._voters if name in controlled]
+            controlled |= gained
 
-    def _is_held(self, name: str, holders: Collection[str], keys: set[bytes]) -> bool:
+    def _is_controlled(self, name: str, controllers: Collection[str], keys: set[bytes]) -> bool:
+        """Tells whether the organisations `controllers`, which have the root keys `keys`, can sign
+        for `name`."""
         entry, roots = self._new[name], self._roots[name]
-        if heir_in(entry) in holders or len(roots & keys) >= entry["threshold"]:
+        if heir_in(entry) in controllers or len(roots & keys) >= entry["threshold"]:
             return True
         # An heir keeps its keys when a version only stops naming it.
-        return heir_in(self._old.get(name, {})) in holders and not roots.isdisjoint(self._old_roots[name])
+        return heir_in(self._old.get(name, {})) in controllers and not roots.isdisjoint(self._old_roots[name])
 
     def _gets_a_key(self, name: str) -> bool:
         return bool(self._roots[name] - self._old_roots.get(name, set()))

@@ -24,7 +24,7 @@ OPEN = (1 << 63) - 1
 
 
 class Branch(Protocol):
-    """Describes a run of segments of one author, each continuing the one before."""
+    """Describes a sequence of segments of one author, each continuing the one before."""
 
     @property
     def parent(self) -> Optional[int]:
@@ -49,12 +49,12 @@ seq on that branch."""
 
 def path_to(branches: Mapping[int, Branch], position: LogPosition) -> BranchPath:
     """Returns the path from the beginning of the log to `position`."""
-    found = [position]
+    backwards = [position]
     branch = branches[position.branch]
     while branch.parent is not None:
-        found.append(LogPosition(branch.parent, branch.first - 1))
+        backwards.append(LogPosition(branch.parent, branch.first - 1))
         branch = branches[branch.parent]
-    return tuple(reversed(found))
+    return tuple(reversed(backwards))
 
 
 def passes(path: BranchPath, position: LogPosition) -> bool:
@@ -70,7 +70,8 @@ def counted_until(branches: Mapping[int, Branch], ends: Optional[Collection[LogP
     """
     if ends is None:
         return dict.fromkeys(branches, OPEN)
-    found = dict.fromkeys(branches, 0)
-    for part in (part for end in ends for part in path_to(branches, end)):
-        found[part.branch] = max(part.seq, found[part.branch])
-    return found
+    last_valid = dict.fromkeys(branches, 0)
+    for end in ends:
+        for position in path_to(branches, end):
+            last_valid[position.branch] = max(position.seq, last_valid[position.branch])
+    return last_valid

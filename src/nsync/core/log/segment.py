@@ -106,27 +106,27 @@ def body_hash(ops: Sequence[bytes]) -> bytes:
 
 def encode_header(header: Header) -> bytes:
     """Returns the canonical bytes of `header`."""
-    place = (header.federation, header.author, header.first, header.n, header.prev)
+    position = (header.federation, header.author, header.first, header.n, header.prev)
     deps = tuple(tuple(dep) for dep in header.deps)
-    return codec.encode((header.format, *place, tuple(header.stamp), deps, header.body, header.commit))
+    return codec.encode((header.format, *position, tuple(header.stamp), deps, header.body, header.commit))
 
 
 def decode_header(raw: bytes) -> Header:
     """Returns the header in `raw`. Raises RejectedSegment."""
     parts = codec.decode(raw, "segment header", items_max=DEPS_MAX + 1)
     _check(type(parts) is tuple and len(parts) == len(Header._fields), "has another number of fields")
-    _check(_is_int(parts[0], 0, 1 << 32), "has no format number")
-    _check(parts[0] == FORMAT, f"has format {parts[0]}; this nsync reads format {FORMAT}")
-    ids = (parts[1], parts[2], parts[5], parts[8])
-    _check(all(type(i) is bytes and len(i) == ID_BYTES for i in ids), f"has an id or hash that is not {ID_BYTES} bytes")
-    _check(_is_int(parts[3], 1, SEQ_MAX), "begins at no sequence number")
-    _check(_is_int(parts[4], 1, OPS_MAX), f"announces no op or more than {OPS_MAX}")
-    stamp, deps = parts[6], parts[7]
-    _check(type(stamp) is tuple and len(stamp) == 2 and all(_is_int(n, 0, STAMP_MAX) for n in stamp), "has no stamp")
+    format_, federation, author, first, n, prev, stamp, deps, body, commit = parts
+    _check(_is_int(format_, 0, 1 << 32), "has no format number")
+    _check(format_ == FORMAT, f"has format {format_}; this nsync reads format {FORMAT}")
+    _check(all(map(_is_id, (federation, author, prev, body))), f"has an id or hash that is not {ID_BYTES} bytes")
+    _check(_is_int(first, 1, SEQ_MAX), "begins at no sequence number")
+    _check(_is_int(n, 1, OPS_MAX), f"announces no op or more than {OPS_MAX}")
+    _check(_is_stamp(stamp), "has no stamp")
+    # The form of the deps comes first: others could not be sorted.
     _check(type(deps) is tuple and len(deps) <= DEPS_MAX and all(map(_is_dep, deps)), "has malformed deps")
     _check(list(deps) == sorted(set(deps)), "has deps that are unsorted or named twice")
-    _check(type(parts[9]) is bool, "has no commit flag")
-    return Header._make((*parts[:6], Stamp(*stamp), tuple(Dep(*dep) for dep in deps), *parts[8:]))
+    _check(type(commit) is bool, "has no commit flag")
+    return Header(format_, federation, author, first, n, prev, Stamp(*stamp), tuple(map(Dep._make, deps)), body, commit)
 
 
 def decode_frame(frame: bytes) -> Segment:
@@ -192,22 +192,22 @@ def build_changeset(
     Only the first segment carries `deps`, since the others have it in their past. Each stamp is one
     logical step after the one before.
     """
-    for index, (run, last) in enumerate(_runs(ops)):
+    for index, (segment_ops, is_last) in enumerate(_ops_by_segment(ops)):
         assert tip.open_segments == 0 and index < CHANGESET_SEGMENTS_MAX, "a changeset has 1 to 256 segments"
         header = Header(
-            FORMAT,
-            federation,
-            author,
-            tip.seq + 1,
-            sum(map(count_ops, run)),
-            tip.hash,
-            stamp,
-            tuple(sorted(deps)) if index == 0 else (),
-            body_hash(run),
-            last,
+            format=FORMAT,
+            federation=federation,
+            author=author,
+            first=tip.seq + 1,
+            n=sum(map(count_ops, segment_ops)),
+            prev=tip.hash,
+            stamp=stamp,
+            deps=tuple(sorted(deps)) if index == 0 else (),
+            body=body_hash(segment_ops),
+            commit=is_last,
         )
         raw = encode_header(header)
-        segment = Segment(header, raw, sign("segment", raw), tuple(run))
+        segment = Segment(header, raw, sign("segment", raw), tuple(segment_ops))
         yield segment
         tip = Tip(header.last, segment.hash, stamp, 0)
         stamp = next_stamp(0, [stamp])
@@ -216,41 +216,47 @@ def build_changeset(
 def split_into_changesets(ops: Iterable[bytes]) -> Iterator[Iterable[bytes]]:
     """Splits `ops` into as few changesets as the limits allow. One is enough for up to a million
     new files. Read each one to its end before the next."""
-    runs = (run for run, _ in _runs(ops) if run)
-    for first in runs:
-        yield chain(first, chain.from_iterable(islice(runs, CHANGESET_SEGMENTS_MAX - 1)))
+    segments = (segment_ops for segment_ops, _ in _ops_by_segment(ops) if segment_ops)
+    for first in segments:
+        following = islice(segments, CHANGESET_SEGMENTS_MAX - 1)  # it advances the same iterator
+        yield chain(first, chain.from_iterable(following))
 
 
-def _runs(ops: Iterable[bytes]) -> Iterator[tuple[Sequence[bytes], bool]]:
-    """Splits `ops` into runs that each fit a segment, and tells of each whether it is the last."""
-    run: list[bytes] = []
-    size = total = 0
+def _ops_by_segment(ops: Iterable[bytes]) -> Iterator[tuple[Sequence[bytes], bool]]:
+    """Splits `ops` into groups that each fit a segment, and tells of each whether it is the
+    last."""
+    group: list[bytes] = []
+    group_bytes = group_ops = 0
     for op in ops:
-        count = count_ops(op)
-        if run and (total + count > OPS_MAX or size + len(op) > OPS_BYTES_MAX):
-            yield run, False
-            run, size, total = [], 0, 0
-        run.append(op)
-        size, total = size + len(op), total + count
-    yield run, True
+        count = count_ops(op)  # a sheet counts as many
+        if group and (group_ops + count > OPS_MAX or group_bytes + len(op) > OPS_BYTES_MAX):
+            yield group, False
+            group, group_bytes, group_ops = [], 0, 0
+        group.append(op)
+        group_bytes += len(op)
+        group_ops += count
+    yield group, True
 
 
 def _is_int(value: Any, low: int, high: int) -> bool:
     return type(value) is int and low <= value <= high
 
 
-def _is_dep(dep: Any) -> bool:
-    return (
-        type(dep) is tuple
-        and len(dep) == 3
-        and type(dep[0]) is bytes
-        and len(dep[0]) == ID_BYTES
-        and _is_int(dep[1], 1, SEQ_MAX)
-        and type(dep[2]) is bytes
-        and len(dep[2]) == ID_BYTES
-    )
+def _is_id(value: Any) -> bool:
+    return type(value) is bytes and len(value) == ID_BYTES
 
 
-def _check(holds: bool, what: str) -> None:
-    if not holds:
+def _is_stamp(value: Any) -> bool:
+    return type(value) is tuple and len(value) == 2 and all(_is_int(part, 0, STAMP_MAX) for part in value)
+
+
+def _is_dep(value: Any) -> bool:
+    if type(value) is not tuple or len(value) != 3:
+        return False
+    author, seq, hash_ = value
+    return _is_id(author) and _is_int(seq, 1, SEQ_MAX) and _is_id(hash_)
+
+
+def _check(is_true: bool, what: str) -> None:
+    if not is_true:
         raise RejectedSegment(f"a segment {what}")
