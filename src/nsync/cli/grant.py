@@ -103,7 +103,7 @@ def list_(json_: bool) -> None:
             _state(listed_grant),
         )
     Console().print(table)
-    keepers = sorted({grant.kept_by for grant in found if grant.kept_by and not grant.recorded.revocations})
+    keepers = sorted({grant.maintained_by for grant in found if grant.maintained_by and not grant.recorded.revocations})
     if keepers:
         click.echo(
             f"automatic: made by [nsync] mirrors at {', '.join(keepers)}, and revoked if that no longer allows it"
@@ -118,15 +118,15 @@ def list_(json_: bool) -> None:
 def _state(grant: ListedGrant) -> str:
     if grant.recorded.revocations:
         return "revoked by hand" if grant.is_refused else "revoked"
-    return "ended" if grant.recorded.has_ended(wall_ms()) else "automatic" if grant.kept_by else ""
+    return "ended" if grant.recorded.has_ended(wall_ms()) else "automatic" if grant.maintained_by else ""
 
 
 def _grant_json(grant: ListedGrant) -> dict[str, Any]:
-    home, recorded, kept_by, is_refused = grant
+    home, recorded, maintained_by, is_refused = grant
     end = recorded.grant.not_after_ms
     until = None if end is None else datetime.fromtimestamp(end / 1000, timezone.utc).isoformat(timespec="seconds")
     said = {"by": home, "grant": recorded.name, "until": until, "revoked": bool(recorded.revocations)}
-    return {**recorded.grant._asdict(), **said, "kept_by": kept_by, "never_renewed": is_refused}
+    return {**recorded.grant._asdict(), **said, "kept_by": maintained_by, "never_renewed": is_refused}
 
 
 @grant.command(epilog=examples("nsync grant revoke 3f9c1a7e.12"))

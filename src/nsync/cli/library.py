@@ -28,10 +28,10 @@ if TYPE_CHECKING:
         key_rotation,
         leaving,
         membership,
-        readers_setup,
         retirement,
         revocations,
         root_keys,
+        setup_options,
         stored,
     )
     from nsync.importing.records import mapping, record_import

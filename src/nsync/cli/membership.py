@@ -22,8 +22,8 @@ from nsync.federation.signing import Signing
 from nsync.rucio_access.host.sidecar import is_sidecar
 
 if TYPE_CHECKING:
-    from nsync.federation.instance_setup import SiteOptions
     from nsync.federation.membership import Joined
+    from nsync.federation.setup_options import SiteOptions
 
 _OPTION = re.compile(r"--[a-z]{2,}(=.*)?")
 """Matches a word that is an option, although perhaps a mistyped one."""
@@ -245,7 +245,7 @@ def _site(terminal: Terminal, sidecar: Optional[str], **described: Any) -> SiteO
 
         make(sidecar, terminal)
     readers = [described.pop(f"readers{end}") for end in ("", "_listen", "_certificate", "_key")]
-    return library.instance_setup.SiteOptions(**described, readers=library.readers_setup.ReadersOptions(*readers))
+    return library.setup_options.SiteOptions(**described, readers=library.setup_options.ReadersOptions(*readers))
 
 
 def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json_: bool) -> None:

@@ -25,7 +25,7 @@ from nsync.transport.http.client import ask_unauthenticated, fetch_documents
 from nsync.transport.protocol import messages
 
 POLL_S = 2.0
-"""Sets how often a newcomer polls whether it is admitted."""
+"""The time between two polls of a newcomer who waits to be admitted."""
 TRIES = 3
 """Limits the requests to a node that does not answer. It may be restarting."""
 
@@ -47,13 +47,18 @@ class Admission:
         same federation, on the line of the invitation."""
         invited = self._invited
         texts = asyncio.run(ask(lambda: fetch_documents(invited.url, invited.pins, self._proxy)))
-        found, _ = KnownDocuments().with_documents(map(documents.decode, texts), verify)
-        if invited.charter not in found.lines.versions:
+        fetched, _ = KnownDocuments().with_documents(map(documents.decode, texts), verify)
+        if invited.charter not in fetched.lines.versions:
             raise ConfigError(f"{invited.url} is not in the federation of this invitation; ask for a new one")
-        mine, anchor = self._mine(), Anchor(invited.charter)
-        if mine.anchor is not None and mine.federation == found.federation:
-            found, anchor = found.with_documents(mine, verify)[0], mine.anchor
-        return found.anchored(found.lines.invited(anchor, invited.charter, wall_ms()))
+
+        mine = self._mine()
+        if mine.anchor is not None and mine.federation == fetched.federation:
+            # A member starts from its own anchor, so that an old invitation does not take it back.
+            combined, _ = fetched.with_documents(mine, verify)
+            anchor = mine.anchor
+        else:
+            combined, anchor = fetched, Anchor(invited.charter)
+        return combined.anchored(combined.lines.invited(anchor, invited.charter, wall_ms()))
 
     def request(self, theirs: KnownDocuments, entry: dict[str, Any], url: str) -> None:
         """Asks to admit the organisation `entry`, unless it is a member already."""

@@ -35,29 +35,42 @@ def approve(
     if a name fits several, or if the request has other changes too. Raises ConfigError."""
     settings = config.read()
     known, waiting = pending()
-    gone = [name for name in organisations if (member := known.member(name)) is not None and member.has_left]
-    for name in gone:
-        dialogue.note(f"{name} has left already")
-    names = [name for name in dict.fromkeys(organisations) if name not in gone]
-    if not names:
+    to_approve = _without_departed(known, organisations, dialogue)
+    if not to_approve:
         return []
-    made = [requests.to_sign(known, waiting, names, proposal)]
-    changed = amendments.changed_in(made[0], known)
-    left_out = sorted(set(names) - changed)
+
+    # This may be a version that others have signed already, and that has only some of the changes.
+    charter = requests.to_sign(known, waiting, to_approve, proposal)
+    changed = amendments.changed_in(charter, known)
+    left_out = sorted(set(to_approve) - changed)
     for name in left_out:
         dialogue.warn(f"the version that others have signed lacks {name}; approve it when that one is in effect")
+
     with get_engine().connect() as connection:
-        proposals.review(connection, known, made[0], dialogue)
-    check_competing(known, made, settings.me.organisation, signing, dialogue)
-    signed = sign(known, made, signing, settings.root_key, dialogue)
-    (state,) = stored.states(stored.save(get_engine(), signed, settings.key_file, checked=known), made)
+        proposals.review(connection, known, charter, dialogue)
+    check_competing(known, [charter], settings.me.organisation, signing, dialogue)
+    signed = sign(known, [charter], signing, settings.root_key, dialogue)
+    (state,) = stored.states(stored.save(get_engine(), signed, settings.key_file, checked=known), [charter])
     if not left_out:
         return [state]
-    unsigned = [
-        DocumentState(f"the change for {name}", False, [f"a later version; run 'nsync approve {name}' again"])
-        for name in left_out
-    ]
-    return [state._replace(title=f"{state.title} (only for {' and '.join(sorted(changed))})"), *unsigned]
+
+    states = [state._replace(title=f"{state.title} (only for {' and '.join(sorted(changed))})")]
+    for name in left_out:
+        missing = [f"a later version; run 'nsync approve {name}' again"]
+        states.append(DocumentState(f"the change for {name}", is_in_effect=False, missing=missing))
+    return states
+
+
+def _without_departed(known: KnownDocuments, organisations: Sequence[str], dialogue: Dialogue) -> list[str]:
+    """Returns each of `organisations` once, except those that have left. Reports these."""
+    remaining: list[str] = []
+    for name in organisations:
+        member = known.member(name)
+        if member is not None and member.has_left:
+            dialogue.note(f"{name} has left already")
+        elif name not in remaining:
+            remaining.append(name)
+    return remaining
 
 
 def expel(organisation: str, signing: Signing, dialogue: Dialogue) -> list[DocumentState]:

@@ -3,6 +3,7 @@ that revokes a key names these last valid positions (R5.1)."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from sqlalchemy import Connection, select
@@ -25,14 +26,19 @@ def applied_ends(connection: Connection, charter: Charter, signed_here: bool = F
     """Returns the applied ends of each author of `charter`, as far as they are valid. An author
     without ops has none. With `signed_here`, returns only what this database has signed."""
     log = Transaction(connection, charter)
-    found: dict[AuthorId, list[Place]] = {key.author: [] for instance in charter.instances for key in instance.keys}
+    ends: dict[AuthorId, list[Place]] = {key.author: [] for instance in charter.instances for key in instance.keys}
     # What this database has signed ends there even if another one has continued it.
-    ends = [log.branches.by_id[own] for author in found if (own := log.branches.own_branch(author)) is not None]
-    for branch in ends if signed_here else log.heads().values():
+    own_branches = []
+    for author in ends:
+        branch_id = log.branches.own_branch(author)
+        if branch_id is not None:
+            own_branches.append(log.branches.by_id[branch_id])
+
+    for branch in own_branches if signed_here else log.heads().values():
         head = branch.head
-        if head is not None and head.author in found and log.branches.counts(LogPosition(branch.id, head.seq)):
-            found[head.author].append(Place(head.seq, head.hash))
-    return {author: sorted(places) for author, places in found.items()}
+        if head is not None and head.author in ends and log.branches.counts(LogPosition(branch.id, head.seq)):
+            ends[head.author].append(Place(head.seq, head.hash))
+    return {author: sorted(positions) for author, positions in ends.items()}
 
 
 class BranchEnd(NamedTuple):
@@ -59,22 +65,29 @@ class BranchEnd(NamedTuple):
 def branch_ends(connection: Connection, charter: Charter, author: AuthorId) -> list[BranchEnd]:
     """Returns the branches of one log, as far as they are applied here."""
     log = Transaction(connection, charter)
-    found = []
+    ends = []
     for branch in log.branches.of(author):
-        if branch.head is None:
+        if branch.head is None:  # nothing of it is applied
             continue
         query = select(_OP.stamp_ms, _OP.raw).where(_OP.branch == branch.id, _OP.seq >= branch.first)
-        newest = connection.execute(query.order_by(_OP.seq).limit(NAMED_MAX)).all()
-        about = dict.fromkeys(
-            str(fact_of(op.key)) for _, raw in newest for op in decode_op(raw) if isinstance(op, (Assert, Retract))
-        )
-        found.append(
+        first_ops = connection.execute(query.order_by(_OP.seq).limit(NAMED_MAX)).all()
+        ends.append(
             BranchEnd(
-                Place(branch.head.seq, branch.head.hash),
-                newest[0].stamp_ms if newest else 0,
-                branch.applied - branch.first + 1,
-                tuple(about)[:NAMED_MAX],
-                log.branches.own_branch(author) == branch.id,
+                end=Place(branch.head.seq, branch.head.hash),
+                since_ms=first_ops[0].stamp_ms if first_ops else 0,
+                ops=branch.applied - branch.first + 1,
+                about=_first_facts([op.raw for op in first_ops]),
+                signed_here=log.branches.own_branch(author) == branch.id,
             )
         )
-    return found
+    return ends
+
+
+def _first_facts(raw_ops: Sequence[bytes]) -> tuple[str, ...]:
+    """Returns the first NAMED_MAX distinct facts that these ops are about."""
+    facts = []
+    for raw in raw_ops:
+        for content in decode_op(raw):
+            if isinstance(content, (Assert, Retract)):
+                facts.append(str(fact_of(content.key)))
+    return tuple(dict.fromkeys(facts))[:NAMED_MAX]

@@ -10,6 +10,7 @@ from typing import NamedTuple, Optional
 from sqlalchemy import select
 
 from nsync.clocks import wall_ms
+from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.permissions import RecordedGrant, Ruling
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import Grant, encode_grant, encode_revoke
@@ -35,8 +36,8 @@ class ListedGrant(NamedTuple):
 
     home: str
     recorded: RecordedGrant
-    kept_by: Optional[str]
-    """Names the instance whose option has made it; None if it was made by hand."""
+    maintained_by: Optional[str]
+    """The instance whose option has made it; None if it was made by hand. In JSON: `kept_by`."""
     is_refused: bool
     """Tells whether it was revoked by hand, so that the option makes no equal one."""
 
@@ -55,40 +56,54 @@ def add(
     if is_sidecar():
         _check_on_sidecar(scope, rights)
     settings = config.read()
-    bridge, charter, me = bridge_of(settings), settings.charter, settings.me
+    bridge, charter = bridge_of(settings), settings.charter
     with bridge.engine.connect() as connection:
-        known = names.scopes(connection, charter)
+        existing_scopes = names.scopes(connection, charter)
         is_shared = scope in {*settings.shared_scopes, *Transaction(connection, charter).catalogue.names.scopes()}
-    home = charter.home(scope)
-    if home is None or home.name != me.organisation:
-        whose = "delegated to nobody" if home is None else f"{home.name}'s"
-        own = [name for name in known if charter.is_home(me, name)]
-        raise ConfigError(
-            f"scope {scope!r} is {whose}; only the owner of a scope can grant access to it{hint(scope, own)}"
-        )
-    to = names.instance(charter, instance)
-    if scope not in known and not new_scope:
-        _question_scope(scope, known, dialogue)
-    if scope in known and not is_shared and not is_sidecar():
+
+    _require_own_scope(charter, settings.me, scope, existing_scopes)
+    grantee = names.instance(charter, instance)
+    if scope not in existing_scopes:
+        if not new_scope:
+            _question_scope(scope, existing_scopes, dialogue)
+    elif not is_shared and not is_sidecar():
         dialogue.warn(
             f"nothing of {scope} is shared, so the Rucio of {instance} does not have this scope, and its users can use"
             " the grant only as guests here; to share the scope, add it to [nsync] shared_scopes"
         )
-    if to.is_closed:
+    if grantee.is_closed:
         dialogue.warn(f"the key of {instance} is revoked, so nothing that it writes is valid; see 'nsync charter show'")
-    verbs = _verbs(rights)
+
     end_ms = None if until is None else int(until.timestamp() * 1000)
-    changeset, *_ = bridge.publish_ops([encode_grant(Grant(instance, scope, prefix, verbs, end_ms))], wall_ms()).applied
-    (recorded,) = [
-        grant
-        for grant in _recorded_grants(bridge.database, me.organisation)
-        if (grant.dot.author, grant.dot.seq) == (changeset.author, changeset.first)
+    return _publish(bridge, settings.me.organisation, Grant(instance, scope, prefix, _verbs(rights), end_ms))
+
+
+def _require_own_scope(charter: Charter, me: Instance, scope: str, existing_scopes: Collection[str]) -> None:
+    """Raises ConfigError unless `scope` belongs to this organisation."""
+    if charter.is_home(me, scope):
+        return
+    home = charter.home(scope)
+    whose = "delegated to nobody" if home is None else f"{home.name}'s"
+    own_scopes = [name for name in existing_scopes if charter.is_home(me, name)]
+    raise ConfigError(
+        f"scope {scope!r} is {whose}; only the owner of a scope can grant access to it{hint(scope, own_scopes)}"
+    )
+
+
+def _publish(bridge: Bridge, organisation: str, grant: Grant) -> RecordedGrant:
+    """Signs a grant, and reads it back for the name that its position in the log gives it."""
+    changeset, *_ = bridge.publish_ops([encode_grant(grant)], wall_ms()).applied
+    (published,) = [
+        recorded
+        for recorded in _recorded_grants(bridge.database, organisation)
+        if (recorded.dot.author, recorded.dot.seq) == (changeset.author, changeset.first)
     ]
-    return recorded
+    return published
 
 
 def _verbs(rights: Collection[str]) -> tuple[str, ...]:
-    return tuple(sorted({verb for word in rights for verb in VERB_SETS.get(word, (word,))}))
+    """Returns the verbs that `rights` stand for, each once."""
+    return tuple(sorted({verb for right in rights for verb in VERB_SETS.get(right, (right,))}))
 
 
 def _check_on_sidecar(scope: str, rights: Collection[str]) -> None:
@@ -110,16 +125,16 @@ def appoint_curator(bridge: Bridge, instance: str, dialogue: Dialogue) -> None:
     data, unless it has them already."""
     with bridge.database.quick_read() as tx:
         scopes = [scope for scope in tx.catalogue.names.scopes() if tx.charter.is_home(bridge.me, scope)]
-        in_force = {given.grant for given in tx.grants_of(bridge.me.organisation) if not given.revocations}
-    wanted = []
+        unrevoked = {given.grant for given in tx.grants_of(bridge.me.organisation) if not given.revocations}
+    curator_grants = []
     for scope in scopes:
         if is_sidecar() and _is_imported(scope):
             dialogue.warn(f"{instance} gets no grant in {scope}: imported data are changed at their source")
         else:
-            wanted.append(Grant(instance, scope, "", _verbs(CURATING), None))
-    if ops := [encode_grant(grant) for grant in wanted if grant not in in_force]:
+            curator_grants.append(Grant(instance, scope, "", _verbs(CURATING), None))
+    if ops := [encode_grant(grant) for grant in curator_grants if grant not in unrevoked]:
         bridge.publish_ops(ops, wall_ms())
-    dialogue.note(f"{instance} may curate in {', '.join(grant.scope for grant in wanted) or 'no scope'}.")
+    dialogue.note(f"{instance} may curate in {', '.join(grant.scope for grant in curator_grants) or 'no scope'}.")
 
 
 def revoke(name: str, dialogue: Dialogue) -> RecordedGrant:
@@ -134,27 +149,36 @@ def revoke(name: str, dialogue: Dialogue) -> RecordedGrant:
             f"{organisation} has made no grant {name}, or has revoked it; 'nsync grant list' shows all grants. Not"
             f" revoked: {choices(name, valid)}"
         )
-    given = valid.pop(name).recorded
-    equal = [grant.recorded for grant in valid.values() if grant.kept_by and grant.recorded.grant == given.grant]
-    bridge.publish_ops([encode_revoke(grant.revoke) for grant in (given, *equal)], wall_ms())
-    for grant in equal:
-        dialogue.note(f"The equal grant {grant.name} of [nsync] mirrors is revoked too.")
-    for text in _about_replicas(given.grant, [grant for grant in valid.values() if grant.recorded not in equal]):
+    revoked = valid.pop(name).recorded
+    duplicates, remaining = [], []
+    for grant in valid.values():
+        if grant.maintained_by and grant.recorded.grant == revoked.grant:
+            duplicates.append(grant.recorded)
+        else:
+            remaining.append(grant)
+
+    bridge.publish_ops([encode_revoke(recorded.revoke) for recorded in (revoked, *duplicates)], wall_ms())
+    for duplicate in duplicates:
+        dialogue.note(f"The equal grant {duplicate.name} of [nsync] mirrors is revoked too.")
+    for text in _about_replicas(revoked.grant, remaining):
         dialogue.note(text)
-    return given
+    return revoked
 
 
-def _about_replicas(revoked: Grant, others: Sequence[ListedGrant]) -> Iterator[str]:
-    """Says what a revocation means for the replicas of the grantee. `others` are still valid."""
+def _about_replicas(revoked: Grant, remaining: Sequence[ListedGrant]) -> Iterator[str]:
+    """Says what a revocation means for the replicas of the grantee. The `remaining` grants are
+    still valid."""
     if "replica" not in revoked.verbs:
         return
     to, scope = revoked.to, revoked.scope
-    alike = [other for other in others if other.recorded.grant.to == to and other.recorded.grant.scope == scope]
-    left = [other for other in alike if "replica" in other.recorded.grant.verbs]
-    for grant in left:
-        kept = f", which [nsync] mirrors at {grant.kept_by} maintains" if grant.kept_by else ""
-        yield f"{to} may still publish replicas in {scope}, by the grant {grant.recorded.name}{kept}."
-    if not left:
+    may_still_publish = False
+    for other in remaining:
+        grant = other.recorded.grant
+        if grant.to == to and grant.scope == scope and "replica" in grant.verbs:
+            may_still_publish = True
+            origin = f", which [nsync] mirrors at {other.maintained_by} maintains" if other.maintained_by else ""
+            yield f"{to} may still publish replicas in {scope}, by the grant {other.recorded.name}{origin}."
+    if not may_still_publish:
         yield (
             f"The replicas that {to} has published in {scope} stay listed, also if it deletes them: it cannot retract"
             " them now. They no longer count as copies."
@@ -171,30 +195,35 @@ def listing() -> list[ListedGrant]:
 
 
 def not_renewed(grants: Sequence[ListedGrant]) -> list[Grant]:
-    """Returns the grants of this organisation that `[nsync] mirrors` would keep, if they had not
+    """Returns the grants of this organisation that `[nsync] mirrors` would make, if they had not
     been revoked by hand."""
     settings = config.read_public()
     option = mirrors_option.read(settings.charter, settings.me) or ()
-    named = {
+    mirrors = {
         instance.name
         for instance in mirror_grants.named(option, settings.charter, settings.me)
         if not instance.is_closed
     }
-    own = [grant for grant in grants if grant.home == settings.me.organisation and grant.recorded.grant.to in named]
-    in_force = {grant.recorded.grant for grant in own if not grant.recorded.revocations}
-    return sorted({grant.recorded.grant for grant in own if grant.is_refused} - in_force, key=attrgetter("to", "scope"))
+    to_mirrors = [
+        grant for grant in grants if grant.home == settings.me.organisation and grant.recorded.grant.to in mirrors
+    ]
+    unrevoked = {grant.recorded.grant for grant in to_mirrors if not grant.recorded.revocations}
+    return sorted(
+        {grant.recorded.grant for grant in to_mirrors if grant.is_refused} - unrevoked, key=attrgetter("to", "scope")
+    )
 
 
 def _listed(tx: Transaction, organisation: str) -> Iterator[ListedGrant]:
+    """Yields the grants of an organisation, revoked ones included."""
     of_mirrors = {grant.recorded.name: grant for grant in mirror_grants.of(tx, organisation)}
     for recorded in tx.grants_of(organisation):
         mirror_grant = of_mirrors.get(recorded.name)
-        kept_by = (
-            mirror_grant.maintained_by.name
-            if mirror_grant is not None and mirror_grant.maintained_by is not None
-            else None
-        )
-        yield ListedGrant(organisation, recorded, kept_by, mirror_grant is not None and mirror_grant.is_revoked_by_hand)
+        if mirror_grant is None:
+            yield ListedGrant(organisation, recorded, maintained_by=None, is_refused=False)
+            continue
+        maintainer = mirror_grant.maintained_by
+        maintained_by = None if maintainer is None else maintainer.name
+        yield ListedGrant(organisation, recorded, maintained_by, is_refused=mirror_grant.is_revoked_by_hand)
 
 
 def ruling(instance: str, scope: str, name: Optional[str], verb: str, dialogue: Dialogue) -> Ruling:
@@ -212,16 +241,18 @@ def _open_to_read() -> RucioDatabase:
     return RucioDatabase(get_engine(), settings.charter, settings.me)
 
 
-def _question_scope(scope: str, known: Collection[str], dialogue: Dialogue) -> None:
+def _question_scope(scope: str, existing_scopes: Collection[str], dialogue: Dialogue) -> None:
     """Raises ConfigError if a scope that does not exist is probably mistyped, and warns otherwise:
     a grant may come before its scope."""
-    if (right := slip_of(scope, known)) is not None:
+    if (meant := slip_of(scope, existing_scopes)) is not None:
         raise ConfigError(
-            f"there is no scope {scope!r} here. Did you mean {right!r}? If it is still to be made, add --new-scope"
+            f"there is no scope {scope!r} here. Did you mean {meant!r}? If it is still to be made, add --new-scope"
         )
     if (problem := name_problem("scope", scope)) is not None:
         raise ConfigError(f"there is no scope {scope!r} here, and there can be none: {problem}")
-    dialogue.warn(f"there is no scope {scope!r} here yet; the grant is for exactly this name{hint(scope, known)}")
+    dialogue.warn(
+        f"there is no scope {scope!r} here yet; the grant is for exactly this name{hint(scope, existing_scopes)}"
+    )
 
 
 def _recorded_grants(database: RucioDatabase, organisation: str) -> list[RecordedGrant]:

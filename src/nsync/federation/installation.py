@@ -66,18 +66,24 @@ def install(drop: Collection[str] = ()) -> Installed:
 
 
 def install_sql() -> list[str]:
-    """Returns the script with which the owner of Rucio's tables does the same; empty if tables,
-    rights and triggers are up to date."""
+    """Returns the script with which the owner of Rucio's tables does what `install` does; empty if
+    tables, rights and triggers are up to date."""
     with _known_rucio().connect() as connection:
-        lacking, tables = rights.lacking(connection), triggers.installation(connection, not config.is_polled())
-        sql = ["" if migrations.VERSION_TABLE in lacking else migrations.upgrade_sql(connection).strip()]
-        if lacking or sql[0]:
-            sql += [f"{statement};" for statement in rights.grants(connection)]
-        for statements in tables.values():
-            sql += ["BEGIN;", *(f"{statement};" for statement in statements), "COMMIT;"]
-        if tables:
-            sql += [f"{statement};" for statement in audit.request_sql("triggers were installed")]
-        return [_dba_comment(connection), *filter(None, sql)] if any(sql) else []
+        without_rights = rights.lacking(connection)
+        triggers_by_table = triggers.installation(connection, not config.is_polled())
+        upgrade = ""
+        if migrations.VERSION_TABLE not in without_rights:  # else this role cannot read the revision
+            upgrade = migrations.upgrade_sql(connection).strip()
+
+        script = [upgrade] if upgrade else []
+        if without_rights or upgrade:
+            script += [f"{statement};" for statement in rights.grants(connection)]
+        # One transaction for each table, since CREATE TRIGGER blocks the writers of its table.
+        for statements in triggers_by_table.values():
+            script += ["BEGIN;", *(f"{statement};" for statement in statements), "COMMIT;"]
+        if triggers_by_table:  # only an audit finds what has changed while they were missing
+            script += [f"{statement};" for statement in audit.request_sql("triggers were installed")]
+        return [_dba_comment(connection), *script] if script else []
 
 
 def request_audit() -> None:
@@ -89,7 +95,7 @@ def request_audit() -> None:
 
 @retried
 def allow(what: str) -> bool:
-    """Lets SCOPE or SCOPE:NAME pass `[nsync] publish_max`. Tells whether anything was held back.
+    """Lets SCOPE or SCOPE:NAME pass `[nsync] publish_max`. Tells whether anything was paused.
     Raises ConfigError."""
     settings = config.read_public()
     scope, colon, name = what.partition(":")

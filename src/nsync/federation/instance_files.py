@@ -68,43 +68,61 @@ class InstanceFiles(NamedTuple):
 def files_of(config: Path, key: Optional[Path] = None) -> InstanceFiles:
     """Returns where the files of the instance with this rucio.cfg lie: beside `key`, or in the
     directory `nsync` beside rucio.cfg. Makes the directory. Raises ConfigError."""
-    found = InstanceFiles(config, key or config.resolve().parent / "nsync" / "nsync.key")
+    instance_files = InstanceFiles(config, key or config.resolve().parent / "nsync" / "nsync.key")
     try:
-        found.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        instance_files.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigError(
-            f"{found.directory} cannot be made: {error.strerror}; choose another place with --dir"
+            f"{instance_files.directory} cannot be made: {error.strerror}; choose another place with --dir"
         ) from error
-    return found
+    return instance_files
 
 
-def add_options(path: Path, wanted: Mapping[str, Mapping[str, str]], replaced: Collection[str] = ()) -> list[str]:
-    """Adds the options `wanted` to the ini file at `path`, by section. All bytes that are there
-    stay as they are, except the values of the options `replaced`. Returns the wanted options that
-    have another value there. Raises ConfigError if the file cannot be written."""
+def add_options(path: Path, sections: Mapping[str, Mapping[str, str]], replaced: Collection[str] = ()) -> list[str]:
+    """Adds the options in `sections` to the ini file at `path`. All bytes that are there stay as
+    they are, except the values of the options `replaced`.
+
+    Returns the options that were not written because the file has another value for them. Raises
+    ConfigError if the file cannot be written.
+    """
+    # The lines are edited as text, since ConfigParser would drop the comments.
     text = os.fsdecode(path.read_bytes())
-    before = list(io.StringIO(text, newline=""))
+    old_lines = list(io.StringIO(text, newline=""))
     present = configparser.ConfigParser(strict=False)
-    present.read_file(before)
-    end = next((ending for ending in ("\r\n", "\r") if ending in text), "\n")
-    lines, others = [*before], list[str]()
-    for section, options in wanted.items():
-        written = {name: f"{name} = {value.replace('%', '%%')}" for name, value in options.items()}
+    present.read_file(old_lines)
+    line_end = _line_end(text)
+
+    lines = list(old_lines)
+    not_written = []
+    for section, options in sections.items():
+        missing_lines = []
         for name, value in options.items():
-            if present.get(section, name, fallback=value) == value:
+            line = f"{name} = {value.replace('%', '%%')}"
+            if not present.has_option(section, name):
+                missing_lines.append(line)
+            elif present.get(section, name) == value:
                 continue
-            if name in replaced:
-                lines = _with_value(lines, section, name, value, end)
+            elif name in replaced:
+                lines = _with_value(lines, section, name, value, line_end)
             else:
-                others.append(f"[{section}] {written[name]}")
-        if new := [line for name, line in written.items() if not present.has_option(section, name)]:
-            lines = _with_lines(lines, section, new, end)
-    if lines != before:
+                not_written.append(f"[{section}] {line}")
+        if missing_lines:
+            lines = _with_lines(lines, section, missing_lines, line_end)
+
+    if lines != old_lines:
         files.replace(path, os.fsencode("".join(lines)))
-    return others
+    return not_written
 
 
-def _with_value(lines: Sequence[str], section: str, name: str, value: str, end: str) -> list[str]:
+def _line_end(text: str) -> str:
+    """Returns the characters with which the lines of a file end."""
+    for line_end in ("\r\n", "\r"):
+        if line_end in text:
+            return line_end
+    return "\n"
+
+
+def _with_value(lines: Sequence[str], section: str, name: str, value: str, line_end: str) -> list[str]:
     """Gives an option of one line another value. One that [DEFAULT] sets gets a line of its
     own."""
     option, value = re.compile(rf"(\s*{name}\s*[=:][ \t]*)[^\r\n]*", re.IGNORECASE), value.replace("%", "%%")
@@ -112,36 +130,42 @@ def _with_value(lines: Sequence[str], section: str, name: str, value: str, end: 
     for number, line in enumerate(lines):
         if line.lstrip().startswith("["):
             is_inside = line.lstrip().startswith(f"[{section}]")
-        elif is_inside and (found := option.match(line)):
-            changed[number] = found[1] + value + line[found.end() :]
-    return changed if changed != lines else _with_lines(lines, section, [f"{name} = {value}"], end)
+        elif is_inside and (match := option.match(line)):
+            changed[number] = match[1] + value + line[match.end() :]
+    return changed if changed != lines else _with_lines(lines, section, [f"{name} = {value}"], line_end)
 
 
-def _with_lines(lines: Sequence[str], section: str, new: Sequence[str], end: str) -> list[str]:
-    """Puts lines at the top of a section. They are indented like the next one, which would
-    otherwise continue the value of the last."""
-    found = [line if line.endswith(("\n", "\r")) else line + end for line in lines]
-    at = next((number for number, line in enumerate(found, 1) if line.lstrip().startswith(f"[{section}]")), None)
-    if at is None:
-        return [*found, *(line + end for line in ("", f"[{section}]", *new))]
-    following = next((line for line in found[at:] if line.strip() and line.lstrip()[0] not in "#;"), "")
-    indent = following.removesuffix(following.lstrip())
-    return [*found[:at], *(indent + line + end for line in new), *found[at:]]
+def _with_lines(lines: Sequence[str], section: str, new: Sequence[str], line_end: str) -> list[str]:
+    """Puts lines at the top of a section, which is appended if it is missing."""
+    complete = [line if line.endswith(("\n", "\r")) else line + line_end for line in lines]
+    for index, line in enumerate(complete):
+        if line.lstrip().startswith(f"[{section}]"):
+            above, below = complete[: index + 1], complete[index + 1 :]
+            # A next line with a deeper indent would continue the value of the last new one.
+            indent = _first_indent(below)
+            return [*above, *(indent + new_line + line_end for new_line in new), *below]
+    return [*complete, *(line + line_end for line in ("", f"[{section}]", *new))]
 
 
-def as_text(wanted: Mapping[str, Mapping[str, str]]) -> str:
+def _first_indent(lines: Sequence[str]) -> str:
+    """Returns the indent of the first line that is neither blank nor a comment."""
+    for line in lines:
+        content = line.lstrip()
+        if content and not content.startswith(("#", ";")):
+            return line.removesuffix(content)
+    return ""
+
+
+def as_text(sections: Mapping[str, Mapping[str, str]]) -> str:
     """Returns the options as sections of rucio.cfg, and as the variables that Rucio's containers
     put into it."""
-    lines = [
-        line
-        for section, options in wanted.items()
-        for line in (f"[{section}]", *(f"{name} = {value}" for name, value in options.items()), "")
-    ]
-    variables = [
-        f"RUCIO_CFG_{section.upper()}_{name.upper()}={value}"
-        for section, options in wanted.items()
-        for name, value in options.items()
-    ]
+    lines, variables = [], []
+    for section, options in sections.items():
+        lines.append(f"[{section}]")
+        for name, value in options.items():
+            lines.append(f"{name} = {value}")
+            variables.append(f"RUCIO_CFG_{section.upper()}_{name.upper()}={value}")
+        lines.append("")
     return "\n".join([*lines, *variables])
 
 

@@ -3,28 +3,26 @@ both do it."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple, Optional
-from urllib.parse import urlsplit
+from typing import Any, Optional
 
-from rucio.common.config import Config, config_get
+from rucio.common.config import Config
 from sqlalchemy import Engine
 from sqlalchemy.orm import Session
 
-from nsync.core.charter import amendments, documents
-from nsync.core.charter.charter import FederationId, Instance, organisation_of
+from nsync.core.charter import documents
+from nsync.core.charter.charter import FederationId, Instance
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.federation import instance_files, readers_setup
+from nsync.federation import instance_files
 from nsync.federation.instance_files import InstanceFiles, files_of
-from nsync.federation.readers_setup import ReadersOptions
+from nsync.federation.setup_options import PUBLISH_MAX, READERS_OPTIONS, DesiredSetup, configured_option, port_of
 from nsync.federation.signing import Signing
 from nsync.files import behind_links, take_place
-from nsync.instance import config, mirrors_option, names, options, saved_charter
+from nsync.instance import config, names, options, saved_charter
 from nsync.instance import systemd as services
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.host import release
@@ -32,7 +30,7 @@ from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.release import worded
 from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_access.host.sidecar import is_sidecar
-from nsync.rucio_bridge.capture import count_outgoing, shared_rses, triggers
+from nsync.rucio_bridge.capture import Outgoing, count_outgoing, shared_rses, triggers
 from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
 from nsync.signing import SigningKey
 from nsync.store import documents as stored
@@ -48,10 +46,7 @@ MIRRORS_QUESTION = (
     " Rucio's checksums do not detect a forged file."
 )
 
-PUBLISH_MAX = 1_000_000
-"""`[nsync] publish_max` of a new instance. The largest record of CERN's portal has 70 611 files."""
-
-_ANSWERS = ("public", "mirrors", *readers_setup.OPTIONS)
+_ANSWERS = ("public", "mirrors", *READERS_OPTIONS)
 """The options that are written only if the operator has given them, and then replace a value."""
 
 _ROOT_KEY = (
@@ -62,141 +57,32 @@ _NODE_KEY = "the key of the node. Keep a copy; a node on another machine needs i
 _TLS_KEY = "the key of the node's certificate tls.pem. Keep a copy of both; a node on another machine needs them."
 
 
-class SiteOptions(NamedTuple):
-    """Holds what the operator says about this instance. The fields are the options of `nsync
-    init`."""
-
-    url: Optional[str] = None
-    scopes: tuple[str, ...] = ()
-    dois: tuple[str, ...] = ()
-    name: Optional[str] = None
-    listen: Optional[tuple[str, int]] = None
-    by_proxy: bool = False
-    certificate: Optional[Path] = None
-    rucio: Optional[str] = None
-    directory: Optional[Path] = None
-    public: Optional[bool] = None
-    """Turns the routes for readers on or off. None leaves them as they are."""
-    mirrors: Optional[str] = None
-    """The value for `[nsync] mirrors`. None leaves it as it is."""
-    readers: ReadersOptions = ReadersOptions()
-    """Where a sidecar answers readers."""
-    removed_pins: tuple[str, ...] = ()
-    """The TLS pins to take out of the manifest, in hex."""
-
-
-class Wishes(NamedTuple):
-    """Holds the same options, completed by rucio.cfg and the manifest."""
-
-    name: str
-    url: str
-    listen: str
-    by_proxy: bool
-    certificate: Optional[Path]
-    rucio: Optional[str]
-    scopes: tuple[str, ...]
-    dois: tuple[str, ...]
-    public: Optional[bool] = None
-    mirrors: Optional[str] = None
-    readers: Mapping[str, str] = {}
-    """The options for the port of a sidecar's readers, if they change."""
-    publish_max: Optional[int] = None
-    """The limit for a new instance. None leaves the option as it is."""
-    is_proxy_named: bool = False
-    """Tells whether the operator has said --proxy. `by_proxy` may only follow from rucio.cfg."""
-    removed_pins: tuple[str, ...] = ()
-
-    @property
-    def organisation(self) -> str:
-        """Returns the organisation that the instance belongs to."""
-        return organisation_of(self.name)
-
-
-def wishes(known: KnownDocuments, given: SiteOptions) -> Wishes:
-    """Completes the options of a command, with what `known` says about this instance. Raises
-    ConfigError."""
-    url, scopes, dois, name, listen, by_proxy, certificate, rucio, _, public, mirrors, readers, removed_pins = given
-    readers_setup.check(readers, rucio, public)
-    configured_name = _configured("instance")
-    name = name or configured_name
-    if name is None and scopes:
-        name = re.sub(r"[^a-z0-9].*", "", scopes[0].lower())
-    if name is None or not documents.INSTANCE_NAME.fullmatch(name) or len(name) > documents.NAME_LENGTH_MAX:
-        raise ConfigError(f"{name or 'this instance'} needs a name such as ska or ska-test; give it with --name")
-    charter = known.charter() if len(known) else None
-    if configured_name not in (None, name) and charter is not None and charter.by_name(configured_name):
-        raise ConfigError(
-            f"--name {name}: this Rucio is the instance {configured_name!r} already, by [nsync] instance, and keeps"
-            " its name; leave out --name. If rucio.cfg is the copy of another Rucio's, remove its section [nsync]"
-        )
-    is_listed = charter is not None and name in amendments.instance_entries(known, organisation_of(name))
-    member = charter.by_name(name) if charter is not None and is_listed else None  # another line may name any URL
-    organisation = charter.organisation(organisation_of(name)) if charter is not None else None
-    url = url or (member.url if member is not None else None)
-    scopes = scopes or (organisation.scopes if organisation is not None else ())
-    if url is None:
-        raise ConfigError("give --url https://HOST, where other instances reach your node, and --scope PREFIX")
-    if not scopes:
-        raise ConfigError(
-            f"give --scope PREFIX for the new organisation {organisation_of(name)}, or add an instance to an existing"
-            " one with --name ORGANISATION-SUFFIX"
-        )
-    configured = _configured("listen")
-    if configured is not None and not _configured("tls_cert"):
-        by_proxy = True
-    address = options.address_text(*listen) if listen else configured or _default_address(url, by_proxy)
-    if mirrors is not None:
-        mirrors = (
-            ", ".join(mirrors_option.checked(f"--mirrors {mirrors}", mirrors, charter, organisation_of(name))) or NONE
-        )
-    if readers.url is not None:
-        rucio, public = readers.url, True
-    port = readers_setup.options_of(readers, address)
-    has_limit = _configured("publish_max") is not None
-    publish_max = PUBLISH_MAX if configured is None and not has_limit else None
-    wanted = Wishes(name, url, address, by_proxy, certificate, rucio, scopes, dois, public, mirrors, port, publish_max)
-    return wanted._replace(is_proxy_named=given.by_proxy, removed_pins=removed_pins)
-
-
-def _default_address(url: str, by_proxy: bool) -> str:
-    if by_proxy:
-        return "127.0.0.1:8440"
-    port = _port_of(url)
-    if url.startswith("https:"):
-        return f"0.0.0.0:{port}"  # both IPv4 and IPv6
-    return options.address_text("::1" if urlsplit(url).hostname == "::1" else "127.0.0.1", port)
-
-
-def _port_of(url: str) -> int:
-    try:
-        parts = urlsplit(url)
-        return parts.port or {"http": 80, "https": 443}[parts.scheme]
-    except (ValueError, KeyError) as error:  # an older nsync may have signed it
-        raise ConfigError(f"{url!r} is not an address of a node; give --url https://HOST[:PORT]") from error
-
-
-def _idle_prefixes(prefixes: Collection[str], scopes: Collection[str]) -> Iterator[str]:
-    """Warns of each prefix with which no scope begins. The scopes may still be made."""
+def _unused_prefix_warnings(prefixes: Collection[str], scopes: Collection[str]) -> Iterator[str]:
+    """Yields a warning for each prefix with which no scope begins. The scopes may still be made."""
     for prefix in prefixes:
-        if not any(scope.startswith(prefix) for scope in scopes):
-            beginnings = {scope[: len(prefix)] for scope in scopes} | {
-                "".join(scope.partition(".")[:2]) for scope in scopes
-            }
-            yield (
-                f"no scope of this Rucio begins with {prefix!r}, and a prefix cannot be removed"
-                f" later{hint(prefix, sorted(beginnings))}"
-            )
+        if any(scope.startswith(prefix) for scope in scopes):
+            continue
+        suggestions = set()
+        for scope in scopes:
+            first_part, dot, _ = scope.partition(".")
+            suggestions.add(first_part + dot)
+            suggestions.add(scope[: len(prefix)])
+        yield (
+            f"no scope of this Rucio begins with {prefix!r}, and a prefix cannot be removed"
+            f" later{hint(prefix, sorted(suggestions))}"
+        )
 
 
 class InstanceSetup:
     """Prepares one instance. Each step does only what is missing."""
 
-    wanted: Wishes
+    desired: DesiredSetup
+    """What the instance should become. The caller sets it once it has read `known`."""
 
     def __init__(self, directory: Optional[Path], dialogue: Dialogue) -> None:
         self.dialogue = dialogue
         self.engine: Engine = get_engine()
-        key: str | Path | None = _configured("key")
+        key: str | Path | None = configured_option("key")
         if directory is not None:
             key = directory.absolute() / "nsync.key"
         self.files: InstanceFiles = files_of(Path(Config().configfile), Path(key) if key else None)
@@ -220,106 +106,128 @@ class InstanceSetup:
         with self.engine.connect() as connection:
             return stored.known(connection)
 
+    def _listed_instance(self, known: KnownDocuments) -> Optional[Instance]:
+        """Returns this instance as a manifest lists it; None if it is new."""
+        return known.charter().by_name(self.desired.name) if len(known) else None
+
     def preview(self, known: KnownDocuments, changes_prefixes: bool) -> None:
-        """Reports what others will see as soon as the node runs. The charter decides that: a member
-        keeps its prefixes, and gets new ones only when enough members have signed."""
-        members = known.charter().organisations if len(known) else ()
-        has = next(
-            (organisation.scopes for organisation in members if organisation.name == self.wanted.organisation), ()
-        )
-        waits = changes_prefixes and sum(not organisation.has_left for organisation in members) > 1
-        if kept := [name for name in has if not name.startswith(self.wanted.scopes)]:
-            self.dialogue.note(f"{self.wanted.organisation} keeps {', '.join(kept)}: no scope prefix can be removed")
+        """Reports what others will see as soon as the node runs, and warns of probable mistakes.
+
+        The charter decides what is shared: a member keeps its prefixes, and gets new ones only when
+        enough members have signed.
+        """
+        desired = self.desired
+        member = known.charter().organisation(desired.organisation) if len(known) else None
+        old_prefixes = () if member is None else member.scopes
+        new_prefixes = [prefix for prefix in desired.scopes if prefix not in old_prefixes]
+        omitted = [prefix for prefix in old_prefixes if not prefix.startswith(desired.scopes)]
+        if omitted:
+            self.dialogue.note(f"{desired.organisation} keeps {', '.join(omitted)}: no scope prefix can be removed")
+
         with Session(self.engine) as session:
-            found = count_outgoing(session, (*has, *self.wanted.scopes), config.rse_expression())
-            at_once = count_outgoing(session, has, config.rse_expression()) if waits else found
-            mistyped = shared_rses.mistyped(session, config.rse_expression())
-            new = [scope for scope in self.wanted.scopes if scope not in has]
-            idle = [] if is_sidecar() else list(_idle_prefixes(new, names.rucio_scopes(session.connection())))
-        if is_sidecar() and new:
-            self.dialogue.note(f"Imported scopes must begin with {' or '.join(new)}; a prefix cannot be removed later.")
+            after_approval = count_outgoing(session, (*old_prefixes, *desired.scopes), config.rse_expression())
+            at_once = after_approval
+            if changes_prefixes and _has_several_members(known):
+                at_once = count_outgoing(session, old_prefixes, config.rse_expression())
+            mistyped_attributes = shared_rses.mistyped(session, config.rse_expression())
+            warnings: list[str] = []
+            if not is_sidecar():  # a sidecar gets its scopes only with the first import
+                warnings += _unused_prefix_warnings(new_prefixes, names.rucio_scopes(session.connection()))
+
+        if is_sidecar() and new_prefixes:
+            self.dialogue.note(
+                f"Imported scopes must begin with {' or '.join(new_prefixes)}; a prefix cannot be removed later."
+            )
+        self._report_shared_data(at_once, after_approval)
+
+        warnings += [f"{attribute}; run '{attribute.fix}'" for attribute in mistyped_attributes]
+        warnings += self._unreachable()
+        warnings += _warnings()
+        for text in warnings:
+            self.dialogue.warn(worded(text))
+
+    def _report_shared_data(self, at_once: Outgoing, after_approval: Outgoing) -> None:
+        """Says how much will be shared, and which of the files nobody else can read."""
         self.dialogue.note(f"This Rucio will share: {at_once}")
-        if found != at_once:
-            self.dialogue.note(f"When more than half of the members have approved, it will share: {found}")
-        for unshared in found.not_shared:
-            share = worded(shared_rses.how_to_share(unshared.rse, config.rse_expression()))
+        if after_approval != at_once:
+            self.dialogue.note(f"When more than half of the members have approved, it will share: {after_approval}")
+        for unshared in after_approval.not_shared:
+            command = worded(shared_rses.how_to_share(unshared.rse, config.rse_expression()))
             self.dialogue.note(
                 f"Nobody else can read {unshared.files} of the files, which are at {unshared.rse};"
-                f" to share this RSE: '{share}'"
+                f" to share this RSE: '{command}'"
             )
         self.dialogue.note("What becomes public later is shared too. What was published cannot be recalled.")
-        for text in (
-            *idle,
-            *(f"{attribute}; run '{attribute.fix}'" for attribute in mistyped),
-            *self._unreachable(),
-            *_warnings(),
-        ):
-            self.dialogue.warn(worded(text))
 
     def _unreachable(self) -> Iterator[str]:
         """Says why peers may not reach the node at its URL."""
-        url, listen = self.wanted.url, self.wanted.listen
-        if (reason := tls.why_not_called(Instance(self.wanted.name, url, ()))) is not None:
+        url, listen = self.desired.url, self.desired.listen
+        if (reason := tls.why_not_called(Instance(self.desired.name, url, ()))) is not None:
             yield f"no peer will call this node: {reason}"
-        if self.does_tls and self.wanted.certificate and not self._certificate.exists():
+        if self.does_tls and self.desired.certificate and not self._certificate.exists():
             yield "--certificate is that of a proxy, and the node has none of its own; add --proxy, or leave it out"
-        if self.does_tls and listen.rpartition(":")[2] != str(_port_of(url)):
-            yield f"peers call port {_port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
+        if self.does_tls and listen.rpartition(":")[2] != str(port_of(url)):
+            yield f"peers call port {port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
 
     def decide_public(self, known: KnownDocuments) -> None:
         """Asks the operator of a new instance whether it answers readers, unless he has said so.
         Reports what is left to do if that changes."""
-        member = known.charter().by_name(self.wanted.name) if len(known) else None
+        instance = self._listed_instance(known)
         if is_sidecar():
-            self._report_readers(is_new=member is None)
+            self._report_readers(is_new=instance is None)
             return
         configured = options.text("public", "").lower()
-        if self.wanted.public is None and member is None and not configured:
-            self.wanted = self.wanted._replace(public=self.dialogue.offer(PUBLIC_QUESTION))
-            if not self.wanted.public:
+        if self.desired.public is None and instance is None and not configured:
+            self.desired = self.desired._replace(public=self.dialogue.offer(PUBLIC_QUESTION))
+            if not self.desired.public:
                 self.dialogue.note("People without an account are refused; 'nsync init --public' lets them in.")
-        if self.wanted.public is not None and self.wanted.public != (configured == "true"):
+
+        public = self.desired.public  # by the option, or by the answer
+        was_public = configured == "true"
+        if public is not None and public != was_public:
             self.dialogue.note(
-                f"Rucio's servers need [nsync] public = {str(self.wanted.public).lower()} in their rucio.cfg, and read"
+                f"Rucio's servers need [nsync] public = {str(public).lower()} in their rucio.cfg, and read"
                 " it when they start. Restart them, and check with 'nsync doctor'."
             )
-        if self.wanted.public and not (self.wanted.rucio or (member and member.rucio)):
+        rucio_url = self.desired.rucio or (instance and instance.rucio)
+        if public and not rucio_url:
             self.dialogue.warn("readers of other members cannot find your Rucio server; publish it with --rucio URL")
 
     def _report_readers(self, is_new: bool) -> None:
         """Says what a sidecar does for readers. It asks nothing, since a yes would need an
         address."""
-        wanted = self.wanted
-        if listen := wanted.readers.get(config.READERS_LISTEN):
-            has_tls = bool(wanted.readers.get(config.READERS_KEY))
-            is_proxied = not has_tls and str(wanted.rucio).startswith("https:")
-            how = f"; let your web proxy forward {wanted.rucio}/nsync/public/ there" if is_proxied else ""
+        desired = self.desired
+        if listen := desired.readers.get(config.READERS_LISTEN):
+            has_tls = bool(desired.readers.get(config.READERS_KEY))
+            is_proxied = not has_tls and str(desired.rucio).startswith("https:")
+            how = f"; let your web proxy forward {desired.rucio}/nsync/public/ there" if is_proxied else ""
             self.dialogue.note(f"The node answers readers on {listen}, {'with' if has_tls else 'without'} TLS{how}.")
         elif is_new and not config.is_public():
             self.dialogue.note("Readers find your data at other members; 'nsync init --readers URL' answers them here.")
-        if not is_new and wanted.public is not None:
+        if not is_new and desired.public is not None:
             self.dialogue.note("Restart the node, and check with 'nsync doctor'.")
 
     def decide_mirrors(self, known: KnownDocuments) -> None:
         """Asks the operator of a new instance whether others may mirror its public data, unless he
         has said so. Reports what is left to do if that changes."""
-        is_new = not len(known) or known.charter().by_name(self.wanted.name) is None
+        is_new = self._listed_instance(known) is None
         configured = options.text("mirrors", "")
-        if self.wanted.mirrors is None and is_new and not configured:
+        if self.desired.mirrors is None and is_new and not configured:
             agrees = self.dialogue.offer(MIRRORS_QUESTION)
-            self.wanted = self.wanted._replace(mirrors=None if agrees is None else ALL if agrees else NONE)
+            if agrees is not None:  # if nobody could be asked, the option stays unset
+                self.desired = self.desired._replace(mirrors=ALL if agrees else NONE)
             if not agrees:
                 self.dialogue.note("Others' copies of your data are not listed; 'nsync init --mirrors all' allows it.")
-        if not is_new and self.wanted.mirrors not in (None, configured):
+        if not is_new and self.desired.mirrors not in (None, configured):
             self.dialogue.note(
-                f"The node makes and revokes grants by [nsync] mirrors = {self.wanted.mirrors} when it starts or is"
+                f"The node makes and revokes grants by [nsync] mirrors = {self.desired.mirrors} when it starts or is"
                 " reloaded. Restart it, and check with 'nsync grant list'."
             )
 
     def advise_limit(self, known: KnownDocuments) -> None:
         """Tells the operator of a new instance if the [nsync] that he has written lacks a limit."""
-        is_new = not len(known) or known.charter().by_name(self.wanted.name) is None
-        if is_new and self.wanted.publish_max is None and _configured("publish_max") is None:
+        is_new = self._listed_instance(known) is None
+        if is_new and self.desired.publish_max is None and configured_option("publish_max") is None:
             self.dialogue.note(
                 f"Nothing holds back a publication that is too large; to guard against one, set [nsync] publish_max ="
                 f" {PUBLISH_MAX} for the node."
@@ -359,58 +267,82 @@ class InstanceSetup:
     def organisation(self, signing: Signing) -> dict[str, Any]:
         """Returns the entry of the organisation for the charter."""
         return {
-            "name": self.wanted.organisation,
+            "name": self.desired.organisation,
             "roots": self.root_keys(signing),
             "threshold": 1,
-            "scopes": [*self.wanted.scopes],
-            "dois": [*self.wanted.dois],
+            "scopes": [*self.desired.scopes],
+            "dois": [*self.desired.dois],
         }
 
     def instance(self, federation: FederationId, before: Optional[Mapping[str, Any]] = None) -> dict[str, Any]:
-        """Returns the entry of the instance for the manifest. Keys that it had before stay."""
-        key = documents.key_entry(federation, self.wanted.name, self._valid_key(before["keys"] if before else ()))
-        old = [listed for listed in (before["keys"] if before else ()) if listed["key"] != key["key"]]
-        entry: dict[str, Any] = {"name": self.wanted.name, "url": self.wanted.url, "keys": [*old, key]}
-        if pins := self._pins((before or {}).get("tls", ())):
+        """Returns the entry of the instance for the manifest. `before` is its entry so far, whose
+        keys stay. Makes the node's key and certificate if they are missing."""
+        before = before or {}
+        listed_keys = before.get("keys", ())
+        current_key = documents.key_entry(federation, self.desired.name, self._valid_key(listed_keys))
+        other_keys = [key for key in listed_keys if key["key"] != current_key["key"]]
+        # The last key of an entry is the one in use.
+        entry: dict[str, Any] = {"name": self.desired.name, "url": self.desired.url, "keys": [*other_keys, current_key]}
+        if pins := self._pins(before.get("tls", ())):
             entry["tls"] = pins
-        if self.wanted.rucio or (before and "rucio" in before):
-            entry["rucio"] = (self.wanted.rucio or before["rucio"]).rstrip("/")  # type: ignore[index]
+        if self.desired.rucio or "rucio" in before:
+            entry["rucio"] = (self.desired.rucio or before["rucio"]).rstrip("/")
         return entry
 
     def _pins(self, before: Sequence[str]) -> list[str]:
         """Returns the TLS pins for a manifest that has had those `before`. Raises ConfigError."""
-        wanted, needed = self.wanted, list[str]()
-        if self.does_tls and (self._certificate.exists() or wanted.certificate is None):
-            needed.append(self._own_pin().hex())
-        if wanted.certificate is not None and (given := tls.pin(wanted.certificate).hex()) not in needed:
-            needed.append(given)
-        for pin in wanted.removed_pins:
-            if pin in needed:
+        in_use = self._pins_in_use()
+        for pin in self.desired.removed_pins:
+            if pin in in_use:
                 raise ConfigError(f"--remove-pin {pin}: this certificate is in use; replace it first")
             if pin not in before:
                 raise ConfigError(f"--remove-pin {pin}: there is no such pin, but {', '.join(before) or 'none'}")
-        pins = [pin for pin in before if pin not in wanted.removed_pins]
-        if wanted.is_proxy_named and not needed:
-            pins = []
-        if before and not pins and not needed:
+        remaining = [pin for pin in before if pin not in self.desired.removed_pins]
+
+        if not in_use:
+            return self._pins_without_certificate(before, remaining)
+        if set(in_use) <= set(remaining):
+            return remaining
+        return self._pins_with_new_certificate(in_use, remaining)
+
+    def _pins_in_use(self) -> list[str]:
+        """Returns the pins of the node's own certificate and of --certificate, if there are any."""
+        given_certificate = self.desired.certificate
+        pins = []
+        # `_own_pin` makes a missing certificate, which is not wanted if the operator has given one.
+        if self.does_tls and (self._certificate.exists() or given_certificate is None):
+            pins.append(self._own_pin().hex())
+        if given_certificate is not None:
+            given_pin = tls.pin(given_certificate).hex()
+            if given_pin not in pins:
+                pins.append(given_pin)
+        return pins
+
+    def _pins_without_certificate(self, before: Sequence[str], remaining: list[str]) -> list[str]:
+        """Returns the pins if this command knows no certificate, and says what a removal means.
+        Only --proxy removes all of them: repeating the command without it keeps a proxy's pin."""
+        pins = [] if self.desired.is_proxy_named else remaining
+        if before and not pins:
             self.dialogue.note(
-                f"Without pins, peers accept any certificate for {wanted.url} that a trusted CA has signed."
+                f"Without pins, peers accept any certificate for {self.desired.url} that a trusted CA has signed."
             )
-        elif wanted.removed_pins and wanted.by_proxy and not needed:
+        elif self.desired.removed_pins and self.desired.by_proxy:
             self.dialogue.warn(
                 "peers refuse your proxy if it still serves a certificate with a removed pin; 'nsync init"
                 " --certificate FILE' pins the one that it serves"
             )
-        if set(needed) <= set(pins):
-            return pins
+        return pins
+
+    def _pins_with_new_certificate(self, in_use: Sequence[str], remaining: Sequence[str]) -> list[str]:
+        """Returns the newest of the other pins, and then those `in_use`. Warns of the rest."""
         # Peers may still meet the newest other certificate. This host's copy may be an older one.
-        others = [pin for pin in pins if pin not in needed]
-        for pin in others[:-1]:
+        old_pins = [pin for pin in remaining if pin not in in_use]
+        for pin in old_pins[:-1]:
             self.dialogue.warn(
                 f"the old pin {pin} is removed. If its certificate is still served, pin that again with 'nsync init"
                 " --certificate FILE'"
             )
-        return [*others[-1:], *needed]
+        return [*old_pins[-1:], *in_use]
 
     def _own_pin(self) -> bytes:
         """Returns the pin of the node's certificate. Makes one if it is missing beside the key."""
@@ -423,58 +355,60 @@ class InstanceSetup:
 
     def report_new_pin(self, before: KnownDocuments, after: KnownDocuments) -> None:
         """Says what is left to do if a member has got the pin of another certificate."""
-        old = before.charter().by_name(self.wanted.name) if len(before) else None
-        new = after.charter().by_name(self.wanted.name)
+        old = self._listed_instance(before)
+        new = after.charter().by_name(self.desired.name)
         if self.does_tls and old is not None and new is not None and set(new.tls) - set(old.tls):
             self.dialogue.note(
                 "The node keeps its certificate until it has the new one as [nsync] tls_cert and tls_key, and is"
                 " reloaded. Peers learn the new pin within seconds."
             )
 
-    def _valid_key(self, listed: Sequence[Mapping[str, Any]]) -> SigningKey:
+    def _valid_key(self, listed_keys: Sequence[Mapping[str, Any]]) -> SigningKey:
         """Returns the key of the node, and never a revoked one: listing it would undo that. An
         instance that has left gets a new key. Raises ConfigError if this host has an old one."""
         key = self.node_key()
-        revoked = [bytes.fromhex(listed_key["key"]) for listed_key in listed if "ends" in listed_key]
+        revoked = [bytes.fromhex(listed_key["key"]) for listed_key in listed_keys if "ends" in listed_key]
         if key.public not in revoked:
             return key
-        if len(revoked) < len(listed):
+        has_valid_key = len(revoked) < len(listed_keys)
+        if has_valid_key:
             raise ConfigError(
-                f"the key in {self.files.key} is revoked; copy the newest key of {self.wanted.name} there, or make"
+                f"the key in {self.files.key} is revoked; copy the newest key of {self.desired.name} there, or make"
                 " another one with 'nsync key rotate --stolen'"
             )
         self.dialogue.confirm(f"The key in {self.files.key} is revoked. Replace it with a new one?")
         target = behind_links(self.files.key)
-        fresh = InstanceFiles(self.files.config, target.with_name(f"{target.name}.new"))
-        key = fresh.make_key()
-        take_place(fresh.key, target)
+        new_files = InstanceFiles(self.files.config, target.with_name(f"{target.name}.new"))
+        key = new_files.make_key()
+        take_place(new_files.key, target)
         self._note_new_key(self.files.key, _NODE_KEY)
         return key
 
     @property
     def does_tls(self) -> bool:
         """Tells whether the node has a certificate of its own, which peers know by its pin."""
-        return self.wanted.url.startswith("https://") and not self.wanted.by_proxy
+        return self.desired.url.startswith("https://") and not self.desired.by_proxy
 
     @property
     def options(self) -> Mapping[str, Mapping[str, str]]:
         """Returns the options of rucio.cfg."""
-        section = {"instance": self.wanted.name, "key": str(self.files.key), "listen": self.wanted.listen}
-        if self.wanted.publish_max is not None:
-            section["publish_max"] = str(self.wanted.publish_max)
-        if self.wanted.public is not None:
-            section["public"] = str(self.wanted.public).lower()
-        if self.wanted.mirrors is not None:
-            section["mirrors"] = self.wanted.mirrors
+        section = {"instance": self.desired.name, "key": str(self.files.key), "listen": self.desired.listen}
+        if self.desired.publish_max is not None:
+            section["publish_max"] = str(self.desired.publish_max)
+        if self.desired.public is not None:
+            section["public"] = str(self.desired.public).lower()
+        if self.desired.mirrors is not None:
+            section["mirrors"] = self.desired.mirrors
         if self.does_tls:
             section.update(tls_cert=str(self._certificate), tls_key=str(self._tls_key))
-        elif self.wanted.is_proxy_named and _configured("tls_cert"):
+        elif self.desired.is_proxy_named and configured_option("tls_cert"):
             section.update(tls_cert="", tls_key="")
-        return {"nsync": {**section, **self.wanted.readers}}
+        return {"nsync": {**section, **self.desired.readers}}
 
     def install(self) -> None:
-        """Makes the tables and triggers, and writes the configuration. Where it cannot be written,
-        hands it over."""
+        """Makes the node's key, the tables and the triggers, and then writes rucio.cfg and the unit
+        for systemd. Raises ConfigError, before anything is changed, if Rucio's tables are
+        unknown."""
         with self.engine.connect() as connection:
             if (reason := unknown_schema(connection)) is not None:
                 raise ConfigError(reason)
@@ -489,32 +423,39 @@ class InstanceSetup:
         failpoint("setup-files")
 
     def _write_options(self) -> None:
-        """Writes the options to rucio.cfg, and prints those that matter. This command cannot know
-        whether the node reads the same file."""
-        before = self.files.config.read_bytes()
+        """Writes the options to rucio.cfg, and prints those that matter: this command cannot know
+        whether the node reads the same file. If the file cannot be written, only prints them."""
+        path = self.files.config
+        text_before = path.read_bytes()
         section = self.options["nsync"]
-        changed = {name: value for name, value in section.items() if value != (_configured(name) or "")}
-        answers = {name: value for name, value in section.items() if name in changed or name in _ANSWERS}
-        replaced = [*_ANSWERS, "listen", *(() if self.does_tls else ("tls_cert", "tls_key"))]
+        changed = {name for name, value in section.items() if value != (configured_option(name) or "")}
+        to_print = {name: value for name, value in section.items() if name in changed or name in _ANSWERS}
+        printed_text = instance_files.as_text({"nsync": to_print})
+
+        # Any other option that the file has keeps its value, and the operator is told.
+        replaceable = [*_ANSWERS, "listen"]
+        if not self.does_tls:
+            replaceable += ["tls_cert", "tls_key"]
         try:
-            for option in instance_files.add_options(self.files.config, self.options, replaced):
-                self.dialogue.note(f"{self.files.config} has another value; if it is old, write {option}")
+            for option in instance_files.add_options(path, self.options, replaceable):
+                self.dialogue.note(f"{path} has another value; if it is old, write {option}")
         except ConfigError as error:
             self.dialogue.note(
                 f"{error}. Put these options into its section [nsync], or set these variables in its container:"
             )
-            self.dialogue.hand_over(instance_files.as_text({"nsync": answers}))
+            self.dialogue.hand_over(printed_text)
             return
+
         if is_sidecar() and "instance" in changed:
-            self.dialogue.note(f"A node on another machine needs all of {self.files.config}, not only these options.")
-        if answers:
+            self.dialogue.note(f"A node on another machine needs all of {path}, not only these options.")
+        if to_print:
             self.dialogue.note(
-                f"If the node reads another file than {self.files.config}, give it these options, or set these"
-                f" variables in its container:\n{instance_files.as_text({'nsync': answers})}"
+                f"If the node reads another file than {path}, give it these options, or set these"
+                f" variables in its container:\n{printed_text}"
             )
-        if self.files.config.is_symlink() and self.files.config.read_bytes() != before:
+        if path.is_symlink() and path.read_bytes() != text_before:
             self.dialogue.warn(
-                f"{self.files.config} is a link, so [nsync] was written to {self.files.config.resolve()}. If a tool"
+                f"{path} is a link, so [nsync] was written to {path.resolve()}. If a tool"
                 " manages that file, give it this section too"
             )
 
@@ -538,12 +479,16 @@ def start_service(files: InstanceFiles, dialogue: Dialogue) -> None:
         raise ConfigError(f"{error}; start the node with {how_to_start(files)}") from error
 
 
+def _has_several_members(known: KnownDocuments) -> bool:
+    """Tells whether a change of the charter needs the vote of another organisation."""
+    organisations = known.charter().organisations if len(known) else ()
+    present = [organisation for organisation in organisations if not organisation.has_left]
+    return len(present) > 1
+
+
 def _warnings() -> list[str]:
     """Returns what an operator must know of this Rucio before it founds or joins a federation."""
-    return [text for text in (release.mixed(), not is_sidecar() and release.anybody_publishes()) if text]
-
-
-def _configured(option: str) -> Optional[str]:
-    """Returns an option of [nsync] in rucio.cfg; None if it is not set."""
-    value: Optional[str] = config_get("nsync", option, raise_exception=False, default=None, check_config_table=False)
-    return value
+    warnings = [release.mixed()]
+    if not is_sidecar():
+        warnings.append(release.anybody_publishes())
+    return [text for text in warnings if text]

@@ -91,22 +91,23 @@ def rotate(
     stored.require_original(get_engine(), keys.settings.key_file)  # before a new key is made
     if is_correction:
         return Rotation(revocations.correct(keys.settings, keep, drop, signing, dialogue))
-    kept = revocations.by_author(keys.settings.charter, keys.settings.me.keys, keep)
+    extra_ends = revocations.by_author(keys.settings.charter, keys.settings.me.keys, keep)
     # A lapsed revocation is repeated first, or what it had voided would be stated again.
-    if not keys.lapsed and (way := wrong_stamp.find(keys.settings, stolen, dialogue)) is not None:
-        keys.go_back(way, kept)
+    if not keys.lapsed and (way_back := wrong_stamp.find(keys.settings, stolen, dialogue)) is not None:
+        keys.go_back(way_back, extra_ends)
         return Rotation(keys.signed)
     if stolen:
-        keys.revoke_stolen(kept)
+        keys.revoke_stolen(extra_ends)
         return Rotation(keys.signed)
     if keys.needs_listing():
         keys.list_new()
-        if signing.imported is not None:
+        if signing.imported is not None:  # the imported file has only the manifest of this first step
             return Rotation(keys.signed, "the old key is not revoked yet; run this command again, with --export")
     return _revoke_when_unused(keys, dialogue)
 
 
 def _settings(needs_key: bool) -> Settings:
+    """Reads the settings. Unless it `needs_key`, the key file may be missing or unlisted."""
     try:
         return config.read()
     except ConfigError:
@@ -116,6 +117,8 @@ def _settings(needs_key: bool) -> Settings:
 
 
 def _revoke_when_unused(keys: _Keys, dialogue: Dialogue) -> Rotation:
+    """Revokes the old keys once the node and the peers can do without them. The node comes first:
+    until it has changed keys, the old log may still grow."""
     new = SigningKey.load(keys.new_file)
     if not (old := keys.valid_beside(new)):
         dialogue.note(f"{keys.new_file} is the only valid key of {keys.settings.me.name}")
@@ -134,7 +137,7 @@ def _revoke_when_unused(keys: _Keys, dialogue: Dialogue) -> Rotation:
 def await_node(key_file: Path, new: bytes) -> Optional[str]:
     """Waits until the nodes of this instance sign with the key `new`. Says why that is not certain;
     None if it is. `key_file` is the `[nsync] key` of this host."""
-    file_with_new = file_id(key_file) if _holds(key_file, new) else None
+    file_with_new = file_id(key_file) if _contains_key(key_file, new) else None
     began_s = time.monotonic()
     while True:
         with get_engine().connect() as connection:
@@ -151,7 +154,7 @@ def why_old_key_is_needed(
     nodes: Sequence[NodeRecord], new: str, file_with_new: Optional[str], now_ms: int
 ) -> Optional[str]:
     """Says why a node may need another key than `new`; None if none does. `nodes` has the last one
-    first. `file_with_new` is the `[nsync] key` of this host, if that holds the new key."""
+    first. `file_with_new` is the `[nsync] key` of this host, if that has the new key."""
     running = [node for node in nodes if node.runs(now_ms)]
     for node in running:
         if node.key != new:
@@ -160,12 +163,14 @@ def why_old_key_is_needed(
         return None
     if not nodes:
         return None if file_with_new else "no node has run with the new key yet"
-    if nodes[0].key == new or nodes[0].key_file == file_with_new:
+    # A stopped node will start with the new key if it had that, or reads the file that has it now.
+    last_node = nodes[0]
+    if last_node.key == new or last_node.key_file == file_with_new:
         return None
     return "no node runs, and the last one is not known to have the new key"
 
 
-def _holds(key_file: Path, public: bytes) -> bool:
+def _contains_key(key_file: Path, public: bytes) -> bool:
     try:
         return SigningKey.load(key_file).public == public
     except ConfigError:
@@ -176,22 +181,22 @@ def await_peers(settings: Settings, authors: Collection[bytes]) -> Optional[str]
     """Waits until every peer answers, and has reported the whole logs of `authors`. Says who has
     not; None if all have."""
     time.sleep(KEY_CHECK_S)  # the node may still sign with the old key
-    end = time.monotonic() + ANSWER_S_MAX
+    end_s = time.monotonic() + ANSWER_S_MAX
     peers = {instance.name for instance in settings.charter.instances if not instance.is_closed} - {settings.me.name}
     while True:
         with get_engine().connect() as connection:
             branches = Transaction(connection, settings.charter).branches
-            have = {
+            up_to_date = {
                 record.name
                 for record in peer_table.load(connection)
                 if not record.failures and peer_progress(connection, branches, authors, record.heads).state == "same"
             }
-        if peers <= have:
+        if peers <= up_to_date:
             return None
-        if time.monotonic() > end:
+        if time.monotonic() > end_s:
             return (
-                f"{', '.join(sorted(peers - have))} did not confirm within {ANSWER_S_MAX:g} s that it has received all"
-                " that the key signed"
+                f"{', '.join(sorted(peers - up_to_date))} did not confirm within {ANSWER_S_MAX:g} s that it has"
+                " received all that the key signed"
             )
         time.sleep(POLL_S)
 
@@ -231,10 +236,11 @@ class _Keys:
             self._list(fresh, known, entry)
         self._use_fresh_key()
 
-    def revoke_stolen(self, kept: Ends) -> None:
-        """Lists the new key, and revokes the old ones after what this database has signed."""
+    def revoke_stolen(self, extra_ends: Ends) -> None:
+        """Lists the new key, and revokes the old ones after what this database has signed. What
+        leads to `extra_ends`, the positions of --keep, stays valid too."""
         fresh = self._fresh_key()
-        if self._given is not None and self._valid() == [fresh.public] and not kept:
+        if self._given is not None and self._valid() == [fresh.public] and not extra_ends:
             self._dialogue.warn(
                 f"nothing is revoked, since {self.new_file} is the only valid key. If this one was stolen, make another"
                 " with 'nsync charter keygen FILE', and give that as --to"
@@ -245,7 +251,7 @@ class _Keys:
             self._list(fresh, known, entry)
             self._show_branches(old)
             amendments.close_keys(entry, self._last_positions(old, signed_here=True))
-            amendments.close_keys(entry, kept)
+            amendments.close_keys(entry, extra_ends)
         self._use_fresh_key()
         self._dialogue.note(
             "Branches that this database has not signed are void, unless you named them with --keep. If one is"
@@ -253,23 +259,29 @@ class _Keys:
         )
         self._warn_of_other_copies(fresh)
 
-    def go_back(self, way: WayBack, kept: Ends) -> None:
+    def go_back(self, way: WayBack, extra_ends: Ends) -> None:
         """Lists the new key, and revokes the old ones from before a wrong stamp. This cannot wait
-        for the node, which would give the new key that stamp too."""
+        for the node, which would give the new key that stamp too. `extra_ends` are the positions of
+        --keep."""
         fresh, me, known = self._fresh_key(), self.settings.me, stored.known(self._engine)
+        new_author = author_id(fresh.public)
         with self._engine.connect() as connection:
-            if Branches(connection, known.charter()).of(author_id(fresh.public)):
+            if Branches(connection, known.charter()).of(new_author):
                 raise ConfigError(
                     "the way back needs a key that has signed nothing yet; make one with 'nsync charter keygen FILE',"
                     " and give that as --to"
                 )
+
         entry = amendments.instance_entry(known, me.name, me.organisation)
         self._list(fresh, known, entry)
-        way = way._replace(ends={old: ends for old, ends in way.ends.items() if old != author_id(fresh.public)})
+        # The new key may have been listed before, and must not be revoked with the old ones.
+        way = way._replace(ends={author: ends for author, ends in way.ends.items() if author != new_author})
         way.revoke_in(entry, known.charter().by_name(me.name) or me)
-        amendments.close_keys(entry, kept)
+        amendments.close_keys(entry, extra_ends)
         made = [amendments.manifest_with(known, me.organisation, entry)]
         signed = sign(known, made, self._signing, self.settings.root_key, self._dialogue)
+
+        # This stores the manifest too. The key file is replaced only once its new key is listed.
         count = wrong_stamp.go_back(bridge_of(self.settings), way, signed, fresh, wall_ms(), self.settings.is_new)
         self._use_fresh_key()
         self._dialogue.note(f"the new key has stated {counted(count, 'changeset')} again")
@@ -277,6 +289,7 @@ class _Keys:
         self._warn_of_other_copies(fresh)
 
     def _fresh_key(self) -> SigningKey:
+        """Returns the key of --to, or else the one in KEY.new, which is made if it is missing."""
         if self._given is not None:
             return self._given
         if not self._fresh_file.exists():
@@ -292,6 +305,8 @@ class _Keys:
         return SigningKey.load(self._fresh_file)
 
     def _list(self, fresh: SigningKey, known: KnownDocuments, entry: dict[str, Any]) -> None:
+        """Makes `fresh` the last key of `entry`, which is the one in use. Raises ConfigError if it
+        is revoked, or has another use."""
         new = documents.key_entry(known.federation, self.settings.me.name, fresh)
         if any(listed_key["key"] == new["key"] and "ends" in listed_key for listed_key in entry["keys"]):
             if self._given is not None:
@@ -308,7 +323,8 @@ class _Keys:
         entry["keys"] = [*(listed_key for listed_key in entry["keys"] if listed_key["key"] != new["key"]), new]
 
     def _use_fresh_key(self) -> None:
-        """Puts a key that this command has made in the place of the old one."""
+        """Replaces the key file by the key that this command has made. Call it after the manifest
+        that lists this key is stored, since a node cannot start with an unlisted one."""
         if self._given is not None:
             return
         try:
@@ -326,7 +342,7 @@ class _Keys:
     def _warn_of_other_copies(self, fresh: SigningKey) -> None:
         """Warns if a key was revoked at once, and a node will not find the new one by itself."""
         key_file = self.settings.key_file
-        file_with_new = file_id(key_file) if _holds(key_file, fresh.public) else None
+        file_with_new = file_id(key_file) if _contains_key(key_file, fresh.public) else None
         with self._engine.connect() as connection:
             nodes = running_nodes.load(connection)
         if any(node.key != key_id(fresh.public) and node.key_file != file_with_new for node in nodes):

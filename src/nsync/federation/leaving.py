@@ -51,19 +51,24 @@ def leave(signing: Signing, dialogue: Dialogue, forget: bool = False) -> Departu
     stored.require_original(bridge.engine, settings.key_file)
     known = stored.known(bridge.engine)
     entry = amendments.instance_entry(known, me.name, me.organisation)
-    if all("ends" in listed_key for listed_key in entry["keys"]):
+
+    def sign_and_store(checked: KnownDocuments, made: Sequence[Document]) -> KnownDocuments:
+        signed = sign(checked, made, signing, settings.root_key, dialogue)
+        return stored.save(bridge.engine, signed, settings.key_file, checked=checked)
+
+    are_keys_revoked = all("ends" in key for key in entry["keys"])
+    if are_keys_revoked:
         # Peers do not call a node whose keys are revoked, so its documents may be old.
         known = _exchange(settings, bridge, known)
         made = _remaining_versions(known, me.organisation, signing, dialogue)
-        signed = sign(known, made, signing, settings.root_key, dialogue)
-        known = stored.save(bridge.engine, signed, settings.key_file, checked=known)
+        known = sign_and_store(known, made)
     else:
         try:
             _prepare(settings, bridge, known, signing, dialogue, forget)
+            # The documents name the ends of the logs, so these must have stopped growing.
             _end_log(settings, bridge, dialogue, forget)
             made = _last_documents(settings, bridge, known, dialogue)
-            signed = sign(known, made, signing, settings.root_key, dialogue)
-            known = stored.save(bridge.engine, signed, settings.key_file, checked=known)
+            known = sign_and_store(known, made)
         except BaseException:  # also Ctrl-C, a "no", and an export
             _warn_if_not_capturing(settings, bridge, dialogue)
             raise
@@ -143,7 +148,7 @@ def _prepare(
         check_competing(known, drafts, me.organisation, signing, dialogue)
         _name_other_departures(known, drafts, me.organisation, dialogue)
         # The operator is asked only once, before the ends of the logs are known.
-        for line in Votes(known.document(known.charter_chain()[-1]), drafts[-1]).describe([me.organisation]):
+        for line in Votes(known.current_document(), drafts[-1]).describe([me.organisation]):
             dialogue.note(line)
         dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
     dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")

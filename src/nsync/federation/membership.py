@@ -20,7 +20,8 @@ from nsync.errors import ConfigError, NsyncError
 from nsync.federation import stored
 from nsync.federation.admission import Admission, member_of
 from nsync.federation.instance_files import InstanceFiles
-from nsync.federation.instance_setup import InstanceSetup, SiteOptions, Wishes, wishes
+from nsync.federation.instance_setup import InstanceSetup
+from nsync.federation.setup_options import DesiredSetup, SiteOptions, desired_setup
 from nsync.federation.signing import Signing, check_competing, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config, saved_charter
@@ -41,7 +42,7 @@ class Joined(NamedTuple):
     instance: str
     federation: str
     others: Sequence[str]
-    """Names the other member organisations."""
+    """The names of the other member organisations."""
     signed: Sequence[DocumentState]
     files: InstanceFiles
     is_heir: bool = False
@@ -60,26 +61,27 @@ def found(
     its address and proposes other prefixes. Raises ConfigError."""
     site = InstanceSetup(given.directory, dialogue)
     known = site.known()
-    site.wanted = wishes(known, given)
-    stored.require_present(known, site.wanted.organisation)
-    organisation, made = site.wanted.organisation, list[Document]()
-    if not len(known):
-        if removed_dois:
-            raise ConfigError("there is no charter here yet, so no prefix can be removed; leave out --remove-doi")
-        made.append(documents.new_charter(federation or FEDERATION, [site.organisation(signing)]))
-    elif known.member(organisation) is None:
-        raise ConfigError(f"this Rucio belongs to the federation {known.charter().name!r}, without {organisation}")
-    elif federation not in (None, known.charter().name):
-        dialogue.warn(f"the federation stays {known.charter().name!r}: --federation only names a new one")
-    amended = _other_prefixes(known, site.wanted, removed_dois) if len(known) else []
-    made += [*amended, *_manifest(known, site, made)]
-    check_competing(known, amended, organisation, signing, dialogue)
-    site.preview(known, bool(amended))
+    site.desired = desired_setup(known, given)
+    organisation = site.desired.organisation
+    stored.require_present(known, organisation)
+
+    first_charter: list[Document] = []
+    next_charter: list[Document] = []
+    if len(known):
+        _check_membership(known, organisation, federation, dialogue)
+        next_charter = _other_prefixes(known, site.desired, removed_dois)
+    elif removed_dois:
+        raise ConfigError("there is no charter here yet, so no prefix can be removed; leave out --remove-doi")
+    else:
+        first_charter = [documents.new_charter(federation or FEDERATION, [site.organisation(signing)])]
+    made = [*first_charter, *next_charter, *_manifest(known, site, first_charter)]
+
+    # The operator sees what will be shared before he signs, and signs before Rucio is changed.
+    check_competing(known, next_charter, organisation, signing, dialogue)
+    site.preview(known, changes_prefixes=bool(next_charter))
     signed = sign(known, made, signing, site.files.root, dialogue)
-    site.decide_public(known)
-    site.decide_mirrors(known)
-    site.advise_limit(known)
-    site.install()
+    _decide_options(site, known)
+    site.install()  # it makes the table for the documents
     saved = stored.save(site.engine, signed, site.files.key, checked=known)
     site.report_new_pin(known, saved)
     return _outcome(site, saved, made)
@@ -102,41 +104,36 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     site = InstanceSetup(given.directory, dialogue)
     admission = Admission(invited, site.known, egress_proxy(), dialogue)
     mine, theirs = site.known(), admission.fetch()
-    is_again = bool(len(mine)) and mine.federation == theirs.federation
+    is_same_federation = bool(len(mine)) and mine.federation == theirs.federation
     # An organisation that only its own line has admitted asks for the same again.
-    is_left_out = is_again and mine.anchor is not None and theirs.member(mine.anchor.organisation) is None
-    own = mine if is_left_out else theirs
-    site.wanted = wishes(own, given)
-    stored.require_present(theirs, site.wanted.organisation)
-    if is_again:
+    is_left_out = is_same_federation and mine.anchor is not None and theirs.member(mine.anchor.organisation) is None
+    describing_me = mine if is_left_out else theirs
+    site.desired = desired_setup(describing_me, given)
+    stored.require_present(theirs, site.desired.organisation)
+    if is_same_federation:
         _confirm_line(mine, theirs, dialogue)
-    elif site.wanted.name == site.wanted.organisation and roots.heir_of(theirs, site.wanted.name):
-        # Under the old name, the replicas at the old storage would be taken for this Rucio's own.
-        raise ConfigError(f"the instance of an heir needs a name of its own; add --name {site.wanted.name}-heir")
-    entry = _entry(own, site, signing)
-    amended = _other_prefixes(theirs, site.wanted) if member_of(theirs, entry) else []
-    made = [*amended, *_manifest(own, site, [])]
-    check_competing(theirs, amended, site.wanted.organisation, signing, dialogue)
-    site.preview(theirs, bool(amended))
+    else:
+        _require_new_name_for_heir(theirs, site.desired)
+
+    entry = _entry(describing_me, site, signing)
+    next_charter = _other_prefixes(theirs, site.desired) if member_of(theirs, entry) else []
+    made = [*next_charter, *_manifest(describing_me, site, [])]
+    check_competing(theirs, next_charter, site.desired.organisation, signing, dialogue)
+    site.preview(theirs, changes_prefixes=bool(next_charter))
     signed = sign(theirs, made, signing, site.files.root, dialogue)
-    site.decide_public(theirs)
-    site.decide_mirrors(theirs)
-    site.advise_limit(theirs)
-    admission.request(theirs, entry, site.wanted.url)  # nothing has changed here if this is refused
+    _decide_options(site, theirs)
+
+    # The request comes first, so that Rucio is unchanged if it is refused.
+    admission.request(theirs, entry, site.desired.url)
     _leave_own_federation(site, theirs)
     site.install()
-    theirs = admission.wait(theirs, entry)
-    assert theirs.anchor is not None
-    anchor = theirs.anchor._replace(organisation=site.wanted.organisation)
-    known = stored.save(site.engine, [*theirs, *signed], site.files.key, anchor)
-    if splits.unsettled_lines(known):
-        dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
-    with suppress(NsyncError):  # the node sends them too
-        admission.send(known)
-    if not amended and _other_prefixes(known, site.wanted):
+    # The manifest can be stored only with a charter that lists its organisation.
+    admitting = admission.wait(theirs, entry)
+    known = _store_and_send(site, admission, admitting, signed)
+    if not next_charter and _other_prefixes(known, site.desired):
         raise ConfigError(
-            f"the members have approved an earlier request of {site.wanted.organisation}, with other prefixes; run this"
-            " again to propose the missing ones"
+            f"the members have approved an earlier request of {site.desired.organisation}, with other prefixes; run"
+            " this again to propose the missing ones"
         )
     return _outcome(site, known, made)
 
@@ -144,11 +141,48 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
 # ---- the steps
 
 
+def _check_membership(known: KnownDocuments, organisation: str, federation: Optional[str], dialogue: Dialogue) -> None:
+    """Raises ConfigError if the federation of this Rucio lacks `organisation`. Warns if the
+    operator has given the federation another name."""
+    if known.member(organisation) is None:
+        raise ConfigError(f"this Rucio belongs to the federation {known.charter().name!r}, without {organisation}")
+    if federation not in (None, known.charter().name):
+        dialogue.warn(f"the federation stays {known.charter().name!r}: --federation only names a new one")
+
+
+def _require_new_name_for_heir(theirs: KnownDocuments, desired: DesiredSetup) -> None:
+    # Under the old name, the replicas at the old storage would be taken for this Rucio's own.
+    if desired.name == desired.organisation and roots.heir_of(theirs, desired.name):
+        raise ConfigError(f"the instance of an heir needs a name of its own; add --name {desired.name}-heir")
+
+
+def _decide_options(site: InstanceSetup, known: KnownDocuments) -> None:
+    """Asks the questions whose answers `site.install` writes into rucio.cfg."""
+    site.decide_public(known)
+    site.decide_mirrors(known)
+    site.advise_limit(known)
+
+
+def _store_and_send(
+    site: InstanceSetup, admission: Admission, admitting: KnownDocuments, signed: Sequence[Document]
+) -> KnownDocuments:
+    """Stores the documents that admit the organisation, together with those `signed` here, and
+    sends them to the inviting member. Returns all that are stored."""
+    assert admitting.anchor is not None
+    anchor = admitting.anchor._replace(organisation=site.desired.organisation)
+    known = stored.save(site.engine, [*admitting, *signed], site.files.key, anchor)
+    if splits.unsettled_lines(known):
+        site.dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
+    with suppress(NsyncError):  # the node sends them too
+        admission.send(known)
+    return known
+
+
 def _confirm_line(mine: KnownDocuments, theirs: KnownDocuments, dialogue: Dialogue) -> None:
     """Asks before this instance leaves its line of charters, and names who is concerned."""
     if mine.charter_chain()[-1] in theirs.charter_chain():
         return
-    for member in mine.lines.versions[mine.charter_chain()[-1]].present:
+    for member in mine.current_version().present:
         there = theirs.member(member.name)
         if there is None or there.has_left:
             dialogue.warn(f"{member.name} is not a member on the line of this invitation")
@@ -164,19 +198,26 @@ def _confirm_line(mine: KnownDocuments, theirs: KnownDocuments, dialogue: Dialog
 def _entry(known: KnownDocuments, site: InstanceSetup, signing: Signing) -> dict[str, Any]:
     """Returns the charter's entry for the organisation. One that joins again, as after a restore,
     needs no root key here if its root keys have listed the key of this instance."""
-    member, listed = known.member(site.wanted.organisation), known.charter().by_name(site.wanted.name)
-    me = None if listed is None else listed.with_key(site.node_key().public)
-    if member is None or me is None or me.is_closed or signing.roots or site.files.root.exists():
-        entry = site.organisation(signing)
-    else:
-        entry = site.organisation(Signing(tuple(sorted(root.hex() for root in member.roots))))
-    return entry if member is None or entry["dois"] else {**entry, "dois": [*member.dois]}
+    member = known.member(site.desired.organisation)
+    instance = known.charter().by_name(site.desired.name)
+    me = None if instance is None else instance.with_key(site.node_key().public)
+    if member is None:
+        return site.organisation(signing)
+
+    is_key_valid = me is not None and not me.is_closed
+    has_root_here = bool(signing.roots) or site.files.root.exists()
+    if is_key_valid and not has_root_here:  # `site.organisation` would make a new root key
+        signing = Signing(tuple(sorted(root.hex() for root in member.roots)))
+    entry = site.organisation(signing)
+    if not entry["dois"]:
+        entry["dois"] = list(member.dois)
+    return entry
 
 
-def _other_prefixes(known: KnownDocuments, wanted: Wishes, removed_dois: Sequence[str] = ()) -> list[Document]:
+def _other_prefixes(known: KnownDocuments, desired: DesiredSetup, removed_dois: Sequence[str] = ()) -> list[Document]:
     """Returns the next charter, without signatures, if a member wants other prefixes; none
     otherwise. Raises ConfigError if it could never be valid."""
-    entry = prefixes.entry_with(known, wanted.organisation, wanted.scopes, wanted.dois, removed_dois)
+    entry = prefixes.entry_with(known, desired.organisation, desired.scopes, desired.dois, removed_dois)
     if entry is None:
         return []
     charter = amendments.charter_with(known, [entry])
@@ -190,13 +231,13 @@ def _other_prefixes(known: KnownDocuments, wanted: Wishes, removed_dois: Sequenc
 def _manifest(known: KnownDocuments, site: InstanceSetup, charter: Sequence[Document]) -> list[Document]:
     """Returns the next manifest of the organisation, without signatures; none if nothing changes.
     `charter` is the first one, if there is none yet."""
-    wanted = site.wanted
+    desired = site.desired
     if charter:
         federation = documents.charter_body(charter[0]).federation
-        return [_checked(documents.new_manifest(federation, wanted.organisation, 1, [site.instance(federation)]))]
-    before = amendments.instance_entries(known, wanted.organisation).get(wanted.name)
+        return [_checked(documents.new_manifest(federation, desired.organisation, 1, [site.instance(federation)]))]
+    before = amendments.instance_entries(known, desired.organisation).get(desired.name)
     entry = site.instance(known.federation, before)
-    return [] if entry == before else [_checked(amendments.manifest_with(known, wanted.organisation, entry))]
+    return [] if entry == before else [_checked(amendments.manifest_with(known, desired.organisation, entry))]
 
 
 def _checked(manifest: Document) -> Document:
@@ -206,46 +247,44 @@ def _checked(manifest: Document) -> Document:
 
 
 def _outcome(site: InstanceSetup, known: KnownDocuments, made: Sequence[Document]) -> Joined:
-    mine, charter = site.wanted.organisation, known.charter()
-    if any(
-        proposal.document.hash == document.hash
-        for proposal in known.proposals
-        for document in made
-        if document.kind == CHARTER
-    ):
+    """Describes the instance at the end, and says if a change of its prefixes waits for votes."""
+    organisation, charter = site.desired.organisation, known.charter()
+    made_charters = {document.hash for document in made if document.kind == CHARTER}
+    if any(proposal.document.hash in made_charters for proposal in known.proposals):
         site.dialogue.note(
             "The prefixes stay as they are until enough members have approved. Your node notifies them, and they run"
-            f" 'nsync approve {mine}'"
+            f" 'nsync approve {organisation}'"
         )
-    others = [
-        organisation.name
-        for organisation in charter.organisations
-        if organisation.name != mine and not organisation.has_left
-    ]
-    is_heir = roots.heir_of(known, mine) is not None
+    present = [member.name for member in charter.organisations if not member.has_left]
     return Joined(
-        site.wanted.name, charter.name, others, stored.states(known, made), site.files, is_heir, site.new_keys
+        instance=site.desired.name,
+        federation=charter.name,
+        others=[name for name in present if name != organisation],
+        signed=stored.states(known, made),
+        files=site.files,
+        is_heir=roots.heir_of(known, organisation) is not None,
+        new_keys=site.new_keys,
     )
 
 
 def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
-    """Makes the nsync tables anew if this Rucio is alone in a federation of its own. Raises
-    ConfigError if it is not alone."""
+    """Drops the triggers and nsync's tables if this Rucio is alone in a federation of its own, so
+    that it can join another one. Raises ConfigError if it is not alone."""
     mine = site.known()
     if not len(mine) or mine.federation == theirs.federation:
         return
     charter = mine.charter()
-    others = [
+    other_members = [
         organisation.name
         for organisation in charter.organisations
-        if organisation.instances and organisation.name != site.wanted.organisation
+        if organisation.instances and organisation.name != site.desired.organisation
     ]
-    if others:
+    if other_members:
         raise ConfigError(
-            f"this Rucio shares the federation {charter.name!r} with {', '.join(others)}; leave it first: 'nsync leave'"
-            " and 'nsync bridge remove --tables'"
+            f"this Rucio shares the federation {charter.name!r} with {', '.join(other_members)}; leave it first:"
+            " 'nsync leave' and 'nsync bridge remove --tables'"
         )
-    site.dialogue.note(f"the federation {charter.name!r}, in which {site.wanted.name} was alone, ends")
+    site.dialogue.note(f"the federation {charter.name!r}, in which {site.desired.name} was alone, ends")
     triggers.remove_live(site.engine)
     migrations.drop(site.engine)
     saved_charter.anchor_file(site.files.key).unlink(missing_ok=True)

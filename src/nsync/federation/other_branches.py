@@ -30,7 +30,7 @@ VALUE_CHARS_MAX = 200
 _OP = schema.op.c
 _IS_SHEET = func.substr(_OP.raw, 2, 1) == bytes([SHEET_KIND])
 _MEASURED = (fields.INVENTORY, holds.PREFIX, checks.PREFIX)
-"""Begins the names of the fields that a node derives by itself."""
+"""The prefixes of the fields that a node derives by itself. Changes of these are not named."""
 _GRAVE, _NEW_COLLECTION, _DETAIL, _DERIVED = range(4)
 """The order in which changes are named."""
 
@@ -61,42 +61,58 @@ def other_branches(connection: Connection, charter: Charter, me: Instance) -> li
     authors = [key.author for key in me.keys if key.ends is None]
     if all(len(log.branches.of(author)) < 2 for author in authors):
         return []
-    found, has_branched = [], False
+
+    described = []
+    has_branched = False
     for author in authors:
-        own = log.branches.own_branch(author)
-        ends = [branch for branch in log.heads().values() if branch.author == author and branch.id != own]
-        found += [_described(connection, _not_signed_here(log.branches.by_id, end, own), end) for end in ends]
-        has_branched = has_branched or len(ends) > 1 or (bool(ends) and own is not None)
-    return sorted(found, key=lambda branch: branch.since_ms) if has_branched else []
+        own_branch = log.branches.own_branch(author)
+        other_ends = [branch for branch in log.heads().values() if branch.author == author and branch.id != own_branch]
+        for end in other_ends:
+            described.append(_described(connection, _not_signed_here(log.branches.by_id, end, own_branch), end))
+        # A single end is no fork if this database has signed nothing with the key.
+        ends_without_fork = 1 if own_branch is None else 0
+        if len(other_ends) > ends_without_fork:
+            has_branched = True
+    if not has_branched:
+        return []
+    return sorted(described, key=lambda branch: branch.since_ms)
 
 
 def _not_signed_here(branches: Mapping[int, BranchRow], end: BranchRow, own: Optional[int]) -> dict[int, range]:
     """Returns the numbers of the ops on each branch that lead to `end`, and not to the own end."""
-    shared = {} if own is None else dict(path_to(branches, LogPosition(own, branches[own].applied)))
-    return {
-        id_: range(max(branches[id_].first, shared.get(id_, 0) + 1), last + 1)
-        for id_, last in path_to(branches, LogPosition(end.id, end.applied))
-    }
+    last_own_seq = {} if own is None else dict(path_to(branches, LogPosition(own, branches[own].applied)))
+    seqs = {}
+    for branch_id, last_seq in path_to(branches, LogPosition(end.id, end.applied)):
+        first_seq = max(branches[branch_id].first, last_own_seq.get(branch_id, 0) + 1)
+        seqs[branch_id] = range(first_seq, last_seq + 1)
+    return seqs
 
 
 def _described(connection: Connection, seqs: Mapping[int, range], end: BranchRow) -> OtherBranch:
-    is_its = or_(*(and_(_OP.branch == id_, _OP.seq >= its.start, _OP.seq < its.stop) for id_, its in seqs.items()))
-    since_ms = connection.execute(select(_OP.stamp_ms).where(is_its).order_by(_OP.seq).limit(1)).scalar()
-    newest = select(_OP.seq, _OP.raw).where(is_its).order_by(_OP.seq.desc())
+    """Describes the ops `seqs` by the gravest changes among the newest of them."""
+    in_ranges = or_(
+        *(and_(_OP.branch == branch, _OP.seq >= span.start, _OP.seq < span.stop) for branch, span in seqs.items())
+    )
+    since_ms = connection.execute(select(_OP.stamp_ms).where(in_ranges).order_by(_OP.seq).limit(1)).scalar()
+    newest = select(_OP.seq, _OP.raw).where(in_ranges).order_by(_OP.seq.desc())
     ops = connection.execute(newest.where(~_IS_SHEET).limit(OPS_MAX)).all()
     sheets = connection.execute(newest.where(_IS_SHEET).limit(SHEETS_MAX)).all()
-    last: dict[object, OpContent] = {}
-    for _, raw in sorted(map(tuple, [*ops, *sheets])):
-        for content in _contents(raw):
-            last[content.key if isinstance(content, (Assert, Retract)) else content] = content
-    changes = sorted(last.values(), key=_rank)
+
+    # In the order of the log, so that a later statement about a key replaces an earlier one.
+    last_changes: dict[object, OpContent] = {}
+    for row in sorted([*ops, *sheets], key=tuple):
+        for content in _contents(row.raw):
+            subject = content.key if isinstance(content, (Assert, Retract)) else content
+            last_changes[subject] = content
+    changes = sorted((change for change in last_changes.values() if _rank(change) != _DERIVED), key=_rank)
+
     assert end.head is not None
     return OtherBranch(
-        Place(end.head.seq, end.head.hash),
-        since_ms or 0,
-        sum(map(len, seqs.values())),
-        [_text(change) for change in changes[:NAMED_MAX] if _rank(change) != _DERIVED],
-        len(ops) < OPS_MAX and all(_rank(change) == _DERIVED for change in changes[NAMED_MAX:]),
+        end=Place(end.head.seq, end.head.hash),
+        since_ms=since_ms or 0,
+        ops=sum(map(len, seqs.values())),
+        changes=[_text(change) for change in changes[:NAMED_MAX]],
+        is_all=len(ops) < OPS_MAX and len(changes) <= NAMED_MAX,
     )
 
 

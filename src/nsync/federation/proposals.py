@@ -18,15 +18,15 @@ def review(connection: Connection, known: KnownDocuments, charter: Document, dia
     ends a log at an unknown position: the key would stay valid, and no later charter can take a
     position back."""
     branches, body = Branches(connection, known.charter()), charter_body(charter)
-    before = known.lines.versions[known.charter_chain()[-1]].closed
+    closed_before = known.current_version().closed
     for key, ends in body.closed.items():
-        if missing := branches.missing(author_id(key), sorted(set(ends) - set(before.get(key, ())))):
+        if missing := branches.missing(author_id(key), sorted(set(ends) - set(closed_before.get(key, ())))):
             name = branches.charter.name_of(author_id(key))
             raise ConfigError(
                 f"this proposal ends the log of {name} at {missing[0].text()}, which is not applied here. Let the"
                 f" node catch up. If it never comes, run 'nsync charter expel {organisation_of(name)}' instead"
             )
-    for member, replaced in roots.replacements(known, charter):
+    for member, with_new_roots in roots.replacements(known, charter):
         dialogue.warn(roots.warning(member.name))
-        roots.require_usable(known, charter, replaced)
-        roots.require_same_manifest(known, replaced)
+        roots.require_usable(known, charter, with_new_roots)
+        roots.require_same_manifest(known, with_new_roots)

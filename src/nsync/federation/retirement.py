@@ -2,7 +2,7 @@
 
 Its keys are revoked at the furthest positions that any peer has. Only an instance can retract its
 own RSEs, so the same manifest lists one more key for it, which is valid for just that changeset.
-The key and the changeset are the same in each run, so an interrupted run can be repeated.
+The key and the changeset are the same each time, so an interrupted command can be repeated.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from nsync.instance import config, names
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
+from nsync.peer_record import PeerRecord
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.signing import SigningKey
@@ -102,6 +103,8 @@ def retire(
 
 
 def _check_names(settings: Settings, name: str, curator: Optional[str]) -> None:
+    """Raises ConfigError unless this instance may retire `name`, and `curator` can curate for
+    it."""
     known, me = stored.known(get_engine()), settings.me
     stored.require_present(known, me.organisation)
     organisation = names.instance(known.charter(), name).organisation
@@ -151,27 +154,40 @@ def _wait_for_log(settings: Settings, name: str, dialogue: Dialogue) -> None:
 
 def _unfetched(tx: Transaction, settings: Settings, instance: Instance) -> Optional[str]:
     """Says why a peer may have more of the logs of `instance`; None if no answering one has."""
-    if instance.is_closed:
+    if instance.is_closed:  # its logs end where the manifest says
         return None
     records = {record.name: record for record in peer_table.load(tx.connection)}
-    stopped = records.get(instance.name)
-    if stopped is None or stopped.since_ms is None:
+    retiring = records.get(instance.name)
+    if retiring is None or retiring.since_ms is None:
         return f"the node here has not seen {instance.name} stop answering; stop the node of {instance.name} first"
+
     peers = {peer.name for peer in tx.charter.instances if not peer.is_closed} - {instance.name, settings.me.name}
-    answering = sorted(name for name in peers if name not in records or not records[name].failures)
-    if not answering and (peers or stopped.heads is None):
+    failing = {record.name for record in records.values() if record.failures}
+    answering = sorted(peers - failing)
+    # Without any other peer, it is enough that the instance has once reported its heads here.
+    if not answering and (peers or retiring.heads is None):
         return f"no peer answers, so nobody can tell where the log of {instance.name} ends"
-    authors = {key.author for key in instance.keys}
+
     for name in answering:
-        record = records.get(name)
-        if record is None or (record.heads_ms or 0) < stopped.since_ms:
-            return f"{name} has not reported yet how much it has of the log of {instance.name}"
-        if peer_progress(tx.connection, tx.branches, authors, record.heads).state not in ("same", "behind"):
-            return f"{name} has more of the log of {instance.name} than this instance"
+        if reason := _peer_may_have_more(tx, records.get(name, PeerRecord(name)), instance, retiring.since_ms):
+            return reason
+    return None
+
+
+def _peer_may_have_more(tx: Transaction, peer: PeerRecord, instance: Instance, stopped_ms: int) -> Optional[str]:
+    """Says why one peer may have more of the logs of `instance`; None if it has not."""
+    # After an earlier report, the peer may still have received something.
+    if peer.heads_ms is None or peer.heads_ms < stopped_ms:
+        return f"{peer.name} has not reported yet how much it has of the log of {instance.name}"
+    authors = {key.author for key in instance.keys}
+    if peer_progress(tx.connection, tx.branches, authors, peer.heads).state not in ("same", "behind"):
+        return f"{peer.name} has more of the log of {instance.name} than this instance"
     return None
 
 
 def _unapplied(tx: Transaction, settings: Settings, instance: Instance) -> Optional[str]:
+    """Says that changesets of `instance` still wait here, or that the last valid position of a
+    revoked key has not arrived; None if all is applied."""
     waiting = {changeset.branch.author for changeset in WaitingChangesets(tx.connection, tx.branches).complete()}
     last_key = _last_key(settings, instance.name).public
     for key in instance.keys:
@@ -186,39 +202,52 @@ def _unapplied(tx: Transaction, settings: Settings, instance: Instance) -> Optio
 def _retired_entry(
     settings: Settings, known: KnownDocuments, name: str, storage_gone: bool, dialogue: Dialogue
 ) -> tuple[dict[str, Any], list[Segment]]:
-    """Returns the entry of the instance with all keys revoked, and what retracts its RSEs."""
+    """Returns the entry of the instance with all keys revoked, and the segments that retract its
+    RSEs if `storage_gone`. Tells the operator what becomes of its replicas."""
     entry = amendments.instance_entry(known, name, settings.me.organisation)
     entry.pop("rucio", None)  # users would go on asking a host that may get a new owner
     instance, last_key = names.instance(known.charter(), name), _last_key(settings, name)
+
+    segments: list[Segment] = []
+    files_only_there = 0
     with reading(get_engine()) as connection:
         tx = Transaction(connection, known.charter())
-        applied, rses = applied_ends(connection, tx.charter), _rses_of(tx, name)
-        ends = {
-            key.author: applied[key.author] if key.ends is None else key.ends
-            for key in instance.keys
-            if key.key != last_key.public
-        }
-        segments = _retraction(tx, last_key, rses, ends) if storage_gone and rses else []
-        last_replicas = connection.scalar(_FILES_ONLY_THERE, {"origin": ORIGIN, "instance": name}) if segments else 0
+        ends = _ends_of_old_keys(instance, applied_ends(connection, tx.charter), last_key)
+        rses = _rses_of(tx, name)
+        if storage_gone and rses:
+            segments = _retraction(tx, last_key, rses, ends)
+            files_only_there = connection.scalar(_FILES_ONLY_THERE, {"origin": ORIGIN, "instance": name})
+
     amendments.close_keys(entry, ends)
     dialogue.note(f"What {name} has published stays valid. Anything that it signs from now on is void.")
-    listed = ", ".join(rse.rse for rse in rses)
+    rse_names = ", ".join(rse.rse for rse in rses)
     if segments:
         dialogue.note(
-            f"All members drop the replicas at its RSEs {listed}. No file is deleted. For this one change,"
+            f"All members drop the replicas at its RSEs {rse_names}. No file is deleted. For this one change,"
             f" {name} gets one more key, which is revoked at once."
         )
-        if last_replicas:
-            dialogue.warn(f"NO REPLICA will be left of {counted(last_replicas, 'file')}, suspended data included")
-        if instance.with_key(last_key.public) is None:
+        if files_only_there:
+            dialogue.warn(f"NO REPLICA will be left of {counted(files_only_there, 'file')}, suspended data included")
+        if instance.with_key(last_key.public) is None:  # an interrupted attempt may have listed it
             entry["keys"].append(documents.key_entry(known.federation, name, last_key))
         end = Place(segments[-1].header.last, segments[-1].hash)
         amendments.close_keys(entry, {author_id(last_key.public): [end]})
     elif rses:
         dialogue.note(
-            f"The replicas at its RSEs {listed} stay listed, but do not count as copies. --storage-gone removes them."
+            f"The replicas at its RSEs {rse_names} stay listed, but do not count as copies. --storage-gone removes"
+            " them."
         )
     return entry, segments
+
+
+def _ends_of_old_keys(instance: Instance, applied: Ends, last_key: SigningKey) -> Ends:
+    """Returns where each key of `instance` is revoked, except `last_key`: where its log is
+    `applied`, unless it is revoked already."""
+    ends = {}
+    for key in instance.keys:
+        if key.key != last_key.public:
+            ends[key.author] = applied[key.author] if key.ends is None else key.ends
+    return ends
 
 
 def _last_key(settings: Settings, name: str) -> SigningKey:
@@ -237,18 +266,18 @@ def _rses_of(tx: Transaction, name: str) -> list[Rse]:
 def _retraction(tx: Transaction, key: SigningKey, rses: Sequence[Rse], ends: Ends) -> list[Segment]:
     """Signs the changeset that retracts `rses`, and directly follows the `ends` of their logs."""
     deps, stamps = [], []
-    for author, places in ends.items():
-        for place in places:
-            position = tx.branches.find(author, place)
+    for author, its_ends in ends.items():
+        for end in its_ends:
+            position = tx.branches.find(author, end)
             assert position is not None, "the logs are applied to their ends"
-            deps.append(Dep(author, place.seq, place.hash))
+            deps.append(Dep(author, end.seq, end.hash))
             stamps.append(tip_at(tx.connection, tx.branches.by_id, position).stamp)
     segments = build_changeset(
         [encode_op([Retract(rse)]) for rse in rses],
         federation=tx.charter.federation,
         author=author_id(key.public),
         tip=EMPTY,
-        stamp=next_stamp(0, stamps),
+        stamp=next_stamp(0, stamps),  # without the clock, so that each attempt signs the same bytes
         deps=deps,
         sign=key.sign,
     )

@@ -29,21 +29,21 @@ from nsync.store.logs.branches import Branches
 from nsync.store.logs.revoked_keys import not_in_effect
 
 
-def by_author(charter: Charter, keys: Sequence[InstanceKey], kept: Iterable[Place]) -> dict[AuthorId, list[Place]]:
+def by_author(charter: Charter, keys: Sequence[InstanceKey], positions: Iterable[Place]) -> dict[AuthorId, list[Place]]:
     """Sorts the positions of --keep by the logs of `keys`. Raises ConfigError if one is in none."""
-    found: dict[AuthorId, list[Place]] = {}
+    grouped: dict[AuthorId, list[Place]] = {}
     with get_engine().connect() as connection:
         branches = Branches(connection, charter)
-        for place in kept:
-            author = next((key.author for key in keys if branches.find(key.author, place)), None)
+        for position in positions:
+            author = next((key.author for key in keys if branches.find(key.author, position)), None)
             if author is None:
                 ends = "; ".join(str(end) for key in keys for end in branch_ends(connection, charter, key.author))
                 raise ConfigError(
-                    f"--keep {place.text()}: no segment of an old key ends there, and nothing was signed. Correct it,"
-                    f" or wait until a peer has sent it. The branches here: {ends or 'none'}"
+                    f"--keep {position.text()}: no segment of an old key ends there, and nothing was signed. Correct"
+                    f" it, or wait until a peer has sent it. The branches here: {ends or 'none'}"
                 )
-            found.setdefault(author, []).append(place)
-    return found
+            grouped.setdefault(author, []).append(position)
+    return grouped
 
 
 def correct(
@@ -58,36 +58,36 @@ def correct(
         raise ConfigError(f"{'--keep' if keep else '--drop'} needs a revoked key, and {organisation} has none")
     if both := set(keep) & set(drop):
         raise ConfigError(f"{min(both).text()} is given with --keep and with --drop; leave one out")
-    kept = by_author(known.charter(), revoked, keep)
+    added_ends = by_author(known.charter(), revoked, keep)
     entries = amendments.instance_entries(known, organisation).values()
     for entry in entries:
-        amendments.close_keys(entry, kept)
-    for place in drop:
-        keys = _to_drop_from(known.charter(), revoked, place, dialogue)
+        amendments.close_keys(entry, added_ends)
+    for position in drop:
+        keys = _to_drop_from(known.charter(), revoked, position, dialogue)
         for entry in entries:
-            amendments.close_keys(entry, {key.author: () for key in keys}, [place])
+            amendments.close_keys(entry, {key.author: () for key in keys}, [position])
     return _sign_manifest(settings, known, entries, signing, dialogue)
 
 
 def _to_drop_from(
-    charter: Charter, revoked: Sequence[InstanceKey], place: Place, dialogue: Dialogue
+    charter: Charter, revoked: Sequence[InstanceKey], position: Place, dialogue: Dialogue
 ) -> list[InstanceKey]:
     """Returns the keys that lose a position. Earlier releases added one to all revoked keys: then
     it stays with the key whose log has it."""
-    listing = [key for key in revoked if place in (key.ends or ())]
-    if not listing:
-        raise ConfigError(f"--drop {place.text()}: no revocation has this position; see 'nsync charter show'")
+    with_position = [key for key in revoked if position in (key.ends or ())]
+    if not with_position:
+        raise ConfigError(f"--drop {position.text()}: no revocation has this position; see 'nsync charter show'")
     with get_engine().connect() as connection:
         branches = Branches(connection, charter)
-        mistaken = [key for key in listing if branches.missing(key.author, [place])]
-        for key in mistaken or listing:
+        mistaken = [key for key in with_position if branches.missing(key.author, [position])]
+        for key in mistaken or with_position:
             dialogue.note(
                 f"Every branch of the key {key.key.hex()} that does not lead to a remaining position is void. The key"
                 " signed:"
             )
             for end in branch_ends(connection, charter, key.author):
                 dialogue.note(f"  {end}")
-    return mistaken or listing
+    return mistaken or with_position
 
 
 def relist(public: bytes, signing: Signing, dialogue: Dialogue) -> list[DocumentState]:
@@ -112,16 +112,16 @@ def relist(public: bytes, signing: Signing, dialogue: Dialogue) -> list[Document
 def require_in_effect(connection: Connection, known: KnownDocuments, organisation: str) -> None:
     """Raises ConfigError if a revocation of `organisation` is not in effect. After it has left, it
     could not correct that."""
-    for found in not_in_effect(connection, known):
-        if found.instance.organisation == organisation:
-            raise ConfigError(f"correct this first: {found.text}")
+    for revocation in not_in_effect(connection, known):
+        if revocation.instance.organisation == organisation:
+            raise ConfigError(f"correct this first: {revocation.text}")
 
 
 def final_ends(connection: Connection, known: KnownDocuments, organisation: str, dialogue: Dialogue) -> Ends:
     """Returns where the logs of an organisation end if it leaves now: at what is valid here."""
-    for found in not_in_effect(connection, known):
-        if found.instance.organisation == organisation:
-            dialogue.warn(f"{found.text}. If you continue, every applied change of this key stays valid for ever")
+    for revocation in not_in_effect(connection, known):
+        if revocation.instance.organisation == organisation:
+            dialogue.warn(f"{revocation.text}. If you continue, every applied change of this key stays valid for ever")
     branches = Branches(connection, known.charter())
     ends = applied_ends(connection, branches.charter)
     for key in _keys(known, organisation):

@@ -1,4 +1,4 @@
-"""Replaces the root keys of a member (`nsync charter roots`). Each run does the step that is due.
+"""Replaces the root keys of a member (`nsync charter roots`). Each call does the step that is due.
 
 what is found                                   what is signed
 the charter lists other root keys               a proposal, or the one that is open already
@@ -43,37 +43,43 @@ def replace(
     as_heir: bool = False,
 ) -> list[DocumentState]:
     """Makes `signing.roots` the root keys of `organisation`. `trusted` is the id of the last
-    manifest before a theft. `as_heir` says that this organisation holds keys that are given only
+    manifest before a theft. `as_heir` says that this organisation owns keys that are given only
     as public keys. Raises ConfigError."""
     settings = config.read()
-    if as_heir and organisation == settings.me.organisation:
-        raise ConfigError(f"{organisation} cannot be its own heir; leave out --heir")
-    heir = settings.me.organisation if as_heir or _takes_over(settings, organisation, signing) else None
+    heir = _heir(settings, organisation, signing, as_heir)
     stolen = stolen or roots.awaits_review(stored.known(get_engine()), organisation)
     if stolen:  # the thief may have cut this node off, by revoking its key or changing its address
         _fetch_from_peers(settings, dialogue)
     known = stored.known(get_engine())
-    wanted = set(signing.public_keys())
+    new_roots = set(signing.public_keys())
     states = []
-    if _member(known, organisation).roots != wanted:
-        entry = roots.entry_with_roots(known, organisation, wanted, heir, stolen)
+
+    # The first step: a charter with the new keys.
+    needs_proposal = _member(known, organisation).roots != new_roots
+    if needs_proposal:
+        entry = roots.entry_with_roots(known, organisation, new_roots, heir, stolen)
         charter = _open_proposal(known, entry, as_heir) or amendments.charter_with(known, [entry])
         proposal = _sign_proposal(settings, known, organisation, charter, signing, dialogue)
         known = stored.save(get_engine(), [proposal], settings.key_file, checked=known)
         states += stored.states(known, [proposal])
+
+    # The second step: a manifest by the new keys. It follows at once if this vote was enough.
     member = _member(known, organisation)
-    if member.roots != wanted:
+    if member.roots != new_roots:
         dialogue.note(_after_proposal(settings, organisation, signing, heir))
-    elif states and signing.imported is not None and roots.needs_manifest(known, organisation):
+    elif needs_proposal and signing.imported is not None and roots.needs_manifest(known, organisation):
+        # The imported file has only the charter.
         dialogue.note("A new root key must still sign a manifest: run this command again, with --export.")
     else:
+        # The charter that has just taken effect may be the first to record the theft.
         stolen = stolen or roots.awaits_review(known, organisation)
         made = _after_theft(settings, known, member, trusted, dialogue) if stolen else _same_manifest(known, member)
         signed = sign(known, made, signing, settings.root_key, dialogue)
         known = stored.save(get_engine(), signed, settings.key_file)
         states += stored.states(known, made)
         _report_end(settings, member, stolen, dialogue)
-    if stolen:
+
+    if stolen:  # for the same reason as above, this does not rely on the node
         stored.send(known, _peers(settings))
     return states
 
@@ -99,33 +105,46 @@ def _sign_proposal(
     signing: Signing,
     dialogue: Dialogue,
 ) -> Document:
-    """Returns `charter`, signed by the new keys that are here and by the own root key."""
-    wanted, proposer = set(signing.public_keys()), settings.me.organisation
-    present = known.lines.versions[known.charter_chain()[-1]].present
-    for other in present:
-        if other.name != organisation and other.roots & wanted:
-            raise ConfigError(f"--root names a root key of {other.name}; make a new one: 'nsync charter keygen FILE'")
+    """Returns `charter`, signed by the new keys that are here and by the own root key. Raises
+    ConfigError if the new keys are unfit."""
+    new_roots, proposer = set(signing.public_keys()), settings.me.organisation
+    members = known.current_version().present
+    for member in members:
+        if member.name != organisation and member.roots & new_roots:
+            raise ConfigError(f"--root names a root key of {member.name}; make a new one: 'nsync charter keygen FILE'")
+
+    # The new keys only show that somebody has them. The vote is cast by a present root key.
     voting = signing
-    if _default_root(settings) in roots_of(present):
+    if _default_root(settings) in roots_of(members):
         voting = signing._replace(roots=(*signing.roots, str(settings.root_key)))
-    if signing.export is None and signing.imported is None:
-        files = [root for root in voting.roots if not is_public_key(root)]
-        _require_vote(organisation, wanted, roots_of(present), charter, files)
-    ((_, after),) = roots.replacements(known, charter)
-    roots.require_same_manifest(known, after)
+    signs_here = signing.export is None and signing.imported is None
+    if signs_here:
+        key_files = [root for root in voting.roots if not is_public_key(root)]
+        _require_vote(organisation, new_roots, roots_of(members), charter, key_files)
+
+    ((_, with_new_roots),) = roots.replacements(known, charter)
+    roots.require_same_manifest(known, with_new_roots)
     dialogue.warn(roots.warning(organisation))
     if organisation != proposer and roots.heir_in(entries_of(charter)[organisation]) is None:
         dialogue.note(f"This proposal names no heir. If {proposer} takes {organisation} over, add --heir.")
     check_competing(known, [charter], proposer, signing, dialogue)
     (signed,) = sign(known, [charter], voting, settings.root_key, dialogue)
+
+    # While other votes are missing, the owner of the new keys can still add his signature.
     if Quorum.of_charter(charter_body(signed), known.lines.versions).is_reached(signed):
-        roots.require_usable(known, signed, after)
+        roots.require_usable(known, signed, with_new_roots)
     return signed
 
 
-def _takes_over(settings: Settings, organisation: str, signing: Signing) -> bool:
-    """Tells whether this operator holds a new root key of another organisation."""
-    return organisation != settings.me.organisation and not all(map(is_public_key, signing.roots))
+def _heir(settings: Settings, organisation: str, signing: Signing, as_heir: bool) -> Optional[str]:
+    """Returns the own organisation if it takes over another one: with --heir, or because a new root
+    key of that one is given as a file. Returns None otherwise. Raises ConfigError."""
+    if organisation == settings.me.organisation:
+        if as_heir:
+            raise ConfigError(f"{organisation} cannot be its own heir; leave out --heir")
+        return None
+    has_private_key = not all(map(is_public_key, signing.roots))
+    return settings.me.organisation if as_heir or has_private_key else None
 
 
 def _default_root(settings: Settings) -> Optional[bytes]:
@@ -147,12 +166,16 @@ def _open_proposal(known: KnownDocuments, entry: ListedEntry, needs_heir: bool) 
 
 
 def _require_vote(
-    organisation: str, wanted: Collection[bytes], deciding: frozenset[bytes], charter: Document, files: Collection[str]
+    organisation: str,
+    new_roots: Collection[bytes],
+    deciding: frozenset[bytes],
+    charter: Document,
+    key_files: Collection[str],
 ) -> None:
     """Raises ConfigError if no member would have signed. Nodes do not store such a proposal."""
-    signers = {*charter.signatures, *(SigningKey.load(Path(file)).public for file in files)}
+    signers = {*charter.signatures, *(SigningKey.load(Path(file)).public for file in key_files)}
     if deciding.isdisjoint(signers):
-        options = " ".join(f"--root {root.hex()}" for root in sorted(wanted))
+        options = " ".join(f"--root {root.hex()}" for root in sorted(new_roots))
         if roots.STOLEN in entries_of(charter)[organisation]:
             options += " --stolen"
         raise ConfigError(
@@ -225,8 +248,8 @@ def _report_end(settings: Settings, member: Organisation, stolen: bool, dialogue
 
 
 def _peers(settings: Settings) -> list[Instance]:
-    others = (instance for instance in settings.charter.instances if instance.organisation != settings.me.organisation)
-    return [instance for instance in others if not instance.is_closed]
+    foreign = (instance for instance in settings.charter.instances if instance.organisation != settings.me.organisation)
+    return [instance for instance in foreign if not instance.is_closed]
 
 
 def _fetch_from_peers(settings: Settings, dialogue: Dialogue) -> None:

@@ -32,7 +32,7 @@ class Signing(NamedTuple):
     """Says how the charters and manifests of one procedure are signed."""
 
     roots: tuple[str, ...] = ()
-    """Names the files of root keys, or the public keys in hex of those that lie elsewhere."""
+    """The files of root keys, or the public keys in hex of those that lie elsewhere."""
     export: Optional[Path] = None
     imported: Optional[Path] = None
     sign_both: bool = False
@@ -41,7 +41,9 @@ class Signing(NamedTuple):
     def keys(self, default: Path) -> list[SigningKey]:
         """Returns the root keys that are here. `default` is used if none is given. Raises
         ConfigError."""
-        paths = [Path(root) for root in self.roots if not is_public_key(root)] or ([default] if not self.roots else [])
+        paths = [default]
+        if self.roots:
+            paths = [Path(root) for root in self.roots if not is_public_key(root)]
         if not paths or not all(path.exists() for path in paths):
             raise ConfigError(
                 f"there is no root key {paths[0] if paths else 'here'}: name its file with --root, or let another"
@@ -70,14 +72,14 @@ def sign(
         return []
     if signing.imported is not None:
         _, signed = read_export(signing.imported)
-        there = {document.hash: document for document in signed if document.signatures}
+        by_hash = {document.hash: document for document in signed if document.signatures}
         for document in made:
-            if document.hash not in there:
+            if document.hash not in by_hash:
                 raise ConfigError(
                     f"{signing.imported} has no signed {amendments.title(document)} as this command makes it now;"
                     " export it again, and let 'nsync charter sign' sign it"
                 )
-        return _by_present_roots(known, [there[document.hash] for document in made])
+        return _by_present_roots(known, [by_hash[document.hash] for document in made])
     if signing.export is not None:
         # The other machine has no anchor, and must not compare with a manifest of another line.
         write_export(signing.export, filter(known.is_of_own_line, known), made)
@@ -96,8 +98,8 @@ def _require_listed(known: KnownDocuments, document: Document, keys: Sequence[Si
     with a root key that was replaced."""
     if document.kind != CHARTER or not len(known):
         return
-    listed = roots_of([*known.charter().organisations, *charter_body(document).organisations])
-    if listed.isdisjoint(key.public for key in keys):
+    listed_roots = roots_of([*known.charter().organisations, *charter_body(document).organisations])
+    if listed_roots.isdisjoint(key.public for key in keys):
         raise ConfigError(
             f"nothing is signed: {keys[0].public.hex()} is not a root key of a member, and may have been replaced."
             " 'nsync charter show' lists the root keys; name the file of yours with --root"
@@ -113,14 +115,13 @@ def check_competing(
     The operator can overrule that, since votes may be so divided that no proposal gets a majority.
     """
     for document in made:
-        same = (stored for stored in known if stored.hash == document.hash)
-        if any(organisation in requests.signers(known, stored.signatures) for stored in same):
-            continue  # the command is only repeated
-        for other in splits.competing(known, document):
-            title, signed_by = amendments.title(other), requests.signers(known, other.signatures)
-            concerned = ", ".join(sorted(amendments.changed_in(other, known))) or "another change"
-            text = f"{' and '.join(signed_by)} signed another {title}, for {concerned}"
-            can_split = splits.changes_members(known, document) or splits.changes_members(known, other)
+        if _has_signed_before(known, document, organisation):  # the command is only repeated
+            continue
+        for competitor in splits.competing(known, document):
+            signed_by = requests.signers(known, competitor.signatures)
+            concerned = ", ".join(sorted(amendments.changed_in(competitor, known))) or "another change"
+            text = f"{' and '.join(signed_by)} signed another {amendments.title(competitor)}, for {concerned}"
+            can_split = splits.changes_members(known, document) or splits.changes_members(known, competitor)
             if organisation not in signed_by or not can_split:
                 dialogue.warn(f"{text}. Only one can stay in effect; agree with the members on which comes first")
             elif signing.sign_both:
@@ -131,6 +132,14 @@ def check_competing(
                     " one is in effect, and run this again. If it will never be, agree with all members that nobody"
                     " signs it any more, and add --sign-both"
                 )
+
+
+def _has_signed_before(known: KnownDocuments, document: Document, organisation: str) -> bool:
+    """Tells whether the same document is stored with a signature of `organisation`."""
+    for stored in known:
+        if stored.hash == document.hash:
+            return organisation in requests.signers(known, stored.signatures)
+    return False
 
 
 def _by_present_roots(known: KnownDocuments, signed: list[Document]) -> list[Document]:
@@ -161,11 +170,11 @@ def _sign_here(
     for document in made:
         dialogue.note(f"{amendments.title(document)}:\n{amendments.changes(document, known)}")
         known, _ = known.with_documents([document], verify)
-    for document in made:  # last, so that the words stand beside the question
+    for document in made:  # last, so that the description stands beside the question
         if document.kind == CHARTER and document.body["version"] > 1:
-            words = requests.describe(known, document, [key.public for key in keys])
+            description = requests.describe(known, document, [key.public for key in keys])
             dialogue.note(
-                "\n  ".join([f"You vote for {amendments.title(document)}, id {document.hash.hex()}:", *words])
+                "\n  ".join([f"You vote for {amendments.title(document)}, id {document.hash.hex()}:", *description])
             )
     dialogue.confirm("Sign this?")
     return [_signed(document, keys) for document in made]
@@ -183,10 +192,10 @@ def _signed(document: Document, keys: Iterable[SigningKey]) -> Document:
 def read_export(path: Path) -> tuple[KnownDocuments, list[Document]]:
     """Returns what a file of --export holds: all known documents, and those to sign. Raises
     ConfigError."""
-    found = _exported(path)
+    content = _exported(path)
     try:
-        known = KnownDocuments.read(json.dumps(found["known"]), verify)
-        to_sign = [plain_document(document) for document in found["to_sign"]]
+        known = KnownDocuments.read(json.dumps(content["known"]), verify)
+        to_sign = [plain_document(document) for document in content["to_sign"]]
         if not to_sign or not all(_fits(document, known, to_sign[0]) for document in to_sign):
             raise ConfigError("its documents do not fit together")
     except ConfigError as error:
@@ -205,19 +214,21 @@ def _fits(document: Document, known: KnownDocuments, first: Document) -> bool:
 
 
 def _exported(path: Path) -> dict[str, list[Any]]:
+    """Returns the JSON in a file of --export. Raises ConfigError if it is any other file."""
     try:
-        found = json.loads(files.read_text(path))
+        content = json.loads(files.read_text(path))
     except (ValueError, RecursionError) as error:
         raise ConfigError(
             f"{path} cannot be read as JSON: {error}; use the file as --export wrote it, and mail it as an attachment"
         ) from error
-    if not isinstance(found, dict) or {name: type(value) for name, value in found.items()} != _EXPORTED:
+    if not isinstance(content, dict) or {name: type(value) for name, value in content.items()} != _EXPORTED:
         raise ConfigError(f"{path} was not written by --export")
-    return found
+    return content
 
 
 def write_export(path: Path, known: Iterable[Document], to_sign: Iterable[Document]) -> None:
-    """Writes such a file. Raises ConfigError, also if it would replace a key or any other file."""
+    """Writes the file of --export. Raises ConfigError, also if it would replace a key or any other
+    file."""
     if path.is_file() and path.stat().st_size:
         try:
             _exported(path)

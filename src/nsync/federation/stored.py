@@ -66,11 +66,11 @@ def save(
             raise ConfigError("; ".join(refused))
         if anchor is not None:
             documents.store(connection, documents.known(connection).anchored(anchor))
-        found = documents.known(connection)
+        saved = documents.known(connection)
         failpoint("documents-before-commit")
     failpoint("documents-after-commit")
-    saved_charter.save(found, key_file)
-    return found
+    saved_charter.save(saved, key_file)
+    return saved
 
 
 def require_original(engine: Engine, key_file: Path) -> None:
@@ -81,6 +81,8 @@ def require_original(engine: Engine, key_file: Path) -> None:
 
 
 def _require_same_competitors(checked: KnownDocuments, current: KnownDocuments, new: Iterable[Document]) -> None:
+    """Raises ConfigError if a version that competes with one of `new` has arrived, or has got a
+    signature, since the operator was shown the documents `checked`."""
     for document in new:
         if any(other.digest not in checked.digests for other in splits.competing(current, document)):
             raise ConfigError(
@@ -131,6 +133,6 @@ def states(known: KnownDocuments, made: Iterable[Document]) -> list[DocumentStat
 
 def in_effect() -> tuple[Charter, KnownDocuments]:
     """Returns what the newest valid charter and manifests say, and all documents."""
-    found = known(get_engine())
+    all_documents = known(get_engine())
     with get_engine().connect() as connection:
-        return documents.newest(connection), found
+        return documents.newest(connection), all_documents

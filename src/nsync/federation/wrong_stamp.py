@@ -29,23 +29,31 @@ from nsync.store.transaction import Transaction
 
 
 def find(settings: Settings, stolen: bool, dialogue: Dialogue) -> Optional[WayBack]:
-    """Returns the way back, and tells the operator of it; None if no own stamp is ahead."""
+    """Returns where the keys must be revoked and what must be stated again, and tells the operator
+    of it; None if no own stamp is ahead."""
     charter = stored.known(get_engine()).charter()  # the node may be behind
     me = charter.by_name(settings.me.name) or settings.me
     with reading(get_engine()) as connection:
         tx = Transaction(connection, charter)
-        if (way := restating.plan(tx, me, wall_ms(), signed_here=stolen)) is None:
+        way = restating.plan(tx, me, wall_ms(), signed_here=stolen)
+        if way is None:
             return None
-        all_ahead = stamps.ahead_of(tx.branches, stamps.latest_ms(connection, wall_ms()))
-        applied = (one for one in all_ahead if one.position.seq <= tx.branches.by_id[one.position.branch].applied)
-        others = sorted({ahead.instance for ahead in applied} - {me.name})
+        others_ahead = sorted(_instances_with_applied_wrong_stamps(tx) - {me.name})
     dialogue.note(f"{way.first}. The key is revoked from there on, and a new one states these changes again")
-    if others:
+    if others_ahead:
         dialogue.warn(
-            f"a wrong stamp of {' and '.join(others)} is applied here, and the new key would inherit it. Let them run"
-            " this command first, or repeat it after them"
+            f"a wrong stamp of {' and '.join(others_ahead)} is applied here, and the new key would inherit it. Let them"
+            " run this command first, or repeat it after them"
         )
     return way
+
+
+def _instances_with_applied_wrong_stamps(tx: Transaction) -> set[str]:
+    instances = set()
+    for ahead in stamps.ahead_of(tx.branches, stamps.latest_ms(tx.connection, wall_ms())):
+        if ahead.position.seq <= tx.branches.by_id[ahead.position.branch].applied:
+            instances.add(ahead.instance)
+    return instances
 
 
 def go_back(

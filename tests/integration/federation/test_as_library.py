@@ -18,7 +18,7 @@ PROGRAM = """
 import json, sys
 from nsync.instance.dialogue import Dialogue
 from nsync.federation import approval, key_rotation, leaving, membership
-from nsync.federation.instance_setup import SiteOptions
+from nsync.federation.setup_options import SiteOptions
 from nsync.federation.signing import Signing
 from nsync.core.charter.invitation import Invitation
 

@@ -115,34 +115,41 @@ def make(url: str, dialogue: Dialogue) -> None:
     """Makes a sidecar in the database at `url`, as far as it is missing, and lets this process use
     it. If the sidecar has moved there, or has a new password, stores that. Raises ConfigError."""
     url, path = url_for_rucio(url), server_file.for_sidecar()
-    before = configparser.ConfigParser()
-    before.read(path, encoding="utf-8")
-    own_id, found = before.get("nsync", "sidecar", fallback=None), _look_at(url)
-    is_moved = not _is_same(before.get("database", "default", fallback=url), url)
-    if own_id is None or found.sidecar_id != own_id:
-        _require_empty(found)
-        if is_moved and before.has_option("nsync", "instance"):
+    configured = configparser.ConfigParser()
+    configured.read(path, encoding="utf-8")
+    own_id = configured.get("nsync", "sidecar", fallback=None)
+    database = _look_at(url)
+    has_new_url = not _is_same(configured.get("database", "default", fallback=url), url)
+
+    is_own_database = own_id is not None and database.sidecar_id == own_id
+    if not is_own_database:
+        _require_empty(database)
+        if has_new_url and configured.has_option("nsync", "instance"):
             raise ConfigError(
                 f"{path} belongs to a sidecar in another database; for a second one, set RUCIO_CONFIG to a new file in"
                 " a directory of its own"
             )
+
+    # The file comes first: after a kill, a database with an id that no file has would be refused.
     if own_id is None:
         own_id = secrets.token_hex(8)
         _write(path, _TEXT.format(id=own_id, url=url.replace("%", "%%")))
-    elif is_moved:
+    elif has_new_url:
         urls = {"database": {"default": url}, "alembic": {"sqlalchemy.url": url}}
         instance_files.add_options(path, urls, replaced=["default", "sqlalchemy.url"])
         dialogue.note(f"{path} has the new URL of the database; restart the node")
     failpoint("sidecar-configured")
+
     os.environ["RUCIO_CONFIG"] = str(path)
-    if found.sidecar_id is None:
+    if database.sidecar_id is None:
         from nsync.federation.sidecar import tables  # Rucio reads its file now
 
-        dialogue.note(f"making Rucio's tables in the database {found.name}; the configuration is {path}")
+        dialogue.note(f"making Rucio's tables in the database {database.name}; the configuration is {path}")
         tables.make(own_id)
 
 
 def _look_at(url: str) -> OfferedDatabase:
+    """Describes the database at `url`, without writing to it. Raises ConfigError."""
     try:
         with engines.create(make_url(url), poolclass=NullPool, client_encoding="utf8").connect() as connection:
             name, role, encoding, may_create = connection.exec_driver_sql(_ABOUT).one()
@@ -159,19 +166,20 @@ def _look_at(url: str) -> OfferedDatabase:
         ) from None
 
 
-def _require_empty(found: OfferedDatabase) -> None:
-    new = f"make a new one: createdb --owner {found.role} --encoding UTF8 --template template0 NAME"
-    if found.sidecar_id is not None:
+def _require_empty(database: OfferedDatabase) -> None:
+    """Raises ConfigError unless a new sidecar can be made in this database."""
+    advice = f"make a new one: createdb --owner {database.role} --encoding UTF8 --template template0 NAME"
+    if database.sidecar_id is not None:
         raise ConfigError(
-            f"the database {found.name} belongs to another sidecar; set RUCIO_CONFIG to the rucio.cfg of that one, or"
-            f" {new}"
+            f"the database {database.name} belongs to another sidecar; set RUCIO_CONFIG to the rucio.cfg of that one,"
+            f" or {advice}"
         )
-    if found.relations:
-        raise ConfigError(f"the database {found.name} is not empty ({some_of(found.relations)}); {new}")
-    if found.encoding != "UTF8":
-        raise ConfigError(f"the database {found.name} is in {found.encoding}, and records need UTF8; {new}")
-    if not found.may_create:
-        raise ConfigError(f"the role {found.role} may not create tables in the database {found.name}; {new}")
+    if database.relations:
+        raise ConfigError(f"the database {database.name} is not empty ({some_of(database.relations)}); {advice}")
+    if database.encoding != "UTF8":
+        raise ConfigError(f"the database {database.name} is in {database.encoding}, and records need UTF8; {advice}")
+    if not database.may_create:
+        raise ConfigError(f"the role {database.role} may not create tables in the database {database.name}; {advice}")
 
 
 def _write(path: Path, text: str) -> None:
@@ -190,8 +198,8 @@ def _write(path: Path, text: str) -> None:
 
 
 _MISREAD = {"mysql": "%6Dysql", "oracle": "%6Fracle"}
-"""The words by which Rucio chooses a driver, wherever they are in a URL, with their
-disguise."""
+"""The words by which Rucio chooses a driver, wherever they are in a URL, each with an escaped
+spelling that Rucio does not recognise."""
 _PLAIN = re.compile(rf"(?!.*({'|'.join(_MISREAD)}))[\w.-]+", re.ASCII)
 
 _UNREADABLE = (
@@ -203,24 +211,45 @@ _UNREADABLE = (
 def url_for_rucio(given: str) -> str:
     """Returns the value of `[database] default` for a URL that begins with postgresql://. Raises
     ConfigError."""
+    parameters = _connection_parameters(given)
+    # SQLAlchemy decodes neither the host nor the database, but passes parameters on. So a value
+    # that needs escaping stays among the parameters.
+    host = _pop_if_plain(parameters, "host")
+    database = _pop_if_plain(parameters, "dbname")
+    port = None
+    if host is not None and parameters.get("port", "").isdecimal():
+        port = int(parameters.pop("port"))
+    user = parameters.pop("user", None)
+    password = parameters.pop("password", None) if user else None
+
+    url = URL.create("postgresql+psycopg", user, password, host, port, database, parameters)
+    text = url.render_as_string(hide_password=False)
+    for word, escaped in _MISREAD.items():
+        text = text.replace(word, escaped)
+    return text
+
+
+def _connection_parameters(url: str) -> dict[str, str]:
+    """Returns the parts of a URL as libpq reads them. Raises ConfigError."""
     try:
         from psycopg import Error, conninfo
     except ImportError as error:
         raise ConfigError("a sidecar needs PostgreSQL's driver; run: pip install 'rucio[postgresql]'") from error
     try:
-        parts = {name: str(value) for name, value in conninfo.conninfo_to_dict(given).items()}
+        parameters = {name: str(value) for name, value in conninfo.conninfo_to_dict(url).items()}
     except (Error, UnicodeError):
         raise ConfigError(_UNREADABLE) from None
-    is_cut = "@" in parts.get("host", "") + parts.get("dbname", "") or re.search("[^0-9,]", parts.get("port", ""))
-    if is_cut or not parts.get("dbname"):
+
+    # An unescaped @ or / cuts the password, and a piece of it is read as host, port or database.
+    host, port, database = parameters.get("host", ""), parameters.get("port", ""), parameters.get("dbname", "")
+    is_password_cut = "@" in host + database or re.search("[^0-9,]", port)
+    if is_password_cut or not database:
         raise ConfigError(_UNREADABLE)
-    # SQLAlchemy decodes neither the host nor the database, but passes parameters on.
-    plain = {name: parts.pop(name) for name in ("host", "dbname") if _PLAIN.fullmatch(parts.get(name, ""))}
-    port = int(parts.pop("port")) if "host" in plain and parts.get("port", "").isdecimal() else None
-    user = parts.pop("user", None)
-    password = parts.pop("password", None) if user else None
-    url = URL.create("postgresql+psycopg", user, password, plain.get("host"), port, plain.get("dbname"), parts)
-    text = url.render_as_string(hide_password=False)
-    for word, disguise in _MISREAD.items():
-        text = text.replace(word, disguise)
-    return text
+    return parameters
+
+
+def _pop_if_plain(parameters: dict[str, str], name: str) -> Optional[str]:
+    """Removes and returns a parameter, if its value can stand in a URL without escapes."""
+    if _PLAIN.fullmatch(parameters.get(name, "")):
+        return parameters.pop(name)
+    return None

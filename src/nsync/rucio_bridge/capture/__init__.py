@@ -2,11 +2,12 @@
 
 from nsync.rucio_bridge.capture.gathering import request_publication
 from nsync.rucio_bridge.capture.outbox_watch import Watch
-from nsync.rucio_bridge.capture.outgoing import at_private_rses, count_outgoing
+from nsync.rucio_bridge.capture.outgoing import Outgoing, at_private_rses, count_outgoing
 from nsync.rucio_bridge.capture.partitions import audit_lost_partitions
 from nsync.rucio_bridge.capture.polling import PollingSettings
 
 __all__ = [
+    "Outgoing",
     "PollingSettings",
     "Watch",
     "at_private_rses",
