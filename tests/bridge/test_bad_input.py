@@ -168,7 +168,7 @@ REFUSED: dict[str, tuple[list[bytes], str]] = {
     ),
     "a stamp not after": (
         [FIRST.frame, after(FIRST, a_dataset("d2"), stamp=FIRST.header.stamp).frame],
-        f"cms: segment {CMS} 2-2: its stamp ",
+        messages.SEGMENT_WITH_BAD_STAMP.format(CMS),
     ),
     "65 statements": (
         [sealed("cms", [raw_op(*(a_dataset(str(i)) for i in range(65)))]).frame],
@@ -374,7 +374,10 @@ PARKED: dict[str, tuple[Sequence[Statement], str]] = {
         [a_dataset("<script>alert(1)</script>")],
         messages.NAME_NOT_ALLOWED.format("<script>alert(1)</script>"),
     ),
-    "SQL for a name": ([a_dataset("x'; DROP TABLE dids; --")], 'name "x\'; DROP TABLE dids; --" is not allowed'),
+    "SQL for a name": (
+        [a_dataset("x'; DROP TABLE dids; --")],
+        messages.QUOTED_NAME_NOT_ALLOWED.format('"x\'; DROP TABLE dids; --"'),
+    ),
     "a name of 251 characters": ([a_dataset("n" * 251)], "name 'nnn"),
     "a name that reads from right to left": ([a_dataset("a\u202eb")], messages.ESCAPED_NAME_NOT_ALLOWED),
     "a scope upwards": ([Assert(Scope("cms/.."), True)], "scope 'cms/..' "),
@@ -386,15 +389,15 @@ PARKED: dict[str, tuple[Sequence[Statement], str]] = {
     ),
     "a protocol that is os.system": (
         an_rse(impl="os.system"),
-        "RSE DISK of cms wants the protocol implementation 'os.system'",
+        messages.WANTS_IMPLEMENTATION_NAMED.format("DISK", "cms", "os.system"),
     ),
     "a protocol below a module of Rucio's": (
         an_rse(impl="rucio.rse.protocols.posix.os.system"),
-        "RSE DISK of cms wants the protocol implementation 'rucio.rse.protocols.posix.os.system'",
+        messages.WANTS_IMPLEMENTATION_NAMED.format("DISK", "cms", "rucio.rse.protocols.posix.os.system"),
     ),
     "a protocol that is a function": (
         an_rse(impl="rucio.rse.protocols.gfal.run"),
-        "RSE DISK of cms wants the protocol implementation",
+        messages.WANTS_IMPLEMENTATION.format("DISK", "cms"),
     ),
     "a path upwards": (a_file("../../etc/passwd"), messages.PATH_OUTSIDE_PREFIX.format("../../etc/passwd")),
     "an absolute path": (a_file("/etc/passwd"), messages.PATH_OUTSIDE_PREFIX.format("/etc/passwd")),

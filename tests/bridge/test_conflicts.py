@@ -101,7 +101,7 @@ def test_a_doi_that_its_bearer_gives_up_goes_to_the_next(federation: list[Instan
     assert [[c.rule for c in instance.conflicts()[Did("belle2", "d2")]] for instance in federation] == [[DOI_RULE]] * 3
     assert dois(atlas) == dois(cms) == {"d1": doi}
     assert dois(belle2) == {"d2": doi}  # a local row is not overwritten
-    assert f"give {Did('belle2', 'd2')} another DOI" in belle2.parked()[Did("cms", "d1")]
+    assert messages.GIVE_ANOTHER_DOI.format(Did("belle2", "d2")) in belle2.parked()[Did("cms", "d1")]
     cms.set_open_data("cms", "d1", doi="10.5072/CMS.2")
     settle(federation)
     for instance in federation:

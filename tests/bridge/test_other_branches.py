@@ -73,7 +73,7 @@ def test_a_copy_that_only_continues_the_log_is_shown_and_can_be_voided(
     settle(federation)
     assert public(atlas) == public(cms) == {"trial"}
     (branch,) = described(cms)
-    assert "set opendata of cms:x1 to SUSPENDED" in branch and "added cms:trial;" in branch
+    assert messages.BRANCH_SETS_STATE.format("cms:x1") in branch and messages.BRANCH_ADDS.format("cms:trial") in branch
     assert branch.endswith(messages.AND_MORE)
 
     with cms.engine.connect() as connection:

@@ -56,7 +56,7 @@ def test_a_released_node_follows_an_orderly_succession(
         retire = ("charter", "retire", "belle2", *signing)
         assert messages.RSES_STAY_LISTED in heir.says(*retire)
         preview = (*retire, "--storage-gone", "--export", str(tmp_path / "unsigned.json"))
-        wait_for(lambda: messages.NO_OTHER_COPY.format(2) in heir.says(*preview))
+        wait_for(lambda: messages.NO_OTHER_COPY_OF.format(2) in heir.says(*preview))
         assert messages.NO_REPLICA_LEFT.format(4) in heir.says(*preview)
         for point in RETIRING:
             heir.says(*retire, "--storage-gone", failpoint=point, code=-signal.SIGKILL)

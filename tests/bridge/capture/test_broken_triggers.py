@@ -132,8 +132,8 @@ def test_without_any_table_of_nsync_rucio_goes_on(atlas: PostgresInstance) -> No
     atlas.publish_dataset("atlas", "d1", doi="10.5072/D1")
     said = run_as_client(atlas, "UPDATE dev.dids SET project = 'x' WHERE name = 'd1'")
     assert [line[:37] for line in said] == [
-        "WARNING: nsync: a change of dev.dids ",
-        "WARNING: nsync: there is no mark for ",
+        messages.TRIGGER_WARNING_CHANGE,
+        messages.TRIGGER_WARNING_NO_MARK,
     ]
     assert len(atlas.query("SELECT name FROM dids")) == 4
 

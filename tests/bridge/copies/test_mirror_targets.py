@@ -73,12 +73,12 @@ def test_a_target_is_refused_until_the_conveyor_has_a_way_there(federation: list
     storage.restart(cms, StorageSettings(daemons.FTS))
     check_refused("SE has oidc_support.*X.509")
     storage.set_attribute(cms, "oidc_support", None)
-    check_refused("by file, which SE does not accept")
+    check_refused(messages.SCHEME_NOT_ACCEPTED.format("file", "SE"))
 
     both = [storage.protocol(scheme, tpc=1, prefix="/hop/") for scheme in ("file", "https")]
     storage.add_rse(cms, *both, name="HOP")
     daemons.allow_transfers(cms)
-    check_refused("by file, which SE does not accept")
+    check_refused(messages.SCHEME_NOT_ACCEPTED.format("file", "SE"))
     storage.set_attribute(cms, "available_for_multihop", True, "HOP")
     add_only(cms, "atlas:a", rse_expression="SE")
     assert any(transfer.destination.startswith("davs://") for transfer in daemons.submitter(cms))
@@ -112,7 +112,7 @@ def test_a_mirror_obeys_the_permissions_of_the_site(
         with pytest.raises(ConfigError, match=messages.TARGET_NEEDS_APPROVAL):
             add(cms, "atlas:a", name="other")
         run_node(cms)
-        assert ruled(cms) == [] and "requires approval" in problems(cms)["refused"].text
+        assert ruled(cms) == [] and messages.REQUIRES_APPROVAL in problems(cms)["refused"].text
     run_node(cms)
     assert ruled(cms) == ["a"]
 

@@ -118,7 +118,7 @@ def test_replicas_travel_and_nothing_else(either: list[Instance], is_polled: boo
     reasons = listed(cms)
     assert sorted(reasons) == [f"atlas:{name}" for name in FILES[:3]]
     assert messages.REPLICA_GONE_AFTER_REVOCATION.format("atlas") in reasons["atlas:d.f0"]
-    assert "is BAD here" in reasons["atlas:d.f2"]
+    assert messages.REPLICA_IS_BAD_HERE in reasons["atlas:d.f2"]
 
     atlas.bridge.grants.option = ("all",)
     run_nodes(nodes)

@@ -171,7 +171,7 @@ def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leav
         counts = CopyList(tx, settings_of(atlas), CopyFilter(), wall_ms())
         stranded.warn_of(counts, tx.charter.organisation(leaving), [leaving], dialogue, storage_gone=True)
     said = str(dialogue.method_calls)
-    assert messages.STILL_ANSWERS not in said and ("tombstone" in said) == ("NO OTHER COPY" in said)
+    assert messages.STILL_ANSWERS not in said and ("tombstone" in said) == (messages.NO_OTHER_COPY in said)
 
 
 def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, monkeypatch):
@@ -179,7 +179,7 @@ def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, mon
     assert faults(atlas) == faults(cms, copies_min=2) == []
     damaged, part, whole = (one.text for one in faults(atlas, copies_min=3))
     assert messages.TOO_FEW_COPIES_AFTER_DAMAGE.format("damaged", 3, "atlas", "1 of 3") in damaged
-    assert messages.HAS_COPY_AT.format("part", 1, "atlas") in part and "cms lacks 1 of 3 files" in part
+    assert messages.HAS_COPY_AT.format("part", 1, "atlas") in part and messages.LACKS_FILES.format("cms", 1, 3) in part
     assert messages.MIRRORS_NOT_SET in whole and "nsync mirror add atlas.open:whole" in whole
     assert "[nsync] mirrors" not in faults(atlas, copies_min=3, mirrors=("all",))[2].text
     monkeypatch.setattr(check, "NAMED_MAX", 1)

@@ -48,7 +48,12 @@ def test_a_change_of_a_public_dataset_is_one_changeset_and_no_loss(site: ImportS
     (outcome,) = site.importer().write(
         [site.dataset("d", "stays", "comes", "too", site.file("moves", "new/place"), is_open=is_open)]
     )
-    assert sorted(outcome.changes) == ["1 file removed", "1 replica moved", "1 replica removed", "2 files added"]
+    assert sorted(outcome.changes) == [
+        messages.FILE_REMOVED.format(1),
+        messages.REPLICA_MOVED.format(1),
+        messages.REPLICA_REMOVED.format(1),
+        messages.FILES_ADDED.format(2),
+    ]
     site.home.now_ms += 1000
     assert len(site.home.bridge.work(site.home.now_ms).applied) == 1
     site.peer.fetch(site.home)

@@ -132,7 +132,7 @@ def test_copies_of_rules_stay_here_and_at_a_peer(site: ImportSite) -> None:
         mirror(at, site.did("d"))
     site.settle()
     (outcome,) = site.importer().write([site.dataset("d", site.at_disk("stays"))])
-    assert outcome.changes == ("1 file removed", messages.RETAINED_FOR_RULES.format(1))
+    assert outcome.changes == (messages.FILE_REMOVED.format(1), messages.RETAINED_FOR_RULES.format(1))
     site.settle()
     for at in (site.home, site.peer):
         assert at.children(site.scope, "d") == {"stays"}
@@ -156,7 +156,10 @@ def test_a_checksum_is_corrected_only_before_the_file_was_shared(site: ImportSit
     site.write(site.dataset("d", "f", opendata=OpenDataValues(None)))
     site.settle()
     right = site.file("f", bytes=11, adler32="0000000b")
-    assert site.importer().write([site.dataset("d", right)])[0].changes == ("1 file corrected", messages.SET_TO_PUBLIC)
+    assert site.importer().write([site.dataset("d", right)])[0].changes == (
+        messages.FILE_CORRECTED.format(1),
+        messages.SET_TO_PUBLIC,
+    )
     site.settle()
     assert site.column(site.peer, "dids", "bytes") == site.column(site.home, "dids", "bytes") == {"d": 11, "f": 11}
     assert site.column(site.peer, "replicas", "adler32") == {"f": "0000000b"}

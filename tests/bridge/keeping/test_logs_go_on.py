@@ -49,7 +49,7 @@ def test_an_unexpected_error_parks_the_changeset_and_later_ones_go_on(place, eit
     assert len(cms.children(*GOOD[1:])) == 3 and not any(name.startswith("bad") for name in cms.names("atlas"))
     reason = "TypeError: nobody has thought of this"
     assert reason in found(cms, pair)["parked"] and reason in found(atlas, pair)["parked-at-peer"]
-    assert "complete everywhere" not in says(atlas, pair)
+    assert messages.COMPLETE_EVERYWHERE not in says(atlas, pair)
     assert cms.bridge.retry_parked(cms.now_ms).released == 1
     assert causes(pair, BAD) == ["", ""] and says(atlas, pair).endswith(messages.ALL_WELL)
 

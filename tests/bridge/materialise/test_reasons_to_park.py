@@ -191,7 +191,9 @@ CASES = {
         lambda cms, atlas: run(atlas, "UPDATE scopes SET account = 'nsync-cms' WHERE scope = 'cms'"),
     ),
     "a DID of other content": Case(
-        other_content, "cms:f1 exists here as file of 7 bytes", lambda cms, atlas: atlas.delete_replicas("cms", ["f1"])
+        other_content,
+        messages.DID_EXISTS_HERE_AS_FILE.format("cms:f1", 7),
+        lambda cms, atlas: atlas.delete_replicas("cms", ["f1"]),
     ),
     "a DOI": Case(
         same_identifier(doi="10.5072/CMS.1"),

@@ -75,7 +75,7 @@ def test_doctor_finds_what_the_expression_in_the_table_misses(
     assert said(storage.unlisted_rses, cms) == ""
     monkeypatch.setattr(config, "config_get", lambda *_, default=None, **__: default)  # rucio.cfg has none
     advised = "(portal=True)|nsync_origin=atlas"
-    for expression, text in (("portal=True", messages.SET_IT_TO.format(f"{advised}")), (advised, "")):
+    for expression, text in (("portal=True", messages.SET_IT_TO.format(advised)), (advised, "")):
         with cms.session() as session:
             set_config("opendata", "rse_expression", expression, session=session)
         found = said(storage.unlisted_rses, cms)

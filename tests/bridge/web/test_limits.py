@@ -113,8 +113,8 @@ def test_at_her_own_instance_even_an_admin_uploads_only_by_a_grant(template_data
         "cms.own": (None, None),
         "nobodys": (None, None),
         "atlas.granted": (ALL, None),
-        "atlas.none": (None, "has not granted cms the verb attach"),
-        "atlas.attach": (("attach",), "has not granted cms the verb create"),
+        "atlas.none": (None, messages.VERB_NOT_GRANTED.format("cms", "attach")),
+        "atlas.attach": (("attach",), messages.VERB_NOT_GRANTED.format("cms", "create")),
         "atlas.create": (("attach", "create"), messages.VERB_NOT_GRANTED.format("cms", "replica")),
         "atlas.over": (ALL, "has ended"),
     }

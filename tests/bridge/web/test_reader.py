@@ -156,7 +156,9 @@ def test_no_file_is_absent_while_the_database_stalls(fs, monkeypatch):
         patch.setattr("nsync.web.public.access.QUERY_S_MAX", 0.1)
         connection.exec_driver_sql(f"LOCK TABLE {models.RSEFileAssociation.__table__.fullname}")
         # A reader of release 0.3.0 asks another member only after 503.
-        with pytest.raises((ConnectionError, RucioException), match="fails with 503" if fs.url else messages.TOO_LONG):
+        with pytest.raises(
+            (ConnectionError, RucioException), match=messages.FAILS_WITH.format(503) if fs.url else messages.TOO_LONG
+        ):
             fs.exists(file)
     assert fs.exists(file)
     for absent in (f"{OPEN}:no/.zarray", "nosuch:n!ame", f"{OPEN}:{'x' * 600}", "nosuch:n!*"):

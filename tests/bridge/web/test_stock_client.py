@@ -44,7 +44,7 @@ pytestmark = [
 ]
 
 GUEST = "cms"
-WHERE_IT_WORKS = 'run it at cms, after eval "$(nsync login)"'
+WHERE_IT_WORKS = messages.RUN_IT_AT_HOME.format("cms")
 _VARYING = {"id", "rule_id", "guid", "md5", "accessed_at"}
 _TABLES = ("dids", "contents", "contents_history", "did_meta", "replicas", "rules", "locks", "collection_replicas")
 

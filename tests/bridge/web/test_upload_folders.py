@@ -59,7 +59,7 @@ def test_a_download_gives_the_same_tree_back(site: Site, tmp_path: Path, monkeyp
     skipped = [{"path": f"{tmp_path}/run1/empty", "kind": "empty folder"}]
     assert json.loads(done.stdout) == {"dataset": f"{SCOPE}:tree", "rse": STRICT, "files": 5, "skipped": skipped}
     assert messages.EMPTY_FOLDER.format("run1/empty'") in done.stderr
-    assert CliRunner().invoke(upload, command).stdout == f"in {SCOPE}:tree now: run1/ (5 files)\n"
+    assert CliRunner().invoke(upload, command).stdout == messages.DATASET_NOW_HAS.format(f"{SCOPE}:tree", "run1/", 5)
     assert CliRunner().invoke(download, [f"{SCOPE}:tree", "--dir", str(tmp_path / "back")]).exit_code == 0
     back = tmp_path / "back/tree/run1"
     assert {str(one.relative_to(back)): one.read_bytes() for one in back.rglob("*") if one.is_file()} == TREE

@@ -164,14 +164,14 @@ def test_running_it_again_completes_it(site: Site, tmp_path: Path, step: str) ->
 REFUSED = {
     "no JSON": ("new", '{"title": "a",}', (), messages.INVALID_JSON),
     "a list": ("new", "[]", (), messages.SHOULD_BE_ONE_OBJECT),
-    messages.KEY_TWICE: ("new", '{"year": 1, "year": 2}', (), "'year' occurs twice"),
+    "a key twice": ("new", '{"year": 1, "year": 2}', (), messages.KEY_OCCURS_TWICE.format("year")),
     "NaN": ("new", '{"year": NaN}', (), messages.NOT_WRITABLE_AS_JSON),
     "U+0000": ("new", '{"a": "\\u0000"}', (), "U+0000"),
     "half a character": ("new", '{"a": "\\ud800"}', (), messages.CANNOT_BE_SHARED),
     "too deep": ("new", '{"a":' * 250 + "1" + "}" * 250, (), "more than 200 levels"),
-    "too large": ("new", json.dumps({"a": "a" * (4 << 20)}), (), "at most 4,194,304 are shared"),
+    "too large": ("new", json.dumps({"a": "a" * (4 << 20)}), (), messages.DOCUMENT_TOO_LARGE),
     "no DOI": ("new", "{}", ("--doi", "5072/a"), messages.NOT_A_DOI),
-    "a sentence": ("new", "{}", ("--doi", "10.5072/a."), "ends with '.'"),
+    "a sentence": ("new", "{}", ("--doi", "10.5072/a."), messages.ENDS_WITH.format(".")),
     "not Rucio's DOI": ("new", "{}", ("--doi", "10.5072/a#b"), messages.RUCIO_REFUSES_DOI),
     "two DOIs": (
         "new",

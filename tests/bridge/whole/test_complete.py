@@ -157,7 +157,7 @@ def test_everywhere_needs_the_word_of_each_peer(whole):
     for step in (lambda: cms.fetch(atlas), cms.work, lambda: compare(cms)):
         assert messages.COMPLETE_BUT_PEER_CATCHING_UP.format("cms") in says(atlas, whole)
         step()
-    assert "complete everywhere" in says(atlas, whole) and "complete everywhere" in says(cms, whole)
+    assert messages.COMPLETE_EVERYWHERE in says(atlas, whole) and messages.COMPLETE_EVERYWHERE in says(cms, whole)
 
 
 def test_the_advice_makes_it_complete_again(whole):

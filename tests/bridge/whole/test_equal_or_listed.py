@@ -158,7 +158,7 @@ def test_files_and_datasets_outside_the_prefixes_are_listed(pair):
     atlas.detach("atlas", "d", [("opendata", "a"), ("opendata", "b")])
     set_open_data(atlas, Did("opendata", "whole"), state=OpenDataDIDState.SUSPENDED)
     assert causes(pair, D) == ["", ""] and withheld_at(atlas) == []
-    assert "complete everywhere" in says(atlas, pair)
+    assert messages.COMPLETE_EVERYWHERE in says(atlas, pair)
 
 
 def test_a_corrected_checksum_is_listed_with_advice_that_rucio_can_follow(pair):

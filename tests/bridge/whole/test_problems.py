@@ -7,6 +7,7 @@ from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.keys import Did
 from nsync.monitoring import overview
+from tests.support import messages
 from tests.support.bridge.curating import PUBLIC, set_meta, settle_and_compare, status
 
 pytestmark = [pytest.mark.postgres]
@@ -58,4 +59,4 @@ def test_what_is_not_read_is_counted(pair, monkeypatch):
             at.set_open_data(at.name, f"c{number}", PUBLIC)
     found = grouped(pair[0], pair)
     assert sum(one[1] == "conflict" for one in cases(found)) == 2
-    assert "3 more conflicts: nsync conflict list" in found.left_out
+    assert messages.MORE_CONFLICTS.format(3) in found.left_out

@@ -203,7 +203,7 @@ def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> Non
     ops = state["status"]["homes"]["atlas"]["here"]["ops"]
     assert ops > 0 and state["homes"] == {
         "columns": ["organisation: scopes", "cms", "atlas"],
-        "rows": [["atlas: atlas", f"{ops} ops behind", f"{ops} ops ahead"]],
+        "rows": [["atlas: atlas", messages.OPS_BEHIND.format(ops), messages.OPS_AHEAD.format(ops)]],
     }
     assert "default-src 'self'" in headers["Content-Security-Policy"]
     assert (headers["X-Content-Type-Options"], headers["Referrer-Policy"]) == ("nosniff", "no-referrer")
@@ -286,7 +286,7 @@ def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Si
     page.get_by_role("button", name="More").click()
     expect(page.locator("#found tbody tr")).to_have_count(CONTAINERS)
     find(page, "%")
-    expect(page.locator("#found")).to_contain_text("No shared DID here has this in its name")
+    expect(page.locator("#found")).to_contain_text(messages.NO_DID_WITH_THIS_NAME)
     find(page, "bargo")
     page.locator("#found").get_by_role("link", name="atlas:embargoed", exact=True).click()
     expect(page.locator("#found h2")).to_have_text("atlas:embargoed SUSPENDED")
@@ -309,7 +309,7 @@ def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Pa
         page.set_viewport_size({"width": 360, "height": 740})
         page.goto(f"http://{LOOPBACK}:{serve(atlas)}")
         bar, each = page.locator("#copies").get_by_role("img"), "1 dataset, 30 B"
-        expect(bar).to_have_accessible_name(f"no copy: {each}; 1 copy: {each}; 2 copies: {each}; no files: 1 dataset")
+        expect(bar).to_have_accessible_name(messages.HISTOGRAM_LABEL.format(each, each, each))
         expect(page.locator("#summary")).to_contain_text("4 public datasets")
         expect(page.locator("#copies .total")).to_have_text("4 datasets, 90 B")
         held = [
@@ -317,15 +317,13 @@ def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Pa
             "cms | 50 B | 50 B | 40 % | 40 % | T ago | none known",
         ]
         shows_rows(page, "#holders", held)
-        expect(page.locator("#problems")).to_contain_text("atlas.open:damaged has no copy, and should have 2")
+        expect(page.locator("#problems")).to_contain_text(messages.HAS_NO_COPY.format("atlas.open:damaged", 2))
         assert bar.locator("span").evaluate_all("all => all.map(one => one.clientWidth > 70)") == [True] * 4
         assert page.evaluate("document.documentElement.scrollWidth") == 360
 
         atlas.delete_replicas(held_copies.SCOPE, ["whole.f0"])
         page.clock.fast_forward(2000)
-        expect(bar).to_have_accessible_name(
-            f"no copy: {each}; 1 copy: {each}; no files: 1 dataset; not settled: {each}"
-        )
+        expect(bar).to_have_accessible_name(messages.HISTOGRAM_LABEL_NOT_SETTLED.format(each, each, each))
         held_copies.play_node(atlas, runs=False)
         page.clock.fast_forward(2000)
         expect(page.locator("#copies")).to_contain_text(messages.PAGE_COUNTS_NOT_SETTLED)
@@ -398,7 +396,7 @@ def test_the_sentence_is_true_whatever_happens(
         belle2_answers.enter_context(played(belle2, Behaviour(works=True)))
         page.goto(f"http://{LOOPBACK}:{serve(cms)}")
         wait_until_idle(*sites)
-        says(page, "running · 2 of 2 peers answer · 3 public datasets, all complete everywhere · nothing to do")
+        says(page, messages.HEALTHY_HEADLINE.format(3))
         assert problems(page) == []
         expect(page.locator("#copies .sums strong")).to_have_text(["0", "1", "1", "1"])
         answering = [messages.ROW_OF_HEALTHY_PEER.format(name) for name in ("atlas", "belle2")]
@@ -407,7 +405,7 @@ def test_the_sentence_is_true_whatever_happens(
 
         freeze(node, cms)
         cms.publish_dataset("cms.opendata", "Run2016H.JetHT.NANOAOD")
-        says(page, "running · 2 of 2 peers answer · 3 public datasets, still catching up (N changes wait)")
+        says(page, messages.CATCHING_UP_HEADLINE.format(3))
         assert re.fullmatch(messages.ROW_OF_NODE_CATCHING_UP, rows(page)[0])
         node.send(signal.SIGCONT)
 
@@ -415,13 +413,13 @@ def test_the_sentence_is_true_whatever_happens(
             site.publish_dataset(f"{site.name}.opendata", "paper-2026", doi="10.7483/OPENDATA.2026")
         wait_until_idle(*sites)
         to_do = messages.PAGE_TO_DO.format(1, 1)  # it has lost its DOI
-        both = "running · 2 of 2 peers answer · 6 public datasets, not all complete"
+        both = messages.INCOMPLETE_HEADLINE.format(6)
         says(page, messages.PAGE_INCOMPLETE_AT_PEERS.format(both, to_do, 2))
         loser = json.loads(nsync(cms, "conflict", "list", "--json").stdout)["conflicts"][0]["loser"].partition(":")[0]
         conflict = [messages.CONFLICT_HEADING.format(DOI_RULE), f"{loser}.opendata:paper-2026"]
         assert problems(page)[:3] == [messages.MUST_ACT.format(loser), *conflict]
         assert problems(page).count(conflict[1]) == 1, "its effects are no problems of their own"
-        expect(page.locator("#problems")).to_contain_text("it is incomplete here, at atlas and at belle2")
+        expect(page.locator("#problems")).to_contain_text(messages.INCOMPLETE_HERE_AND_AT.format("atlas", "belle2"))
         for name, row in zip(("cms", "atlas", "belle2"), rows(page)):
             assert " incomplete | " in row and (" | nothing" in row) == (name != loser), row
         listed = nsync(cms, "conflict", "list").stdout
@@ -434,11 +432,10 @@ def test_the_sentence_is_true_whatever_happens(
         silent = messages.PAGE_ONE_PEER_SILENT
         says(page, messages.PAGE_INCOMPLETE_AT_PEER.format(silent, to_do, 1))
         assert rows(page)[2].startswith(messages.ROW_OF_SILENT_PEER)
-        assert messages.MUST_ACT.format("belle2") in problems(page) and messages.THIS_INSTANCE_MUST_ACT.format(
-            "cms"
-        ) not in problems(page)
+        assert messages.MUST_ACT.format("belle2") in problems(page)
+        assert messages.THIS_INSTANCE_MUST_ACT.format("cms") not in problems(page)
         if PICTURE:
-            expect(page.locator("#summary")).to_contain_text(re.compile(r"silent for \d\d s"))
+            expect(page.locator("#summary")).to_contain_text(re.compile(messages.SILENT_FOR_SECONDS))
             page.screenshot(path=PICTURE, full_page=True)
         peers.close()
         says(page, messages.PAGE_CUT_OFF.format("atlas", "belle2", to_do))
@@ -458,7 +455,7 @@ def test_the_sentence_is_true_whatever_happens(
             messages.NOT_KNOWN,
         ]
         bed.processes[-1].stop()
-        says(page, "the dashboard has stopped: start it with 'nsync dashboard'")
+        says(page, messages.DASHBOARD_STOPPED)
         expect(page.locator("#state")).to_have_class("old")
 
 

@@ -83,13 +83,13 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
 
     with played(bed.site("belle2"), Behaviour(works=True)):
         nsync(cms, "peer", "reset", "belle2")
-        says(cms, "running · 2 of 2 peers answer · 1 public dataset, complete everywhere · nothing to do")
+        says(cms, messages.HEALTHY_HEADLINE_OF_ONE_DATASET)
         wait_until(lambda: nsync(cms, "status").returncode == 0, lambda: nsync(cms, "status").stdout)
         first.stop()
         assert peers(atlas)["cms"]["failures"] == 0, "a node also notes what it knows when it stops"
         says(atlas, messages.NODE_DOWN_LAST_SEEN)
         says(cms, messages.ONE_PEER_SILENT.format(1, 2, "atlas"))
-    says(cms, "cut off from atlas and belle2 for ")
+    says(cms, messages.CUT_OFF_FROM.format("atlas and belle2"))
     second.kill()
     down = nsync(cms, "status")
     assert down.returncode == 4 and down.stdout.startswith(messages.NODE_DOWN_LAST_SEEN), down.stdout
@@ -161,7 +161,9 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     lines = listed.stdout.splitlines()
     assert f"  {reason}" in lines, listed.stdout
     (row,) = [line for line in lines if "12345 ms" in line]
-    assert len(row) <= 80 and row.split()[0] == "cms" and "45000 ms behind" in row and "976.6 KiB" in row, "one line"
+    assert (
+        len(row) <= 80 and row.split()[0] == "cms" and messages.MS_BEHIND.format(45000) in row and "976.6 KiB" in row
+    ), "one line"
     assert row.split()[-1] == peers(atlas)["cms"]["version"] == "0.2.0"
     assert peers(atlas)["cms"]["compared"]["examples"] == [{"did": "cms:d1", "cause": "parked"}]
     assert messages.PEER_CLOCK_BEHIND.format("cms", 45000) in lines

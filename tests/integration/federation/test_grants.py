@@ -47,9 +47,8 @@ def test_who_was_granted_a_scope_writes_in_it_until_it_is_revoked(bed: Federatio
     atlas.add_did(JOINT, "first")
     nodes = [site.serve() for site in (atlas, cms)]
     wait_until(lambda: names(cms) == {"first"}, nodes[1].said)
-    assert said(cms, "test", "cms", f"{JOINT}:second", "create", code=4) == messages.VERB_NOT_GRANTED_LINE.format(
-        "atlas", "cms", "create"
-    )
+    answer = said(cms, "test", "cms", f"{JOINT}:second", "create", code=4)
+    assert answer == messages.VERB_NOT_GRANTED_LINE.format("atlas", "cms", "create")
     assert messages.ONLY_OWNER_GRANTS.format("atlas") in said(cms, "add", "belle2", JOINT, "write", code=1)
     given = json.loads(said(atlas, "add", "cms", JOINT, "write", "--json"))["grant"]
     wait_until(lambda: nsync(cms, "grant", "test", "cms", f"{JOINT}:second", "create").returncode == 0, nodes[1].said)

@@ -49,7 +49,7 @@ def test_two_of_three_leave_and_switch_off_before_the_third_approves(member):  #
     dune.publish_dataset("dune.open", "d1")
 
     said = dune.says("leave", "--yes")
-    assert said.index("nsync charter roots dune") < said.index("NO OTHER COPY") < said.index("dune.open:d1")
+    assert said.index("nsync charter roots dune") < said.index(messages.NO_OTHER_COPY) < said.index("dune.open:d1")
     assert messages.MAY_SWITCH_OFF in said
     dune.stop()
     wait_until(lambda: messages.WANTS_TO_LEAVE.format("dune") in cta.says("approve"), cta.said)

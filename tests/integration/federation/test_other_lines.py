@@ -178,8 +178,8 @@ def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None
     bring(dune, [*longer, losing])
     assert joining.ended() == 1 and messages.ASK_FOR_NEW_INVITATION in joining.said()
 
-    assert "follows version 3, which admits cta and admits km3" in reports(ska)
-    assert "follows version 4, which admits lsst" in reports(dune)
+    assert messages.LINE_ADMITS_TWO.format(3, "cta", "km3") in reports(ska)
+    assert messages.LINE_ADMITS.format(4, "lsst") in reports(dune)
     shown = dune.says("charter", "show")
     assert messages.ADMITTED_ON_OTHER_LINE.format("cta") in shown and messages.HAS_LEFT not in shown
     assert [entry["name"] for entry in charter(dune)["organisations"] if entry["on_other_line"]] == ["cta", "km3"]

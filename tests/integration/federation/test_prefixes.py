@@ -79,7 +79,7 @@ def test_who_is_alone_corrects_its_prefixes_at_once(member: Callable[[str], NewM
     )
     ska.says("serve", "--run-once")
     said = ska.says("init", "--scope", "ska.", "--remove-doi", "10.5027/", "--doi", "10.5072/", "--yes")
-    assert "ska keeps SKA." in said and messages.WILL_SHARE.format(1, 3) in said
+    assert messages.STILL_HAS_PREFIX.format("ska", "SKA.") in said and messages.WILL_SHARE.format(1, 3) in said
     assert messages.CHARTER_IN_EFFECT.format(2, "opendata") in said
     ska.says("serve", "--run-once")
     assert "ska.open:one" in ska.says("did", "list")

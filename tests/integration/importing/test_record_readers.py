@@ -132,9 +132,11 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
     assert messages.NEEDS_EXPAND_INDEXES in portal.publish(record, code=4)
     said = portal.publish(record, "--expand-indexes", code=1)
     assert messages.MIRRORED_RECORD_GROWS in said and "add --yes" in said
-    assert "3 files added" in portal.publish(record, "--expand-indexes", "--yes")
+    assert messages.FILES_ADDED.format(3) in portal.publish(record, "--expand-indexes", "--yes")
     wait_until(lambda: messages.OVER_BUDGET in portal.run(portal.operator, "status", code=None), str)
-    assert "not in" in portal.publish(record, "--allow-removals", "--indexes", portal.folder / "open/run/0", code=4)
+    assert messages.NOT_IN_THE_INDEX in portal.publish(
+        record, "--allow-removals", "--indexes", portal.folder / "open/run/0", code=4
+    )
     assert "1 unchanged" in portal.publish(record, "--indexes", portal.folder)
 
     portal.run(portal.reader, "download", "1", "--true-names", "--dir", tmp_path)

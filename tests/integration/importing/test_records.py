@@ -95,10 +95,10 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     assert "2 unchanged" in imported(atlas, records)
     assert everything(atlas) == before
 
-    assert "DOI changed" in imported(atlas, [{**records[0], "doi": "10.5072/ATLAS.2"}], code=4)
+    assert messages.DOI_CHANGED in imported(atlas, [{**records[0], "doi": "10.5072/ATLAS.2"}], code=4)
     records[0] = record(1, odd[0], file("b.root", size=11), doi="10.5072/ATLAS.1")
     for options in ((), ("--dry-run",)):
-        assert "2 files removed" in imported(atlas, records, *options, code=4)
+        assert messages.FILES_REMOVED.format(2) in imported(atlas, records, *options, code=4)
     assert everything(atlas) == before
     assert "1 changed, 1 unchanged" in imported(atlas, records, "--allow-removals")
     assert causes(sites, did) == ["", ""] and state_of(cms, did) == "PUBLIC"
@@ -120,9 +120,9 @@ def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(s
     said = imported(atlas, records, "--publish", code=4)
     for part in (
         "record 20: ",
-        "record 21 is refused",
-        "record 22 is refused",
-        "record number 5",
+        messages.RECORD_REFUSED.format(21),
+        messages.RECORD_REFUSED.format(22),
+        messages.RECORD_NUMBER.format(5),
         "3 created, 3 refused",
     ):
         assert part in said
@@ -142,7 +142,7 @@ def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sit
     assert messages.WOULD_REMOVE_DOI in imported(atlas, [{**first, "doi": None}], code=4)
     assert messages.WOULD_CHANGE_DOI in imported(atlas, [{**first, "doi": "10.5072/ATLAS.4"}], code=4)
     elsewhere = {**file("late", None), "uri": EOS.replace(".org", ".org:1095") + "late"}
-    assert "replica removed" in imported(atlas, [{**first, "files": [elsewhere]}], code=4)
+    assert messages.ANY_REPLICA_REMOVED in imported(atlas, [{**first, "files": [elsewhere]}], code=4)
 
 
 def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
@@ -175,7 +175,7 @@ def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_it
     assert "1 unchanged" in imported(atlas, second)
 
     assert "--allow-corrections" in imported(atlas, first, "--allow-removals", code=4)
-    assert "1 file replaced" in imported(atlas, first, "--allow-corrections")
+    assert messages.FILE_REPLACED.format(1) in imported(atlas, first, "--allow-corrections")
     assert causes(sites, did) == ["", ""] and replicas(cms, did) == [(7, "0000000a", address)]
     assert "eos--open--fix--a.txt" in cms.names("atlas.open") and record_of(cms, did)["meta"] == first
 

@@ -23,7 +23,6 @@ from nsync.preservation.verify.credentials import StorageAccess
 from nsync.preservation.verify.probe import DAMAGED, DOWN, MISSING, REFUSED, RIGHT, Probed, Prober
 from nsync.testbed.layout import free_ports
 from tests.sites import servers
-from tests.support import messages
 from tests.support.plugins import left_out
 from tests.support.testbeds import open_directory
 from tests.support.waiting import wait_until
@@ -60,7 +59,7 @@ def served() -> Iterator[Served]:
             subprocess.Popen([*program, f"xrd.protocol http:{port} libXrdHttp.so"], cwd=home) as server,
         ):
             try:
-                wait_until(lambda: servers.listens(port), lambda: messages.XROOTD_DOES_NOT_START, 60)
+                wait_until(lambda: servers.listens(port), lambda: "XRootD does not start", 60)
                 yield Served(home / "files/rse", f"127.0.0.1:{port}", f"127.0.0.1:{other}", tls)
             finally:
                 server.kill()

@@ -176,8 +176,8 @@ DAMAGES = {
     "the hash is altered": (_column("hash", _flipped), phrases.SEGMENT_ROW_ALTERED),
     "its end is altered": (_column("last", lambda last: last - 1), phrases.SEGMENT_HEADER_ALTERED),
     "its beginning is altered": (_column("first", lambda first: first + 1), phrases.SEGMENT_HEADER_ALTERED),
-    "the segment is missing": (_no_segment, "it is missing"),
-    "two segments are missing with their ops": (_no_two_segments, "it is missing"),
+    "the segment is missing": (_no_segment, phrases.SEGMENT_MISSING),
+    "two segments are missing with their ops": (_no_two_segments, phrases.SEGMENT_MISSING),
 }
 
 

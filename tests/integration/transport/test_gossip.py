@@ -326,7 +326,7 @@ async def test_a_row_of_failures_is_told_when_it_begins_and_when_it_ends(caplog:
     charter, _ = members("ab")
     peer = Scripted(
         "b",
-        [TransportError("not reached"), TransportError(phrases.NO_ANSWER_IN_TIME), ProtocolError("502"), None, None],
+        [TransportError("not reached"), TransportError("no answer in time"), ProtocolError("502"), None, None],
     )
 
     @asynccontextmanager
@@ -613,9 +613,11 @@ async def test_the_client_believes_no_server() -> None:
     """Redirects, encodings, endless answers and compressed bombs end in an error that names the
     peer."""
     bomb = zstandard.ZstdCompressor().compress(bytes(1 << 28))
+    redirect = b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n"
+    encoded = b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 0\r\n\r\n"
     answers = {
-        b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n": "unexpected answer 302",
-        b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 0\r\n\r\n": "unexpected answer 200",
+        redirect: phrases.UNEXPECTED_ANSWER.format(302),
+        encoded: phrases.UNEXPECTED_ANSWER.format(200),
         b"HTTP/1.1 200 OK\r\n\r\n" + bytes(1 << 20): phrases.ANSWER_TOO_LARGE,
         b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n\xff\xff": "hello reply",
         b"HTTP/1.1 500 \r\nContent-Length: 3\r\n\r\n\x1b\n\xff": r"500 \?\?\?",

@@ -125,7 +125,11 @@ async def test_segments_under_way_have_bounded_room(monkeypatch: pytest.MonkeyPa
         status, text, _ = await ask(
             a, b, "push", frame_stream.encode_frames([frame(a.me.author, seq) for seq in range(1, 11)])
         )
-        assert status == 429 and b"a has 10 segments in flight; 9 is the limit" in text and not b.log.received
+        assert (
+            status == 429
+            and phrases.SEGMENTS_IN_FLIGHT_ABOVE_LIMIT.format("a", 10, 9).encode() in text
+            and not b.log.received
+        )
         assert (await ask(a, b, "push", frame_stream.encode_frames([frame(a.me.author, 1)])))[0] == 200
 
 

@@ -137,11 +137,11 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
         page.keyboard.press(key)
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
     expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
-    expect(page.locator(".held")).to_have_text("2 organisations hold all files.")
+    expect(page.locator(".held")).to_have_text(messages.ORGANISATIONS_WITH_ALL_FILES.format(2))
     expect(page.locator(".copies li")).to_have_text(
         [
-            "atlas all files, on tape assumed to be protected from deletion never verified",
-            "cms all files, on disk verified on 2023-11-14, all bytes read",
+            messages.PAGE_HOLDER_ON_TAPE.format("atlas"),
+            messages.PAGE_HOLDER_ON_DISK.format("cms", "2023-11-14"),
         ]
     )
     expect(page.locator(".prose li")).to_contain_text(["|η| < 2.4", "validated runs"])
@@ -209,7 +209,7 @@ def test_facets_narrow_a_search_and_stay_text(page, width):
     expect(page.get_by_role("heading", name=messages.NO_PUBLIC_RECORD_MATCHES)).to_be_visible()
     page.get_by_role("link", name="Remove Experiment").click()
     expect(page.locator("#hits")).to_have_text(f"{SERIES} records")
-    expect(page.get_by_role("note")).to_have_text("Not searched for: the")
+    expect(page.get_by_role("note")).to_have_text(messages.PAGE_NOT_SEARCHED_FOR.format("the"))
 
 
 def test_the_sitemap_has_the_canonical_address_of_a_hostile_name(client, page):
@@ -370,7 +370,7 @@ def test_too_many_requests_get_a_page(page: Page, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(turns, "shares", lambda: full)
     answer = page.goto("./?text=muon")
     assert answer is not None and (answer.status, "retry-after" in answer.headers) == (429, True)
-    expect(page.get_by_role("alert")).to_contain_text("load this page again")
+    expect(page.get_by_role("alert")).to_contain_text(messages.LOAD_PAGE_AGAIN)
     expect(page.get_by_role("searchbox")).to_have_value("muon")
 
 

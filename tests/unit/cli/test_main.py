@@ -56,7 +56,7 @@ show([], cli)
 def test_help_lists_every_command_and_the_exit_codes() -> None:
     shown = run("--help").stdout
     assert all(f"  {name} " in shown for name in COMMANDS)
-    assert "Exit codes: 0 done, 1 failed" in shown
+    assert messages.EXIT_CODES_HELP in shown
     assert run("--version").stdout.strip() == f"nsync, version {nsync.__version__}"
 
 

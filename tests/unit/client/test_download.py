@@ -292,7 +292,8 @@ def test_on_a_terminal_there_is_a_bar_and_ctrl_c_keeps_the_part(world: MadeUpFed
             release.set()
             os.close(ours)
     assert process.returncode == 130, shown
-    assert b"1 not finished" in shown and b"run the same command to resume" in shown and b"Traceback" not in shown
+    assert messages.NOT_FINISHED.format(1).encode() in shown and messages.RESUME_HINT.encode() in shown
+    assert b"Traceback" not in shown
     assert here() == {"d/f~part": LARGE[:300_000]}
 
 

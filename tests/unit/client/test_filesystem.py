@@ -170,7 +170,7 @@ def test_each_refusal_has_its_cause(bed: MadeUpFederation, fs: Any) -> None:
         (D1, IsADirectoryError, messages.ITS_FILES_ARE.format(D1)),
         (f"{D1}/none", FileNotFoundError, messages.NO_FILE_NAMED.format(D1, "none")),
         ("muons", OSError, messages.NAME_WITHOUT_SCOPE_ERRNO),
-        ("atlas.open:gone", PermissionError, "is SUSPENDED.* add allow_suspended=True"),
+        ("atlas.open:gone", PermissionError, messages.SUSPENDED_NEEDS_ARGUMENT),
     ]:
         for reading in (fs.open, fs.cat_file, lambda one: fs.cat_ranges([one] * 2, 0, 1)):
             with pytest.raises(error, match=said):

@@ -141,15 +141,15 @@ def test_a_list_of_another_length_is_an_error(bed: MadeUpFederation, length: int
 
 FAULTS = {
     messages.TRUNCATED_ANSWER: Said(body=b"{}", cut_at=1),
-    "refuses with 403: the routes are off": refusal(403, "AccessDenied", "the routes are off"),
+    messages.MEMBER_REFUSES.format("403: the routes are off"): refusal(403, "AccessDenied", "the routes are off"),
     messages.NO_PUBLIC_ROUTES: Said(404, b"<html>"),
     "fails with 500: ?[2J": refusal(500, "RucioException", "\x1b[2J"),
     messages.ANSWER_IS_WEB_PAGE: Said(body=b"<html>Log in</html>"),
     messages.ANSWER_IS_NOT_JSON: Said(body=b"[" * 100_000),
     messages.ANSWER_IS_FOREIGN_JSON: Said(body={"files": [{"scope": 1}], "instances": 3}),
-    "is busy": Said(429, headers={"Retry-After": "3600"}),
+    messages.IS_BUSY: Said(429, headers={"Retry-After": "3600"}),
     messages.TOO_MANY_REDIRECTS.format(5): Said(302, headers={"Location": "files"}),
-    "redirects to 'file:///data'": Said(302, headers={"Location": "file:///data"}),
+    messages.REDIRECTS_TO.format("file:///data"): Said(302, headers={"Location": "file:///data"}),
 }
 
 

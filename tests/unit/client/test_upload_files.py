@@ -43,7 +43,12 @@ def test_what_rucio_cannot_hold_is_refused_or_reported(run: Path) -> None:
         find(["."], None)
     skipped: dict[str, str] = {}
     assert len(find(["."], skipped.__setitem__)) == 3
-    kinds = {"circle": messages.LINK_TO_FOLDER, "empty": "empty folder", "pipe": "special file", "self": "broken link"}
+    kinds = {
+        "circle": "link to a folder",
+        "empty": "empty folder",
+        "pipe": "special file",
+        "self": "broken link",
+    }
     assert skipped == {f"./{name}": kind for name, kind in kinds.items()}
     with pytest.raises(UploadRefused, match=messages.NOTHING_TO_UPLOAD):
         find(["empty"], skipped.__setitem__)

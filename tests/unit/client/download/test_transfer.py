@@ -134,7 +134,7 @@ def test_a_limit_takes_the_first_files_that_pass_the_filter(world):
 
 
 def test_progress_is_shown_without_a_terminal_while_storage_is_silent(world, monkeypatch):
-    line = "Progress: 1 of 2 files, 1 B of 3 B, after"
+    line = messages.DOWNLOAD_PROGRESS.format(1, 2, "1 B", "3 B")
 
     def hold_back(route, query):
         if route == "/data/b":

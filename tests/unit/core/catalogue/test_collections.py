@@ -157,7 +157,7 @@ def test_what_is_attached_after_a_reopening_of_open_data_is_hidden() -> None:
     assert shared.content("d1") == {"f1"}
     conflict = shared.conflict(is_in("d1", "f2"))
     assert conflict is not None and conflict.rule == CLOSED_RULE
-    assert conflict.winner == f"atlas: made {did('d1')} PUBLIC"
+    assert conflict.winner == messages.MADE_PUBLIC.format("atlas", did("d1"))
     assert shared.rule(did("d1")) == REOPEN_RULE
 
 

@@ -94,7 +94,10 @@ def test_who_silences_whom_and_what_waits_is_told() -> None:
     shared.atlas.fetch(shared.belle2)
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
     assert found.shows == messages.IT_EXISTS
-    assert standings(found) == [("cms", 1, messages.STANDS_SHOWN), ("belle2", 1, "waits: for atlas")]
+    assert standings(found) == [
+        ("cms", 1, messages.STANDS_SHOWN),
+        ("belle2", 1, messages.STATEMENT_WAITS.format("for atlas")),
+    ]
     assert found.rule is None, "only one statement counts"
     assert messages.HOME_ACKNOWLEDGES.format("atlas") in found.changes
     shared.atlas.say(detach("d1", "f1"))
@@ -104,7 +107,7 @@ def test_who_silences_whom_and_what_waits_is_told() -> None:
     assert standings(found) == [
         ("cms", 1, messages.SILENCED_BY.format("atlas 6")),
         ("belle2", 1, messages.STANDS_SILENCING_NOTHING),
-        ("atlas", 6, "silences cms 1"),
+        ("atlas", 6, messages.SILENCES.format("cms 1")),
     ]
 
 
@@ -114,7 +117,7 @@ def test_what_nobody_may_say_is_void() -> None:
     slot = shared.atlas.state.slots([did("d1")])[did("d1")][0]
     reader = SlotReader(shared.atlas.state.history)
     found = explain(reader, did("d1"), [RuledStatement(slot, Ruling(VOID, "the grant was revoked"))], {}, [])
-    assert [line.standing for line in found.lines] == ["void: the grant was revoked"]
+    assert [line.standing for line in found.lines] == [messages.STATEMENT_VOID.format("the grant was revoked")]
     assert found.shows == messages.NOT_SHOWN.format(did("d1"))
     assert found.changes == (messages.ASSERT_IT_AGAIN,)
 
@@ -127,7 +130,7 @@ def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
     shared.sync()
     (found,) = explained(shared.atlas, is_in("d1", "f2"))
     assert found.shows == messages.NOT_SHOWN.format(is_in("d1", "f2"))
-    assert [conflict.winner for conflict in found.conflicts] == [f"atlas: closed {did('d1')}"]
+    assert [conflict.winner for conflict in found.conflicts] == [messages.CLOSED_BY.format("atlas", did("d1"))]
     assert found.changes[0] == messages.CLOSE_OR_DETACH.format(did("d1"))
     assert found.text().splitlines() == [
         f"{is_in('d1', 'f2')}",
@@ -136,8 +139,8 @@ def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
         messages.STATEMENT_LINE.format("cms 1", "2023-11-14T22:13:23.000Z", "True"),
         f"  conflict: {CLOSED_RULE}",
         messages.CLOSE_IN_EFFECT_LINE.format("atlas", did("d1")),
-        f"    overruled: cms: {is_in('d1', 'f2')}",
-        "    stamps: winner 2023-11-14T22:13:22.000Z, loser 2023-11-14T22:13:23.000Z",
+        messages.OVERRULED_LINE.format("cms", is_in("d1", "f2")),
+        messages.STAMPS_LINE.format("2023-11-14T22:13:22.000Z", "2023-11-14T22:13:23.000Z"),
         messages.TO_CHANGE_IT_LINE,
         messages.CLOSE_OR_DETACH_LINE.format(did("d1")),
         messages.RETRACT_LINE.format("atlas", "cms"),
@@ -216,5 +219,8 @@ def test_a_state_that_the_home_has_removed_is_told_as_silenced() -> None:
     shared.atlas.say(Retract(suspension.key))
     (found,) = explained(shared.atlas, suspension.key)
     assert found.shows == "nothing" and found.rule == STANDS_RULE
-    assert standings(found) == [("cms", 1, messages.SILENCED_BY.format("atlas 5")), ("atlas", 5, "silences cms 1")]
+    assert standings(found) == [
+        ("cms", 1, messages.SILENCED_BY.format("atlas 5")),
+        ("atlas", 5, messages.SILENCES.format("cms 1")),
+    ]
     assert [line.outcome for line in found.lines] == [SUPERSEDED, EFFECTIVE]

@@ -137,15 +137,15 @@ WIRE = {
     "unknown tag": ((8, "a", "b", "c", "d"), messages.NOT_A_KEY),
     "tag true": ((True, "a"), messages.NOT_A_KEY),
     "tag as text": (("1", "a"), messages.NOT_A_KEY),
-    "a name too few": ((2, "a"), "it needs 2 names"),
-    "a name too many": ((2, "a", "b", "c"), "it needs 2 names"),
+    "a name too few": ((2, "a"), messages.KEY_NEEDS_NAMES.format(2)),
+    "a name too many": ((2, "a", "b", "c"), messages.KEY_NEEDS_NAMES.format(2)),
     "attribute of nothing": ((7, "closed"), messages.NOT_A_KEY),
     "attribute of an attribute": ((7, "x", 7, "closed", 2, "a", "b"), messages.NOT_A_KEY),
     "field of 261 characters": ((7, "f" * 261, 1, "a"), messages.NOT_A_FIELD),
     "empty field": ((7, "", 1, "a"), messages.NOT_A_FIELD),
-    "scope of 256 characters": ((1, "s" * 256), "is no name"),
-    "name of 1025 characters": ((2, "a", "n" * 1025), "is no name"),
-    "null": ((1, None), "is no name"),
+    "scope of 256 characters": ((1, "s" * 256), messages.NOT_A_NAME),
+    "name of 1025 characters": ((2, "a", "n" * 1025), messages.NOT_A_NAME),
+    "null": ((1, None), messages.NOT_A_NAME),
     **{
         f"U+{ord(c):04X}": ((2, "a", f"x{c}y"), messages.HAS_CONTROL_CHARACTER)
         for c in "\x00\t\n\r\x1f\x7f\x80\x85\x9f\u2028\u2029"

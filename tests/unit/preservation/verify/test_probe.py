@@ -175,19 +175,19 @@ UNTOLD = {"Content-Length": None}
 STORAGES: dict[str, tuple[Script, str]] = {
     "has a flipped bit": (has(Reply(ROTTEN)), DAMAGED),
     "has half of it": (has(Reply(DATA[:2500])), DAMAGED),
-    messages.PROBE_NO_BYTES: (has(Reply(b"")), DAMAGED),
+    "has none of its bytes": (has(Reply(b"")), DAMAGED),
     "has more": (has(Reply(DATA * 2)), DAMAGED),
     "has stored a page": (digest(f"adler32={zlib.adler32(PAGE):x},md5={hashlib.md5(PAGE).hexdigest()}", PAGE), DAMAGED),
-    messages.PROBE_ABSENT: (has(ABSENT), MISSING),
+    "does not have it": (has(ABSENT), MISSING),
     "does not have it, and lists no directory": (lambda _, path: Reply(status=403) if path != PATH else None, MISSING),
-    messages.PROBE_LISTED_ONLY: (has(Reply(), ABSENT), UNREADABLE),
+    "lists it, and does not send it": (has(Reply(), ABSENT), UNREADABLE),
     "lists it, and fails to read it": (has(Reply(), Reply(PAGE, status=500)), UNREADABLE),
     "knows no HEAD": (has(Reply(status=405), Reply()), RIGHT),
     "fails": (has(Reply(PAGE, status=500)), DOWN),
     "is busy": (has(Reply(PAGE, {"Retry-After": "0"}, 503)), DOWN),
     "limits us": (has(Reply(PAGE, {"Retry-After": "0"}, 429)), DOWN),
     "will send it later": (has(Reply(b"", status=202)), DOWN),
-    messages.PROBE_NEEDS_LOGIN: (has(Reply(PAGE, status=401)), REFUSED),
+    "requires a login": (has(Reply(PAGE, status=401)), REFUSED),
     "refuses": (has(Reply(PAGE, status=403)), REFUSED),
     "redirects to a login page": (login(200), DOWN),
     "redirects to a lost page": (login(404), MISSING),
@@ -201,7 +201,7 @@ STORAGES: dict[str, tuple[Script, str]] = {
     "compresses": (has(Reply(gzip.compress(DATA), {"Content-Encoding": "gzip"})), UNCHECKABLE),
     "compresses, and HEAD does not tell": (has(Reply(), Reply(gzip.compress(DATA))), DOWN),
     "labels it as compressed": (has(Reply(DATA, {"Content-Encoding": "gzip"})), RIGHT),
-    messages.PROBE_BYTES_VARY: (other_bytes_each_time(), DOWN),
+    "sends different bytes each time": (other_bytes_each_time(), DOWN),
 }
 
 

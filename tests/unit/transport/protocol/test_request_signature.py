@@ -181,7 +181,7 @@ def test_the_nonces_of_a_peer_are_bounded_and_expire(monkeypatch: pytest.MonkeyP
     for n in range(NONCES_PER_PEER_MAX):
         check(header(nonce=n.to_bytes(16, "big"), signer=signer), verifier)
     one_more = NONCES_PER_PEER_MAX.to_bytes(16, "big")
-    refuse("more than 10000 requests", header(nonce=one_more, signer=signer), verifier)
+    refuse(messages.TOO_MANY_REQUESTS.format(10000), header(nonce=one_more, signer=signer), verifier)
     later_ms = NOW_MS + 2 * WINDOW_MS + 1
     check(header(nonce=one_more, signer=signer, now_ms=later_ms), verifier, now_ms=later_ms)
 
