@@ -49,7 +49,7 @@ def mark_changes(tx: RucioTransaction) -> None:
     for run in changes.runs:
         names, *_ = run.columns()
         marks.ranges.add_files(run.topic.scope, names)
-        marks.holders.add(parents_of(tx.connection, run.topic.scope, names, with_content=run.topic.rse is not None))
+        marks.ancestors.add(parents_of(tx.connection, run.topic.scope, names, with_content=run.topic.rse is not None))
     for kind in _KINDS:
         for part in changes.parts(kind):
             marks.add_entries(part)
@@ -62,11 +62,11 @@ def mark_drained(tx: RucioTransaction, drained: DrainedNames) -> None:
     """Marks what the names of a drain concern. Call it before its changeset is applied, which may
     remove the links by which the collections are found."""
     marks = _Marks(tx)
-    for scope, holders, names in drained.sheets():
-        marks.add_sheet(scope, holders, names)
+    for scope, parents, names in drained.sheets():
+        marks.add_sheet(scope, parents, names)
     for scope, names in drained.runs():
         marks.ranges.add_files(scope, names)
-    marks.holders.add(drained.with_changed_files | drained.with_changed_replicas)
+    marks.ancestors.add(drained.with_changed_files | drained.with_changed_replicas)
     for facts in drained.facts():
         marks.add_facts(facts)
     for dids in drained.retracted():
@@ -81,7 +81,7 @@ class _Marks:
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
         self.ranges = ChangedRanges(tx)
-        self.holders = PublicAncestors(tx.session)
+        self.ancestors = PublicAncestors(tx.session)
         self._with_new_inventory: set[Did] = set()
         self.public: dict[Did, str] = {}
         """The types of the PUBLIC DIDs, which may have no comparison and no count yet."""
@@ -89,18 +89,18 @@ class _Marks:
     def add_facts(self, facts: Collection[Fact]) -> None:
         """Adds the ranges in which these facts are summed, and the public DIDs above them."""
         self.ranges.add(facts)
-        self.holders.add(facts)
+        self.ancestors.add(facts)
 
-    def add_sheet(self, scope: str, holders: Sequence[SheetParent], names: Sequence[str]) -> None:
-        """Does the same for files whose shared holders are all known."""
-        dids = [holder.did for holder in holders]
+    def add_sheet(self, scope: str, parents: Sequence[SheetParent], names: Sequence[str]) -> None:
+        """Does the same for files whose shared parents are all known."""
+        dids = [parent.did for parent in parents]
         self.ranges.add_sheet(scope, dids, names)
-        self.holders.add(dids)
+        self.ancestors.add(dids)
 
     def add_entries(self, part: ChangedEntries) -> None:
         """Adds changed entries. A new inventory concerns only the comparison of its own collection,
         and not at the instance that has just stated it."""
-        tx, others = self._tx, set(part)
+        tx, changed_rows = self._tx, set(part)
         for did, was in part.before.items():
             entry = part[did]
             if (
@@ -108,10 +108,10 @@ class _Marks:
                 and isinstance(entry, DidEntry)
                 and values_without_inventory(was) == values_without_inventory(entry)
             ):
-                others.remove(did)
+                changed_rows.remove(did)
                 if entry.inventory is None or inventory_author(tx.charter, did, entry) != tx.me.name:
                     self._with_new_inventory.add(did)
-        self.add_facts(others)
+        self.add_facts(changed_rows)
         self.public.update(opendata.public_among(part))
         self.ranges.add_whole([did for did, entry in part.items() if isinstance(did, Did) and entry is None])
 
@@ -119,9 +119,9 @@ class _Marks:
         """Marks all that was added."""
         connection = self._tx.connection
         self.ranges.mark()
-        COMPARISONS.mark(connection, self.holders.compared | self._with_new_inventory)
+        COMPARISONS.mark(connection, self.ancestors.compared | self._with_new_inventory)
         comparisons.add(connection, [did for did, kind in self.public.items() if kind != fields.FILE])
-        COUNTS.mark(connection, self.holders.counted)
+        COUNTS.mark(connection, self.ancestors.counted)
         add_to_counts(connection, self._tx.charter, self.public)
 
 

@@ -25,11 +25,15 @@ _ATTACH = DIDReEvaluation.ATTACH.value
 
 
 def postpone(tx: RucioTransaction, stage: Stage) -> None:
-    """Takes the evaluations that must wait out of `stage`."""
+    """Takes the evaluations that must wait out of `stage`, and stores their collections."""
     attached = {(scope, name) for scope, name, action in stage.reevaluated if action == _ATTACH}
     filled = {Did(external(scope), name) for scope, name in attached - stage.new_collections}
-    scopes = tx.backlog.blocked_scopes(tx.catalogue, (did.scope for did in filled)) if filled else set()
-    waiting = _under_rules(tx, {did for did in filled if did.scope in scopes}) if scopes else set()
+    if not filled:
+        return
+    lagging_scopes = tx.backlog.held_up(tx.catalogue, (did.scope for did in filled))
+    if not lagging_scopes:
+        return
+    waiting = _under_rules(tx, {did for did in filled if did.scope in lagging_scopes})
     if waiting:
         stage.reevaluated -= {(*names_of(did), _ATTACH) for did in waiting}
         _save(tx.connection, _load(tx.connection) | waiting)
@@ -47,10 +51,12 @@ def release(connection: Connection, scopes: set[str]) -> set[Did]:
 
 
 def _under_rules(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
-    held = tx.rows.ancestors_of(dids)
-    wanted = list(map(names_of, dids.union(held)))
-    rules = look_up(tx.session, "r.scope, r.name", "rules r", ("r.scope", "r.name"), wanted)
-    return dids & reached_from({Did(external(scope), name) for scope, name in rules}, held)
+    """Returns those of `dids` that have a rule, or lie at any depth in a collection that has
+    one."""
+    children_of = tx.rows.ancestors_of(dids)
+    names = list(map(names_of, dids.union(children_of)))
+    rules = look_up(tx.session, "r.scope, r.name", "rules r", ("r.scope", "r.name"), names)
+    return dids & reached_from({Did(external(scope), name) for scope, name in rules}, children_of)
 
 
 def _load(connection: Connection) -> set[Did]:

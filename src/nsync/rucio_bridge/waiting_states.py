@@ -1,4 +1,4 @@
-"""Holds back new PUBLIC states while the node is behind (R7.21).
+"""Postpones new PUBLIC states while the node is behind (R7.21).
 
 Such a state is not written into Rucio. It is noted in `nsync_unwritten`, like the fields of a
 parked DID. A DID that is no open data here yet also waits with its document, DOI and record id,
@@ -31,60 +31,75 @@ _WAITS = (_ROW.field == fields.OPENDATA) & (_ROW.reason == REASON)
 
 
 def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> None:
-    """Changes the `targets` that must not become PUBLIC yet, so that their state stays."""
-    new = {
-        did: row
-        for did, target in targets.items()
-        if isinstance(did, Did) and isinstance(row := rows.get(did), DidEntry)
-        if target.opendata == fields.PUBLIC != row.opendata
-    }
-    scopes = tx.backlog.blocked_scopes(tx.catalogue, (did.scope for did in new)) if new else set()
-    is_own = tx.applying is not None and tx.charter.name_of(tx.applying) == tx.me.name
-    noted = []
-    for did, found in new.items():
-        if did.scope in scopes:
-            row = found._replace(opendata=fields.SUSPENDED) if is_own else found
-            waiting = _OF_OPEN_DATA if row.opendata is None else (fields.OPENDATA,)
-            targets[did] = targets[did].with_values({field: getattr(row, field) for field in waiting})
-            noted += [(*key_columns(did), field, REASON if field == fields.OPENDATA else None) for field in waiting]
-    bulk_insert(tx.connection, schema.unwritten.name, ("key", "whole", "field", "reason"), noted)
-    if scopes:
-        tx.backlog = tx.backlog._replace(waiting_scopes=tx.backlog.waiting_scopes | scopes)
-        backlog.save(tx.connection, tx.backlog)
+    """Changes the `targets` that must not become PUBLIC yet, so that their state stays. Notes their
+    fields as unwritten, and their scopes in the backlog."""
+    becoming_public = _becoming_public(targets, rows)
+    if not becoming_public:
+        return
+    lagging_scopes = tx.backlog.held_up(tx.catalogue, (did.scope for did in becoming_public))
+    if not lagging_scopes:
+        return
+
+    is_own_log = tx.applying is not None and tx.charter.name_of(tx.applying) == tx.me.name
+    unwritten = []
+    for did, row in becoming_public.items():
+        if did.scope not in lagging_scopes:
+            continue
+        meanwhile = row._replace(opendata=fields.SUSPENDED) if is_own_log else row
+        waiting_fields = _OF_OPEN_DATA if meanwhile.opendata is None else (fields.OPENDATA,)
+        targets[did] = targets[did].with_values({field: getattr(meanwhile, field) for field in waiting_fields})
+        for field in waiting_fields:
+            unwritten.append((*key_columns(did), field, REASON if field == fields.OPENDATA else None))
+    bulk_insert(tx.connection, schema.unwritten.name, ("key", "whole", "field", "reason"), unwritten)
+    tx.backlog = tx.backlog._replace(waiting_scopes=tx.backlog.waiting_scopes | lagging_scopes)
+    backlog.save(tx.connection, tx.backlog)
+
+
+def _becoming_public(targets: Mapping[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> dict[Did, DidEntry]:
+    """Returns the rows that are not PUBLIC, and whose targets are."""
+    becoming_public = {}
+    for did, target in targets.items():
+        row = rows.get(did)
+        if not isinstance(did, Did) or not isinstance(row, DidEntry):
+            continue
+        if target.opendata == fields.PUBLIC and row.opendata != fields.PUBLIC:
+            becoming_public[did] = row
+    return becoming_public
 
 
 def as_if_written(connection: Connection, rows: Mapping[Fact, Entry], shown: Mapping[Fact, Entry]) -> dict[Fact, Entry]:
     """Returns the rows whose state waits, as they will be. Otherwise a drain would take the missing
     values for changes of local users. A state that these have set in the meantime counts."""
-    found: dict[Fact, Entry] = {}
+    completed: dict[Fact, Entry] = {}
     for did, waiting in among(connection, rows).items():
         row, entry = rows[did], shown.get(did)
+        # The DOI waits only with a row that was no open data yet (`postpone`).
         state_before = None if fields.DOI in waiting else fields.SUSPENDED
         if isinstance(row, DidEntry) and isinstance(entry, DidEntry) and row.opendata == state_before:
-            found[did] = row.with_values({field: getattr(entry, field) for field in waiting})
-    return found
+            completed[did] = row.with_values({field: getattr(entry, field) for field in waiting})
+    return completed
 
 
 def among(connection: Connection, facts: Collection[Fact]) -> dict[Fact, list[str]]:
     """Returns those of `facts` whose state waits, each with all fields that wait."""
     if not facts or query_cache.is_known_empty(connection, schema.unwritten):
         return {}
-    named = {key_column(fact): fact for fact in facts if isinstance(fact, Did)}
+    by_key = {key_column(fact): fact for fact in facts if isinstance(fact, Did)}
     noted: dict[Fact, list[str]] = {}
     waiting = set()
-    for some in chunks(sorted(named)):
+    for some in chunks(sorted(by_key)):
         query = select(_ROW.key, _ROW.field, _ROW.reason).where(is_among(connection, _ROW.key, some))
         for key, field, reason in connection.execute(query):
-            noted.setdefault(named[key], []).append(field)
+            noted.setdefault(by_key[key], []).append(field)
             if reason == REASON:
-                waiting.add(named[key])
+                waiting.add(by_key[key])
     return {did: noted[did] for did in waiting}
 
 
 def release(connection: Connection, scope: str, most: int) -> list[Did]:
     """Ends the wait of some DIDs of a scope, and returns them. Their fields stay noted until the
     caller has written or parked their rows."""
-    prefix = bytes([0x93, fields.DID]) + codec.pack(scope)
+    prefix = bytes([0x93, fields.DID]) + codec.pack(scope)  # a key is msgpack's array (kind, scope, name)
     query = select(_ROW.id, _ROW.key, _ROW.whole).where(_WAITS, _ROW.key > prefix, _ROW.key < prefix + b"\xff")
     rows = connection.execute(query.limit(most)).all()
     connection.execute(update(schema.unwritten).where(_ROW.id.in_([row.id for row in rows])).values(reason=None))

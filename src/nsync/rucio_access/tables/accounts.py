@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.store.sql.watch import BY_KEY
 
-_ACCOUNTS, _HELD = models.Account, models.IdentityAccountAssociation
+_ACCOUNTS, _IDENTITIES = models.Account, models.IdentityAccountAssociation
 _READ = (
     select(_ACCOUNTS.account_type, _ACCOUNTS.status)
     .where(_ACCOUNTS.account == bindparam("account"))
@@ -53,23 +53,28 @@ def account_problem(session: Session, instance: str, row: Optional[Row[Any]]) ->
     """Says why the account of `instance` cannot own anything here, and what to do; None if it can,
     or can be made. `row` is what `read_account` returns."""
     account = InternalAccount(account_of(instance))
-    wrong = _not_made(account) if row is None else _not_used(session, account, row.account_type)
+    wrong = _why_not_made(account) if row is None else _why_not_usable(session, account, row.account_type)
     return (
         None if wrong is None else f"account {account.external!r}, which is to own here what {instance} shares, {wrong}"
     )
 
 
-def _not_made(account: InternalAccount) -> Optional[str]:
+def _why_not_made(account: InternalAccount) -> Optional[str]:
     if is_valid("account", account.external):
         return None
     return "is not allowed by this Rucio's schema (policy package); let it take the name"
 
 
-def _not_used(session: Session, account: InternalAccount, account_type: AccountType) -> Optional[str]:
+def _why_not_usable(session: Session, account: InternalAccount, account_type: AccountType) -> Optional[str]:
+    """Says what to do if somebody can log in as this account, and it is no service account."""
     if account_type == AccountType.SERVICE:
         return None
-    held = session.execute(select(_HELD.identity, _HELD.identity_type).where(_HELD.account == account)).first()
-    if held is None:
+    login = session.execute(
+        select(_IDENTITIES.identity, _IDENTITIES.identity_type).where(_IDENTITIES.account == account)
+    ).first()
+    if login is None:
         return None
-    remove = f"rucio account identity remove --type {held.identity_type.name} --id '{held.identity}' {account.external}"
-    return f'is a {account_type.name} account that {held.identity!r} acts as; take its identities away: "{remove}"'
+    remove = (
+        f"rucio account identity remove --type {login.identity_type.name} --id '{login.identity}' {account.external}"
+    )
+    return f'is a {account_type.name} account that {login.identity!r} acts as; take its identities away: "{remove}"'

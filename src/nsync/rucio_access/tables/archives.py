@@ -21,14 +21,15 @@ def add(session: Session, links: Collection[Names]) -> None:
     """Adds constituents, each given by the names of its archive and its own, as Rucio does: with
     the child's size, checksums, GUID and events. Marks the child, the archive, and the archive's
     datasets."""
-    connection, held = session.connection(), {link[:2] for link in links}
+    connection = session.connection()
+    archives: set[Names] = {(scope, name) for scope, name, _, _ in links}
     _ADD.run(connection, links)
-    _MARK_CONSTITUENTS.run(connection, {link[2:] for link in links})
-    mark(session, held.union(_DATASETS.rows(connection, held)))
+    _MARK_CONSTITUENTS.run(connection, {(scope, name) for _, _, scope, name in links})
+    mark(session, archives.union(_DATASETS.rows(connection, archives)))
 
 
 def mark(session: Session, dids: Collection[Names]) -> None:
-    """Marks archives, or datasets that hold one."""
+    """Marks archives, or datasets that contain one."""
     _MARK_ARCHIVES.run(session.connection(), dids)
 
 
@@ -59,9 +60,9 @@ _ADD = BoundQuery(
     """
     ),
 )
-_HOLDING = "c.child_scope = s.scope AND c.child_name = s.name"
+_AT_CHILD = "c.child_scope = s.scope AND c.child_name = s.name"
 _DATASETS = BoundQuery(
-    _DID, lambda sql: f"SELECT c.scope, c.name FROM {sql.rows} {sql.join(CONTENTS.name, 'c', _HOLDING)}"
+    _DID, lambda sql: f"SELECT c.scope, c.name FROM {sql.rows} {sql.join(CONTENTS.name, 'c', _AT_CHILD)}"
 )
 _MARK_ARCHIVES, _MARK_CONSTITUENTS = _marking("is_archive"), _marking("constituent")
 _REMEMBER = BoundQuery(

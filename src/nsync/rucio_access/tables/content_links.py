@@ -28,4 +28,7 @@ def links_from(session: Session, searches: tuple[Search, ...], parents: Collecti
     the same ends."""
     rows = look_up_all(session, searches, list(map(names_of, parents)), many=True)
     while part := list(islice(rows, PART_LINKS)):
-        yield [Attachment(Did(external(row[0]), row[1]), Did(external(row[2]), row[3])) for row in part]
+        yield [
+            Attachment(Did(external(scope), name), Did(external(child_scope), child_name))
+            for scope, name, child_scope, child_name in part
+        ]

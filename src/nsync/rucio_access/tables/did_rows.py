@@ -74,22 +74,26 @@ class DidRows:
         """Yields rows that begin with `columns`, each with its DID and its entry."""
         rest = iter(rows)
         while part := list(islice(rest, FETCHED_ROWS)):
-            lacking = [Did(external(row[0]), row[1]) for row in part if row[_STATE_AT] and row[_RECORD_AT] is None]
-            records = self._shared_records(lacking) if lacking and self._shared_records else {}
+            without_record_id = [
+                Did(external(row[0]), row[1]) for row in part if row[_STATE_AT] and row[_RECORD_AT] is None
+            ]
+            records = self._shared_records(without_record_id) if without_record_id and self._shared_records else {}
             for row in part:
                 did, entry = self._entry(row)
                 yield row, did, entry._replace(record=records[did]) if did in records else entry
 
     def states(self, rows: Iterable[Sequence[Any]]) -> dict[Did, DidState]:
         """Returns the states in rows that begin with `columns` or with STATE_COLUMNS."""
-        found = {}
+        states = {}
         for row in rows:
             scope, name, kind, is_open, *_ = row
             closed = None if kind == fields.FILE else not is_open
-            found[Did(external(scope), name)] = DidState(closed, STATES.get(row[_STATE_AT]))
-        return found
+            states[Did(external(scope), name)] = DidState(closed, STATES.get(row[_STATE_AT]))
+        return states
 
     def _entry(self, row: Sequence[Any]) -> tuple[Did, DidEntry]:
+        """Decodes the `columns` at the beginning of a row. Its origin is empty: a row does not know
+        it."""
         scope, name, kind, is_open, size, adler32, md5, state, doi, record, monotonic, hidden, obsolete = row[:_PLAIN]
         is_file = kind == fields.FILE
         identity = (

@@ -24,7 +24,7 @@ Names = tuple[str, ...]
 
 
 class Search(NamedTuple):
-    """Asks for `columns` of the rows of `source` whose columns `on` have wanted values."""
+    """Asks for `columns` of the rows of `source` whose columns `on` have given values."""
 
     columns: str
     source: str
@@ -36,39 +36,39 @@ def look_up(
     columns: str,
     source: str,
     on: Sequence[str],
-    wanted: Collection[Names],
+    keys: Collection[Names],
     many: bool = False,
     **values: Any,
 ) -> Iterator[Row[Any]]:
-    """Yields `columns` of the rows of `source` whose columns `on` have one of the `wanted` values.
+    """Yields `columns` of the rows of `source` whose columns `on` have the values of one of `keys`.
     `values` are the parameters of `source`. `many`: the rows may not fit into memory at once."""
-    return look_up_all(session, (Search(columns, source, tuple(on)),), wanted, many, **values)
+    return look_up_all(session, (Search(columns, source, tuple(on)),), keys, many, **values)
 
 
 def look_up_all(
-    session: Session, searches: tuple[Search, ...], wanted: Collection[Names], many: bool = False, **values: Any
+    session: Session, searches: tuple[Search, ...], keys: Collection[Names], many: bool = False, **values: Any
 ) -> Iterator[Row[Any]]:
     """Does the same for several searches with the same kinds of columns, in one statement."""
-    if wanted:
-        yield from _query(searches).named_rows(session.connection(), wanted, many, **values)
+    if keys:
+        yield from _query(searches).named_rows(session.connection(), keys, many, **values)
 
 
 def look_up_once(
-    session: Session, searches: tuple[Search, ...], wanted: Collection[Names], key_at: int = 0
+    session: Session, searches: tuple[Search, ...], keys: Collection[Names], key_at: int = 0
 ) -> Iterator[Row[Any]]:
     """Does the same, but asks for no key again before the transaction has written something
     (`store.sql.query_cache`). The columns `on` must be in each row, from `key_at` on."""
 
-    def read(keys: Collection[Names]) -> dict[Names, list[Row[Any]]]:
-        found: dict[Names, list[Row[Any]]] = {}
+    def read(unread: Collection[Names]) -> dict[Names, list[Row[Any]]]:
+        rows_by_key: dict[Names, list[Row[Any]]] = {}
         with using_indexes(connection):
-            for row in look_up_all(session, searches, keys):
-                found.setdefault(tuple(row[key_at : key_at + len(searches[0].on)]), []).append(row)
-        return found
+            for row in look_up_all(session, searches, unread):
+                rows_by_key.setdefault(tuple(row[key_at : key_at + len(searches[0].on)]), []).append(row)
+        return rows_by_key
 
-    if not wanted or len(wanted) > FEW_ROWS or not query_cache.remembers(connection := session.connection(), None):
-        return look_up_all(session, searches, wanted)
-    return chain.from_iterable(query_cache.once_each(connection, None, searches, wanted, read).values())
+    if not keys or len(keys) > FEW_ROWS or not query_cache.remembers(connection := session.connection(), None):
+        return look_up_all(session, searches, keys)
+    return chain.from_iterable(query_cache.once_each(connection, None, searches, keys, read).values())
 
 
 @lru_cache(maxsize=512)

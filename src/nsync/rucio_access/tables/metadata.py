@@ -11,7 +11,7 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Callable, Optional
+from typing import Any, Callable, NamedTuple, Optional
 from uuid import UUID
 
 from rucio.db.sqla import models
@@ -61,7 +61,7 @@ def supports_json(session: Session) -> bool:
 
 def of_columns(values: Sequence[Any], is_file: bool) -> Meta:
     """Returns the metadata in the values of COLUMNS."""
-    if values.count(None) == len(COLUMNS) - 1 and not values[_TRANSIENT]:
+    if values.count(None) == len(COLUMNS) - 1 and not values[_TRANSIENT]:  # as most rows: only "transient", and false
         return ()
     return tuple(
         (name, _shared(name, value))
@@ -103,8 +103,8 @@ def checksum(text: Optional[str], length: int) -> Optional[bytes]:
 def of_json(session: Session, document: Optional[str]) -> list[tuple[str, str]]:
     """Returns the metadata in the JSON of `did_meta`, each value in its normal form."""
     try:
-        found = read_as_stored(document or "null")
-        values = {key: written(value) for key, value in found.items()} if isinstance(found, dict) else {}
+        decoded = read_as_stored(document or "null")
+        values = {key: written(value) for key, value in decoded.items()} if isinstance(decoded, dict) else {}
     except (ValueError, RecursionError):  # the database takes it apart, so that only one key is lost
         values = {key: normal_json(value) for key, value in session.execute(_EACH_KEY, {"document": document})}
     return [(f"{fields.JSON_PREFIX}{key}", value) for key, value in values.items()]
@@ -119,11 +119,11 @@ _EACH_KEY = text("SELECT key, CAST(value AS text) FROM jsonb_each(CAST(:document
 def stated_fields(entry: DidEntry) -> dict[str, Any]:
     """Returns all that an entry states: its metadata, the flags that are true, and its open-data
     document."""
-    found = {field: value for field, value in entry.meta if value is not False}
-    found.update((flag, True) for flag in FLAGS if getattr(entry, flag))
+    stated = {field: value for field, value in entry.meta if value is not False}
+    stated.update((flag, True) for flag in FLAGS if getattr(entry, flag))
     if entry.opendata_meta is not None:
-        found[fields.OPENDATA_META] = entry.opendata_meta
-    return found
+        stated[fields.OPENDATA_META] = entry.opendata_meta
+    return stated
 
 
 def differences(one: DidEntry, other: DidEntry) -> dict[str, Any]:
@@ -193,37 +193,57 @@ def column_value(sql: KeyedSql, name: str) -> str:
 
 def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
     """Writes the metadata of DIDs. New rows already have their columns (`columns_of`), so only JSON
-    is added to them.
-
-    As Rucio's `set_metadata` does, it copies the events and GUID of a file into its attachments,
-    and adds up the events of the collections that hold it.
-    """
-    changed: dict[tuple[str, ...], list[tuple[Any, ...]]] = {}
-    documents, files, eventful = {}, [], []
+    is added to them."""
+    column_changes: list[_ColumnChange] = []
+    json_changes = {}
     for did, entry in desired.items():
         if not isinstance(did, Did) or not isinstance(entry, DidEntry):
             continue
         row = actual.get(did)
-        was = row if isinstance(row, DidEntry) else None
-        if was is None and not entry.meta:
+        if isinstance(row, DidEntry):
+            changed = differences(entry, row)
+            columns = tuple(field for field in changed if not is_json(field))
+            if columns:
+                column_changes.append(_ColumnChange(did, entry, columns))
+        elif entry.meta:
+            changed = differences(entry, DidEntry(entry.identity, "", None, None, None))
+        else:
             continue
-        moved = differences(entry, was if was is not None else DidEntry(entry.identity, "", None, None, None))
-        columns = tuple(field for field in moved if not is_json(field))
-        if was is not None and columns:
-            names, values = names_of(did), columns_of(entry)
-            changed.setdefault(columns, []).append((*names, *(values[name] for name in columns)))
-            if entry.identity.type == keys.FILE and not moved.keys().isdisjoint(OF_FILES):
-                files.append((*names, values["events"], values["guid"]))
-            if "events" in moved:
-                eventful.append(names)
-        if any(field.startswith(fields.JSON_PREFIX) for field in moved):
-            documents[did] = moved
+        if any(field.startswith(fields.JSON_PREFIX) for field in changed):
+            json_changes[did] = changed
+    _write_columns(session, column_changes)
+    write_json(session, json_changes)
+
+
+class _ColumnChange(NamedTuple):
+    """The columns in which the row of a DID differs from its entry."""
+
+    did: Did
+    entry: DidEntry
+    columns: tuple[str, ...]
+
+
+def _write_columns(session: Session, changes: Sequence[_ColumnChange]) -> None:
+    """Changes existing rows, with one statement for each combination of columns.
+
+    As Rucio's `set_metadata` does, it copies the events and GUID of a file into its attachments,
+    and adds up the events of the collections that contain it.
+    """
+    rows_by_columns: dict[tuple[str, ...], list[tuple[Any, ...]]] = {}
+    for_attachments, with_other_events = [], []
+    for did, entry, columns in changes:
+        names, values = names_of(did), columns_of(entry)
+        rows_by_columns.setdefault(columns, []).append((*names, *(values[name] for name in columns)))
+        if entry.identity.type == keys.FILE and any(name in columns for name in OF_FILES):
+            for_attachments.append((*names, values["events"], values["guid"]))
+        if "events" in columns:
+            with_other_events.append(names)
+
     connection = session.connection()
-    for columns, rows in changed.items():
+    for columns, rows in rows_by_columns.items():
         _changing(columns).run(connection, rows)
-    _CHANGE_ATTACHMENTS.run(connection, files)
-    add_up_events(session, eventful)
-    write_json(session, documents)
+    _CHANGE_ATTACHMENTS.run(connection, for_attachments)
+    add_up_events(session, with_other_events)  # last, since it adds up the attachments
 
 
 def write_json(session: Session, changed: Mapping[Did, Mapping[str, Any]]) -> None:
@@ -235,12 +255,12 @@ def write_json(session: Session, changed: Mapping[Did, Mapping[str, Any]]) -> No
 
 
 def add_up_events(session: Session, files: Collection[Names]) -> None:
-    """Computes the events of the collections that hold these files again."""
+    """Computes the events of the collections that contain these files again."""
     _ADD_UP_EVENTS.run(session.connection(), sorted(parents_of(session, files)))
 
 
 def parents_of(session: Session, files: Collection[Names]) -> set[Names]:
-    """Returns the collections that hold these files."""
+    """Returns the collections that contain these files."""
     parents = look_up(session, "c.scope, c.name", f"{CONTENTS.name} c", ("c.child_scope", "c.child_name"), files)
     return set(map(tuple, parents))
 
@@ -254,15 +274,17 @@ def _changing(columns: tuple[str, ...]) -> BoundQuery:
     return BoundQuery((*_DID, *map(bound_column, columns)), spell)
 
 
-def _document(did: Did, moved: Mapping[str, Any]) -> tuple[str, ...]:
+def _document(did: Did, changed_fields: Mapping[str, Any]) -> tuple[str, ...]:
+    """Returns the bound row for a DID: its names, an object with the keys to set, and an array of
+    the keys to remove."""
     changed = {
         field[len(fields.JSON_PREFIX) :]: value
-        for field, value in moved.items()
+        for field, value in changed_fields.items()
         if field.startswith(fields.JSON_PREFIX)
     }
-    kept = ",".join(f"{json.dumps(key)}:{value}" for key, value in changed.items() if value is not None)
+    new_values = ",".join(f"{json.dumps(key)}:{value}" for key, value in changed.items() if value is not None)
     gone = [key for key, value in changed.items() if value is None]
-    return (*names_of(did), f"{{{kept}}}", json.dumps(gone))
+    return (*names_of(did), f"{{{new_values}}}", json.dumps(gone))
 
 
 def delete_json(

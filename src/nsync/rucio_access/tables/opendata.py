@@ -38,6 +38,9 @@ STATES = {OpenDataDIDState.PUBLIC.value: keys.PUBLIC, OpenDataDIDState.SUSPENDED
 _LETTERS = {state: letter for letter, state in STATES.items()}
 
 
+_EntriesWithRows = Collection[tuple[Did, DidEntry, DidEntry]]
+"""DIDs, each with the entry that is to be written and with its present row."""
+
 _PUBLIC = """
     SELECT o.scope, o.name,
         (SELECT CAST(d.did_type AS TEXT) FROM dids d WHERE d.scope = o.scope AND d.name = o.name) AS kind
@@ -78,14 +81,16 @@ UNIQUE_COLUMNS = tuple(column for column in _UNIQUE if release.has_table(column.
 """Those that this Rucio has."""
 
 
-def changed(wanted: Mapping[Fact, Optional[Entry]], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> list[Fact]:
+def changed(
+    desired: Mapping[Fact, Optional[Entry]], gone: Collection[Fact], actual: Mapping[Fact, Entry]
+) -> list[Fact]:
     """Returns the facts whose open data must be written, and those that release a name when they
     go."""
     written = [
         fact
-        for fact, entry in wanted.items()
+        for fact, entry in desired.items()
         if isinstance(entry, DidEntry)
-        and (_open(entry) != _NOTHING or fact in actual)
+        and (_open_data_of(entry) != _NOTHING or fact in actual)
         and _differ(entry, _row_of(fact, actual))
     ]
     return written + [
@@ -112,17 +117,41 @@ def release_names(
 
 def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
     """Writes the state, names and document of DIDs whose rows exist."""
-    moved = [(did, entry, row or _EMPTY) for did, entry, row in _dids(desired, actual) if entry is not None]
-    stated = {did: _LETTERS[entry.opendata] for did, entry, row in moved if entry.opendata not in (None, row.opendata)}
-    # A DID that was removed and made again is no longer PUBLIC, though its row has stayed.
-    ended = [did for did, entry, row in moved if entry.opendata is None and row.opendata == fields.PUBLIC]
-    _put(session, OPEN.name, "state", {**stated, **dict.fromkeys(ended, OpenDataDIDState.DRAFT.value)})
-    add_drafts(session, [did for did, entry, _ in moved if entry.opendata is None and _open(entry) != _NOTHING])
+    shown = [(did, entry, row or _EMPTY) for did, entry, row in _dids(desired, actual) if entry is not None]
+    _put_states(session, shown)  # first, since the rows of names and documents refer to these
     for column in UNIQUE_COLUMNS:
-        names = [(did, getattr(entry, column.field), getattr(row, column.field, None)) for did, entry, row in moved]
-        _put(session, column.table, column.column, {did: new for did, new, was in names if new not in (None, was)})
+        _put_names(session, column, shown)
     if supports_json(session):
-        _put_documents(session, moved)
+        _put_documents(session, shown)
+
+
+def _put_states(session: Session, shown: _EntriesWithRows) -> None:
+    """Writes the states that differ, and makes drafts of DIDs that have only a name or a
+    document."""
+    letters = {}
+    drafts = []
+    for did, entry, row in shown:
+        if entry.opendata is not None:
+            if entry.opendata != row.opendata:
+                letters[did] = _LETTERS[entry.opendata]
+            continue
+        # A DID that was removed and made again is no longer PUBLIC, though its row has stayed.
+        if row.opendata == fields.PUBLIC:
+            letters[did] = OpenDataDIDState.DRAFT.value
+        if _open_data_of(entry) != _NOTHING:
+            drafts.append(did)
+    _put(session, OPEN.name, "state", letters)
+    add_drafts(session, drafts)
+
+
+def _put_names(session: Session, column: UniqueColumn, shown: _EntriesWithRows) -> None:
+    """Writes the DOIs or record ids that are new. `release_names` deletes those that have gone."""
+    new_names = {}
+    for did, entry, row in shown:
+        name = getattr(entry, column.field)
+        if name is not None and name != getattr(row, column.field):
+            new_names[did] = name
+    _put(session, column.table, column.column, new_names)
 
 
 def add_drafts(session: Session, dids: Collection[Did]) -> None:
@@ -141,12 +170,13 @@ def make_public(session: Session, dids: Collection[Did]) -> None:
     _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.PUBLIC.value))
 
 
-def _put_documents(session: Session, moved: Collection[tuple[Did, DidEntry, Optional[DidEntry]]]) -> None:
-    changed = [(did, entry) for did, entry, row in moved if fields.OPENDATA_META in differences(entry, row or _EMPTY)]
-    for some in chunks(changed, DOCUMENTS_MAX):
-        kept = {did: entry.opendata_meta for did, entry in some if entry.opendata_meta is not None}
-        _put(session, DOCUMENTS.name, "meta", kept)
-    delete_documents(session, [did for did, entry in changed if entry.opendata_meta is None])
+def _put_documents(session: Session, shown: _EntriesWithRows) -> None:
+    """Writes or deletes the documents that differ."""
+    different = [(did, entry) for did, entry, row in shown if fields.OPENDATA_META in differences(entry, row)]
+    for some in chunks(different, DOCUMENTS_MAX):
+        documents = {did: entry.opendata_meta for did, entry in some if entry.opendata_meta is not None}
+        _put(session, DOCUMENTS.name, "meta", documents)
+    delete_documents(session, [did for did, entry in different if entry.opendata_meta is None])
 
 
 def delete_documents(session: Session, dids: Collection[Did]) -> None:
@@ -180,19 +210,21 @@ def _deleting(table: str) -> BoundQuery:
 
 def dids_with(session: Session, column: UniqueColumn, values: Collection[Any]) -> dict[Any, Did]:
     """Returns the DIDs that have the `values` in this Rucio, by value."""
-    found = {}
+    by_value = {}
     for chunk in chunks(sorted(values)):
         query = text(f"SELECT {column.column}, scope, name FROM {column.table} WHERE {column.column} IN :chunk")
-        for value, scope, of in session.execute(query.bindparams(bindparam("chunk", expanding=True)), {"chunk": chunk}):
-            found[value] = Did(external(scope), of)
-    return found
+        for value, scope, name in session.execute(
+            query.bindparams(bindparam("chunk", expanding=True)), {"chunk": chunk}
+        ):
+            by_value[value] = Did(external(scope), name)
+    return by_value
 
 
 def dids_with_any_case(session: Session, column: UniqueColumn, values: Collection[Any]) -> dict[UniqueName, Did]:
     """Does the same by the rules of the merge, in which letter case does not count (R6.6)."""
     compared = column._replace(column=f"upper({column.column})") if column.field == fields.DOI else column
-    found = dids_with(session, compared, {unique_name(column.field, value)[1] for value in values})
-    return {(column.field, value): did for value, did in found.items()}
+    by_value = dids_with(session, compared, {unique_name(column.field, value)[1] for value in values})
+    return {(column.field, value): did for value, did in by_value.items()}
 
 
 def _dids(
@@ -208,7 +240,7 @@ def _row_of(fact: Fact, actual: Mapping[Fact, Entry]) -> Optional[DidEntry]:
     return row if isinstance(row, DidEntry) else None
 
 
-def _open(entry: DidEntry) -> tuple[Any, ...]:
+def _open_data_of(entry: DidEntry) -> tuple[Any, ...]:
     return entry.opendata, entry.doi, entry.record, entry.opendata_meta
 
 
@@ -217,4 +249,7 @@ _EMPTY = DidEntry(keys.Identity(keys.FILE), "", None, None, None)
 
 
 def _differ(entry: DidEntry, row: Optional[DidEntry]) -> bool:
-    return row is None or _open(entry)[:3] != _open(row)[:3] or fields.OPENDATA_META in differences(entry, row)
+    """Tells whether a row lacks the open data of its entry. Documents are compared as JSON."""
+    if row is None or (entry.opendata, entry.doi, entry.record) != (row.opendata, row.doi, row.record):
+        return True
+    return fields.OPENDATA_META in differences(entry, row)

@@ -1,4 +1,4 @@
-"""Finds the collections and archives that hold some DIDs in this Rucio. It only reads."""
+"""Finds the collections and archives that contain some DIDs in this Rucio. It only reads."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from nsync.rucio_access.tables.lookup import Names, external, internal
 from nsync.store import schema
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, has_row, same
 
-# ---- the direct holders of many files
+# ---- the direct parents of many files
 
 
 def parents_of(connection: Connection, scope: str, names: Collection[str], with_content: bool) -> set[Did]:
-    """Returns the datasets and archives that hold these files. `with_content` adds the files in
+    """Returns the datasets and archives that contain these files. `with_content` adds the files in
     those that are archives, since these can be read through their replicas."""
-    query = _HOLDERS_AND_CONTENT if with_content else _HOLDERS
+    query = _PARENTS_AND_CONTENT if with_content else _PARENTS
     rows = query.rows(connection, [(name,) for name in names], scope=internal(scope))
     return {Did(external(its_scope), name) for its_scope, name in rows}
 
@@ -39,10 +39,10 @@ def _ends(*links: tuple[str, str, str]) -> BoundQuery:
 
 
 _UP = (("contents", "child_", ""), ("archive_contents", "child_", ""))
-_HOLDERS, _HOLDERS_AND_CONTENT = _ends(*_UP), _ends(*_UP, ("archive_contents", "", "child_"))
+_PARENTS, _PARENTS_AND_CONTENT = _ends(*_UP), _ends(*_UP, ("archive_contents", "", "child_"))
 
 
-# ---- the public holders at any depth
+# ---- the public parents at any depth
 
 
 class PublicAncestors:
@@ -55,12 +55,12 @@ class PublicAncestors:
         self._compared: set[Did] = set()
         self._counted: set[Did] = set()
         self._waiting: dict[Names, bool] = {}
-        """The DIDs whose holders are not read yet, each with whether the change concerns the files
+        """The DIDs whose parents are not read yet, each with whether the change concerns the files
         in it, if it is an archive."""
 
     @property
     def compared(self) -> set[Did]:
-        """Returns the public collections that were added or hold such a DID, at any depth."""
+        """Returns the public collections that were added or contain such a DID, at any depth."""
         self._read()
         return self._compared
 
@@ -83,12 +83,14 @@ class PublicAncestors:
             self._read()
 
     def _read(self) -> None:
+        """Reads what lies above the DIDs that wait. The files in changed archives come back from
+        the query, and are looked up in another round."""
         connection, scopes = self._session.connection(), json.dumps(scope_names.swaps())
         rows = [(internal(scope), name, with_content) for (scope, name), with_content in self._waiting.items()]
         self._waiting = {}
         while rows:
-            found, rows = _ABOVE.rows(connection, rows, scopes=scopes), []
-            for scope, name, is_in_archive, has_comparison, is_counted in found:
+            above, rows = _ABOVE.rows(connection, rows, scopes=scopes), []
+            for scope, name, is_in_archive, has_comparison, is_counted in above:
                 if is_in_archive:
                     rows.append((scope, name, False))
                 if has_comparison:
@@ -101,21 +103,21 @@ _PUBLIC_TABLES = (schema.comparison, schema.dataset)
 
 
 def _above(sql: KeyedSql) -> str:
-    """Spells the query for the public ones among the bound DIDs and all that hold them. `:scopes`
-    has the scopes with another name here.
+    """Spells the query for the public ones among the bound DIDs and all that contain them.
+    `:scopes` has the scopes with another name here.
 
     The replica of an archive also concerns the files in it. They are only returned: PostgreSQL
     would make room for a hundred times as many rows as it expects at the start of the recursion.
     """
     compared, counted = (has_row(table.name, "t", same("t", "scope", "name")) for table in _PUBLIC_TABLES)
     swaps = "json_each_text(CAST(:scopes AS json))" if sql.is_postgresql else "json_each(:scopes)"
-    holders = "SELECT CAST(c.scope AS text), CAST(c.name AS text) FROM"
-    holds, tables = "c.child_scope = up.scope AND c.child_name = up.name", ("contents", "archive_contents")
+    parents = "SELECT CAST(c.scope AS text), CAST(c.name AS text) FROM"
+    contains, tables = "c.child_scope = up.scope AND c.child_name = up.name", ("contents", "archive_contents")
     if sql.is_postgresql:  # it lets a query name itself only once
-        both = " UNION ALL ".join(f"{holders} {table} c WHERE {holds}" for table in tables)
+        both = " UNION ALL ".join(f"{parents} {table} c WHERE {contains}" for table in tables)
         step = f"SELECT h.* FROM up CROSS JOIN LATERAL ({both} OFFSET 0) h"
     else:
-        step = " UNION ".join(f"{holders} up {sql.join(table, 'c', holds)}" for table in tables)
+        step = " UNION ".join(f"{parents} up {sql.join(table, 'c', contains)}" for table in tables)
     return f"""
         WITH RECURSIVE named AS MATERIALIZED (
             SELECT s.* FROM {sql.rows}

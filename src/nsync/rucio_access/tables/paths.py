@@ -54,11 +54,11 @@ class PathRule:
         """Returns the path of a replica whose row has the path `stored`. It is empty if Rucio lists
         no address, and for a `misfit`."""
         if stored or not self._rse.deterministic:
-            found = {stored or ""}
+            by_protocol = {stored or ""}
         else:
-            found = {_tried(maker, swapped(scope), name) for maker in self._makers}
-        paths = {path.lstrip("/") for path in found}
-        if len(paths) == 1 and not any(map(_URL.match, found)):
+            by_protocol = {_tried(maker, swapped(scope), name) for maker in self._makers}
+        paths = {path.lstrip("/") for path in by_protocol}
+        if len(paths) == 1 and not any(map(_URL.match, by_protocol)):
             return paths.pop()
         self.misfit = (scope, name)
         return ""
@@ -130,14 +130,14 @@ def _function(algorithm: str) -> Optional[Callable[..., Any]]:
     default: Optional[Callable[..., Any]] = rules._get_default_algorithm("lfn2pfn", rules.vo)
     if default is not None and algorithm == rules._DEFAULT_LFN2PFN:
         return default
-    found: Optional[Callable[..., Any]] = (
+    registered: Optional[Callable[..., Any]] = (
         rules._get_one_algorithm("lfn2pfn", algorithm) if rules.supports(algorithm) else None
     )
-    return found
+    return registered
 
 
 @lru_cache
 def _rules() -> RSEDeterministicTranslation:
-    """Returns Rucio's algorithms. They are kept, since loading them reads Rucio's configuration in
-    other database sessions."""
+    """Returns Rucio's algorithms. They are cached, since loading them reads Rucio's configuration
+    in other database sessions."""
     return RSEDeterministicTranslation()

@@ -54,17 +54,22 @@ class PrivateKeys(NamedTuple):
         return any(key == pattern or fnmatchcase(key, pattern) for pattern in self.patterns)
 
     def public_values(self, row: DidEntry) -> dict[str, Optional[str]]:
-        """Returns the fields of `row` that have something private, each with what may leave."""
-        found: dict[str, Optional[str]] = {}
+        """Returns the fields of `row` that have something private, each with what may leave: None,
+        or a document without its private keys."""
+        public: dict[str, Optional[str]] = {}
         if self.patterns:
-            found.update((field, None) for field, _ in row.meta if self.has(field.removeprefix(fields.JSON_PREFIX)))
-            if row.opendata_meta is not None and (document := self._document(row.opendata_meta)) != row.opendata_meta:
-                found[fields.OPENDATA_META] = document
-        if row.opendata is None:
-            found.update((field, None) for field in OF_DRAFTS if getattr(row, field) is not None)
-        return found
+            for field, _ in row.meta:
+                if self.has(field.removeprefix(fields.JSON_PREFIX)):
+                    public[field] = None
+            if row.opendata_meta is not None:
+                document = self._without_private_keys(row.opendata_meta)
+                if document != row.opendata_meta:
+                    public[fields.OPENDATA_META] = document
+        if row.opendata is None:  # last, since nothing of a draft's document may leave
+            public.update((field, None) for field in OF_DRAFTS if getattr(row, field) is not None)
+        return public
 
-    def _document(self, text: str) -> str:
+    def _without_private_keys(self, text: str) -> str:
         with suppress(ValueError, RecursionError, AttributeError):  # such a document is withheld
             return written({key: value for key, value in json.loads(text).items() if not self.has(key)})
         return text
@@ -77,8 +82,8 @@ def stored(connection: Connection) -> PrivateKeys:
 
 def store(connection: Connection, patterns: Collection[str]) -> bool:
     """Stores these keys, which then take effect. Tells whether they are others than before."""
-    wanted = tuple(sorted(set(patterns)))
-    if wanted == stored(connection).patterns:
+    new_patterns = tuple(sorted(set(patterns)))
+    if new_patterns == stored(connection).patterns:
         return False
-    named_values.write(connection, _STORED, json.dumps(wanted).encode())
+    named_values.write(connection, _STORED, json.dumps(new_patterns).encode())
     return True

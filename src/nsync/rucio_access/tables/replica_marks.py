@@ -1,12 +1,13 @@
-"""Keeps what Rucio's rows cannot say of an own replica: that it must not be counted on (R7.16).
+"""Stores what Rucio's rows cannot say of an own replica: that it must not be counted on (R7.16).
 
-| run     | word        | the replica                          | until                           |
-|---------|-------------|--------------------------------------|---------------------------------|
-| (empty) | UNCONFIRMED | came back from a log or a backup     | its bytes are found, or it goes |
-| an id   | NULL        | has a lock that a command would end  | the lock or the run has ended   |
-| an id   | ENDING      | the same, and peers are told         | the same                        |
+| release | hold state  | the replica                         | until                             |
+|---------|-------------|-------------------------------------|-----------------------------------|
+| (empty) | UNCONFIRMED | came back from a log or a backup    | its bytes are found, or it goes   |
+| an id   | NULL        | has a lock that a command would end | the lock or the release has ended |
+| an id   | ENDING      | the same, and peers are told        | the same                          |
 
-A change of a word is put into the outbox, like a change of the replica. So it marks the sums.
+The table calls the copy release `run`, and the hold state `word`. A change of a hold state is put
+into the outbox, like a change of the replica. So it marks the sums.
 """
 
 from __future__ import annotations
@@ -57,22 +58,22 @@ class MarkedReplica(NamedTuple):
 
 
 def page(
-    connection: Connection, run: str, after: Optional[MarkedReplica], most: int, where: str = "TRUE"
+    connection: Connection, release_id: str, after: Optional[MarkedReplica], most: int, where: str = "TRUE"
 ) -> list[MarkedReplica]:
-    """Returns the next replicas of a run, among the marks `t` that meet a condition."""
+    """Returns the next replicas of a copy release, among the marks `t` that meet a condition."""
     scope, name, rse_id = ("", "", "") if after is None else (*names_of(after.did), after.rse_id)
     query = f"""
         SELECT t.scope, t.name, t.rse_id FROM nsync_replica_mark t
         WHERE t.run = :run AND (t.scope, t.name, t.rse_id) > (:scope, :name, :rse_id) AND {where}
         ORDER BY t.scope, t.name, t.rse_id LIMIT {most}
         """
-    rows = connection.execute(text(query), {"run": run, "scope": scope, "name": name, "rse_id": rse_id})
+    rows = connection.execute(text(query), {"run": release_id, "scope": scope, "name": name, "rse_id": rse_id})
     return list(dict.fromkeys(MarkedReplica(Did(external(row.scope), row.name), row.rse_id) for row in rows))
 
 
-def set_hold_state(connection: Connection, word: str, where: str, **values: Any) -> None:
-    """Gives a word to the marks `t` that meet a condition."""
-    connection.execute(text(f"UPDATE nsync_replica_mark AS t SET word = '{word}' WHERE {where}"), values)
+def set_hold_state(connection: Connection, state: str, where: str, **values: Any) -> None:
+    """Gives a hold state to the marks `t` that meet a condition."""
+    connection.execute(text(f"UPDATE nsync_replica_mark AS t SET word = '{state}' WHERE {where}"), values)
     _capture(connection, where, values)
 
 
@@ -92,7 +93,7 @@ def _capture(connection: Connection, where: str, values: dict[str, Any]) -> None
 def mark_unconfirmed(connection: Connection, replicas: Collection[Names]) -> None:
     """Marks replicas as unconfirmed, by scope, name and the id of their RSE. The caller marks the
     sums."""
-    _DOUBT.run(connection, replicas)
+    _MARK_UNCONFIRMED.run(connection, replicas)
 
 
 def confirm(connection: Connection, rse_id: str, files: Collection[Did]) -> None:
@@ -116,8 +117,8 @@ def unconfirmed_among(rows: Rows, facts: Collection[Fact]) -> set[Fact]:
     own = [fact for fact in facts if isinstance(fact, Replica) and fact.rse.instance == rows.instance]
     if not own or not has_unconfirmed(connection):
         return set()
-    named = by_row(rows, own)
-    return {named[tuple(row)] for row in _UNCONFIRMED.rows(connection, named)}
+    replicas = by_row(rows, own)
+    return {replicas[tuple(row)] for row in _UNCONFIRMED.rows(connection, replicas)}
 
 
 def by_row(rows: Rows, replicas: Collection[Replica]) -> dict[Names, Replica]:
@@ -127,7 +128,7 @@ def by_row(rows: Rows, replicas: Collection[Replica]) -> dict[Names, Replica]:
 
 
 _IS_UNCONFIRMED = f"t.run = '' AND {same('t', *_REPLICA)}"
-_DOUBT = BoundQuery(
+_MARK_UNCONFIRMED = BoundQuery(
     _REPLICA,
     lambda sql: (
         f"INSERT INTO nsync_replica_mark SELECT '', s.scope, s.name, s.rse_id, '', '{UNCONFIRMED}' FROM {sql.rows}"

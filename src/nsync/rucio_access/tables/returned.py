@@ -56,5 +56,5 @@ def listing(connection: Connection) -> list[Returned]:
         WHERE c.lock_cnt = 0 AND c.rse_id IN (SELECT id FROM rses WHERE availability_write OR availability_delete)
         GROUP BY 1, 2, c.rse_id ORDER BY 1, 2, 3
         """
-    found = connection.execute(text(query))
-    return [Returned(f"{scope}:{name}", rse, files) for scope, name, rse, files in found]
+    rows = connection.execute(text(query))
+    return [Returned(f"{scope}:{name}", rse, files) for scope, name, rse, files in rows]

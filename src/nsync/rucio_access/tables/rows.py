@@ -65,12 +65,13 @@ RSES = models.RSE.__table__
 SCOPES = models.Scope.__table__
 
 Edge = TypeVar("Edge", Attachment, Constituent)
+OneKind = TypeVar("OneKind", bound=Fact)
 
 LinkFilter = Callable[[Sequence[ContentLink]], set[ContentLink]]
 
 Excluded = Optional[str]
 """Names a table with the columns `scope` and `name`. The DIDs in it are left out of the collections
-and archives that hold them."""
+and archives that contain them."""
 
 
 _REOPENED = (
@@ -141,25 +142,30 @@ class Rows:
         return self._rses.values()
 
     def rses(self, ids: Collection[str]) -> dict[str, LocalRse]:
-        """Returns those of `ids` that exist, and perhaps others, by id."""
-        wanted = set(ids) - self._rses.keys()
-        former = {rse_id: rse_id.removeprefix(FORMER) for rse_id in wanted if rse_id.startswith(FORMER)}
-        if wanted := wanted - former.keys():
-            self._read_rses(_RSES_BY_ID, ids=sorted(wanted))
-        gone = {
-            rse_id: LocalRse(rse_id, name, Rse(self.instance, name), False, True, {}) for rse_id, name in former.items()
-        }
-        return self._rses | gone if gone else self._rses
+        """Returns those of `ids` that exist, and perhaps others, by id. The former name of a
+        renamed RSE (`rse_names.FORMER`) comes as a deleted RSE."""
+        unread = set(ids) - self._rses.keys()
+        former = {}
+        for rse_id in unread:
+            if rse_id.startswith(FORMER):
+                name = rse_id.removeprefix(FORMER)
+                fact = Rse(self.instance, name)
+                former[rse_id] = LocalRse(rse_id, name, fact, deterministic=False, deleted=True, attributes={})
+        unread -= former.keys()
+        if unread:
+            self._read_rses(_RSES_BY_ID, ids=sorted(unread))
+        return self._rses | former if former else self._rses
 
     def _read_rses(self, query: Select[Any], **values: Any) -> None:
+        """Caches the RSEs that `query` finds. It returns a row for each attribute of an RSE."""
         rows: dict[str, Any] = {}
         attributes: dict[str, dict[str, Any]] = {}
         for row in self.session.execute(query, values):
             rows[row.id] = row
             attributes.setdefault(row.id, {}).update({} if row.key is None else {row.key: row.value})
-        found = [self._local_rse(row, attributes[rse_id]) for rse_id, row in rows.items()]
-        self._rses.update((rse.id, rse) for rse in found)
-        self._by_fact.update((rse.fact, rse) for rse in found if not rse.deleted)
+        rses = [self._local_rse(row, attributes[rse_id]) for rse_id, row in rows.items()]
+        self._rses.update((rse.id, rse) for rse in rses)
+        self._by_fact.update((rse.fact, rse) for rse in rses if not rse.deleted)
 
     def _local_rse(self, row: Any, attributes: Mapping[str, Any]) -> LocalRse:
         name = row.rse
@@ -193,22 +199,14 @@ class Rows:
 
     def read(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the entries of those of `facts` that have rows."""
-        found: dict[Fact, Entry] = {}
-        found.update(self._scopes([fact for fact in facts if isinstance(fact, Scope)]))
-        found.update(self._dids([fact for fact in facts if isinstance(fact, Did)]))
-        found.update(
-            self._edges(
-                CONTENTS, Attachment, AttachmentEntry(), [fact for fact in facts if isinstance(fact, Attachment)]
-            )
-        )
-        found.update(
-            self._edges(
-                ARCHIVES, Constituent, ConstituentEntry(), [fact for fact in facts if isinstance(fact, Constituent)]
-            )
-        )
-        found.update(self._rse_entries([fact for fact in facts if isinstance(fact, Rse)]))
-        found.update(self._replicas([fact for fact in facts if isinstance(fact, Replica)]))
-        return found
+        entries: dict[Fact, Entry] = {}
+        entries.update(self._scopes(_of(Scope, facts)))
+        entries.update(self._dids(_of(Did, facts)))
+        entries.update(self._edges(CONTENTS, Attachment, AttachmentEntry(), _of(Attachment, facts)))
+        entries.update(self._edges(ARCHIVES, Constituent, ConstituentEntry(), _of(Constituent, facts)))
+        entries.update(self._rse_entries(_of(Rse, facts)))
+        entries.update(self._replicas(_of(Replica, facts)))
+        return entries
 
     def _scopes(self, facts: Collection[Scope]) -> Iterable[tuple[Fact, Entry]]:
         for (scope,) in self._look_up(
@@ -237,11 +235,12 @@ class Rows:
     def _edges(
         self, table: Table, kind: type[Edge], entry: Entry, facts: Collection[Edge]
     ) -> Iterable[tuple[Fact, Entry]]:
-        wanted = [(internal(scope), name, internal(child_scope), child) for _, scope, name, child_scope, child in facts]
-        for row in look_up_once(self.session, (Search(_EDGE, f"{table.name} c", (*_PARENT, *_CHILD)),), wanted):
+        names = [(internal(scope), name, internal(child_scope), child) for _, scope, name, child_scope, child in facts]
+        for row in look_up_once(self.session, (Search(_EDGE, f"{table.name} c", (*_PARENT, *_CHILD)),), names):
             yield _edge(kind, row), entry
 
     def _rse_entries(self, facts: Collection[Rse]) -> Iterable[tuple[Fact, Entry]]:
+        """Yields the entries of RSEs. An own RSE always has one, which may be NOT_SHARED."""
         for fact in facts:
             local = self.rse_of(fact)
             if fact.instance == self.instance:
@@ -254,30 +253,40 @@ class Rows:
         return rse_rows.protocol_rows(self.session, [rse.id])[rse.id]
 
     def _replicas(self, facts: Collection[Replica]) -> Iterable[tuple[Fact, Entry]]:
-        by_rse: dict[Rse, list[Replica]] = {}
-        for fact in facts:
-            by_rse.setdefault(fact.rse, []).append(fact)
-        for rse, wanted in by_rse.items():
+        """Yields the entries of the replicas that have rows, at foreign and at shared RSEs."""
+        files_by_rse: dict[Rse, list[Names]] = {}
+        for replica in facts:
+            files_by_rse.setdefault(replica.rse, []).append(names_of(replica.did))
+        for rse, files in files_by_rse.items():
             local = self.rse_of(rse)
-            mine = rse.instance == self.instance
-            if local is None or (mine and local.id not in self.shared_rse_ids()):
+            if local is None:
                 continue
-            for row in self._look_up(
-                _REPLICA_COLUMNS, _REPLICA, _PARENT, [names_of(fact.did) for fact in wanted], rse=local.id
-            ):
-                state = ReplicaState(row.state).name
-                if mine and state not in fields.STATES:
-                    continue  # a foreign replica is read in any state, whatever local users declared
-                did = Did(external(row.scope), row.name)
-                if not mine:
-                    yield Replica(did, rse), ForeignReplicaRow((row.path or "").lstrip("/"), state)
-                elif path := self.path_rule(local).path(did.scope, did.name, row.path):
-                    yield Replica(did, rse), ReplicaEntry(path, state)
+            if rse.instance != self.instance:
+                yield from self._foreign_replicas(rse, local, files)
+            elif local.id in self.shared_rse_ids():
+                yield from self._own_replicas(rse, local, files)
+
+    def _foreign_replicas(self, rse: Rse, local: LocalRse, files: list[Names]) -> Iterator[tuple[Fact, Entry]]:
+        """Yields the replicas in any state, whatever local users have declared."""
+        for row in self._look_up(_REPLICA_COLUMNS, _REPLICA, _PARENT, files, rse=local.id):
+            replica = Replica(Did(external(row.scope), row.name), rse)
+            yield replica, ForeignReplicaRow((row.path or "").lstrip("/"), ReplicaState(row.state).name)
+
+    def _own_replicas(self, rse: Rse, local: LocalRse, files: list[Names]) -> Iterator[tuple[Fact, Entry]]:
+        """Yields the replicas that have a path, and a state that is shared."""
+        for row in self._look_up(_REPLICA_COLUMNS, _REPLICA, _PARENT, files, rse=local.id):
+            state = ReplicaState(row.state).name
+            if state not in fields.STATES:
+                continue
+            did = Did(external(row.scope), row.name)
+            path = self.path_rule(local).path(did.scope, did.name, row.path)
+            if path:
+                yield Replica(did, rse), ReplicaEntry(path, state)
 
     def _look_up(
-        self, columns: str, source: str, on: Sequence[str], wanted: Collection[Names], **values: Any
+        self, columns: str, source: str, on: Sequence[str], keys: Collection[Names], **values: Any
     ) -> Iterator[Row[Any]]:
-        return look_up(self.session, columns, source, on, wanted, **values)
+        return look_up(self.session, columns, source, on, keys, **values)
 
     # ---- finding
 
@@ -290,34 +299,36 @@ class Rows:
     ) -> FactSet:
         """Returns `dids` with everything that lies in them, at any depth, also in archives. It only
         opens the collections that `through` returns, and that it reaches by `passing` links."""
-        found, unopened = FactSet(), FactSet()
+        reached = FactSet()
+        # These are added last: what is reached is not opened again, and a passing link may follow.
+        unopened = FactSet()
         while dids:
             level, dids = dids, FactSet()
             for part in level.parts():
-                fresh = set(part) - found.among(part)
-                found.update(fresh)
-                wanted = list(map(names_of, through(fresh)))
-                rows = look_up_all(self.session, _link_searches(_PARENT, excluded), wanted, many=True)
+                fresh = set(part) - reached.among(part)
+                reached.update(fresh)
+                to_open = list(map(names_of, through(fresh)))
+                rows = look_up_all(self.session, _link_searches(_PARENT, excluded), to_open, many=True)
                 while links := [_link(row) for row in islice(rows, KEYS_MAX)]:
                     passed = passing(links)
                     dids.update(link.child for link in passed)
                     unopened.update(link.child for link in links if link not in passed)
         for part in unopened.parts():
-            found.update(part)
-        return found
+            reached.update(part)
+        return reached
 
     def collections_below(
         self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]], passing: LinkFilter = set
     ) -> set[Did]:
         """Returns those of `dids`, and of the collections in them at any depth, that `through`
         returns. It only follows `passing` links."""
-        found: set[Did] = set()
+        reached: set[Did] = set()
         frontier, source = set(dids), f"(SELECT * FROM {CONTENTS.name} WHERE child_type <> 'F') c"
         while frontier := through(frontier):
-            found |= frontier
+            reached |= frontier
             rows = self._look_up(_EDGE, source, _PARENT, list(map(names_of, frontier)))
-            frontier = {link.child for link in passing([_edge(Attachment, row) for row in rows])} - found
-        return found
+            frontier = {link.child for link in passing([_edge(Attachment, row) for row in rows])} - reached
+        return reached
 
     def reopened(self, dids: Collection[Did]) -> set[Did]:
         """Returns those of `dids` that are open data, and were reopened after they were closed."""
@@ -332,20 +343,20 @@ class Rows:
         return (_edge(Attachment, row) for row in rows)
 
     def ancestors_of(self, dids: Collection[Did]) -> dict[Did, set[Did]]:
-        """Returns the collections and archives that hold one of `dids`, at any depth, each with
-        what it holds of that directly."""
+        """Returns the collections and archives that contain one of `dids`, at any depth, each with
+        its direct children on the way to them."""
         return children_by_parent(self.links_above(dids))
 
     def links_above(self, dids: Collection[Did]) -> set[ContentLink]:
         """Returns the links by which `dids` lie in collections and archives, at any depth."""
-        found: set[ContentLink] = set()
+        all_links: set[ContentLink] = set()
         seen, frontier = set(dids), set(dids)
         while frontier:
             links = self._links(_CHILD, frontier)
-            found.update(links)
+            all_links.update(links)
             frontier = set(map(did_of, links)) - seen
             seen |= frontier
-        return found
+        return all_links
 
     def links_to(self, dids: Collection[Did]) -> set[Fact]:
         """Returns the attachments and constituents with one of `dids` at either end, and the
@@ -355,17 +366,18 @@ class Rows:
     def links_of(self, dids: Collection[Did], excluded: Excluded = None) -> set[Fact]:
         """Returns the attachments and constituents that put `dids` into something, and the replicas
         of `dids` at shared RSEs."""
-        found, wanted = self._links(_CHILD, dids, excluded), list(map(names_of, dids))
-        replicas = self._look_up(f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _PARENT, wanted)
+        to_parents, names = self._links(_CHILD, dids, excluded), list(map(names_of, dids))
+        replicas = self._look_up(f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _PARENT, names)
         located = [
             (Did(external(scope), name), rse_id) for scope, name, rse_id in replicas if rse_id in self.shared_rse_ids()
         ]
         rses = self.rses({rse_id for _, rse_id in located})
-        return {*found, *(Replica(did, rses[rse_id].fact) for did, rse_id in located)}
+        return {*to_parents, *(Replica(did, rses[rse_id].fact) for did, rse_id in located)}
 
     def _links(self, end: Names, dids: Collection[Did], excluded: Excluded = None) -> list[ContentLink]:
-        wanted, key_at = list(map(names_of, dids)), 0 if end == _PARENT else len(_PARENT)
-        rows = look_up_once(self.session, _link_searches(end, excluded), wanted, key_at)
+        """Returns the links that have one of `dids` in the columns `end`, _PARENT or _CHILD."""
+        key_index = 0 if end == _PARENT else len(_PARENT)
+        rows = look_up_once(self.session, _link_searches(end, excluded), list(map(names_of, dids)), key_index)
         return [_link(row) for row in rows]
 
 
@@ -409,4 +421,10 @@ def _link(row: Sequence[Any]) -> ContentLink:
 
 
 def _edge(kind: type[Edge], row: Sequence[str]) -> Edge:
-    return kind(Did(external(row[0]), row[1]), Did(external(row[2]), row[3]))
+    """Reads a row that begins with the columns _EDGE."""
+    scope, name, child_scope, child_name = row[:4]
+    return kind(Did(external(scope), name), Did(external(child_scope), child_name))
+
+
+def _of(kind: type[OneKind], facts: Collection[Fact]) -> list[OneKind]:
+    return [fact for fact in facts if isinstance(fact, kind)]

@@ -75,11 +75,11 @@ def shared_attributes(stated: Mapping[str, Any]) -> Attributes:
 def protocol_rows(session: Session, rse_ids: Collection[str]) -> dict[str, list[Row[Any]]]:
     """Returns the rows of the protocols of each of these RSEs. Priority 0 is the best one there,
     and None is off, whatever the release of Rucio."""
-    found: dict[str, list[Row[Any]]] = {rse_id: [] for rse_id in rse_ids}
-    for some in chunks(sorted(found)):
+    by_rse: dict[str, list[Row[Any]]] = {rse_id: [] for rse_id in rse_ids}
+    for some in chunks(sorted(by_rse)):
         for row in session.execute(_PROTOCOLS_OF, {"ids": some}):
-            found[row.rse_id].append(row)
-    return found
+            by_rse[row.rse_id].append(row)
+    return by_rse
 
 
 def without_null(session: Session) -> list[str]:
@@ -109,10 +109,10 @@ def protocol_of(row: Row[Any]) -> StorageProtocol:
 
 def _extended(text: Optional[str]) -> Mapping[str, str]:
     try:
-        found = json.loads(text or "{}")
+        decoded = json.loads(text or "{}")
     except ValueError:  # Rucio allows any text
         return {}
-    return {key: value for key, value in found.items() if isinstance(value, str)} if isinstance(found, dict) else {}
+    return {key: value for key, value in decoded.items() if isinstance(value, str)} if isinstance(decoded, dict) else {}
 
 
 def own_entry(rse: LocalRse, protocols: Sequence[Row[Any]]) -> RseEntry:

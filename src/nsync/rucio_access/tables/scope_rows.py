@@ -66,14 +66,14 @@ def all_scopes(catalogue: Catalogue, me: Instance) -> list[ScopeRows]:
     shown = set(connection.execute(select(entries.scope).where(entries.scope.is_not(None))).scalars())
     shown.update(catalogue.names.scopes(schema.did.c.type.is_not(None)))
     owners = dict(_OWNERS.rows(connection, [(internal(scope),) for scope in shown]))
-    found = []
+    scopes = []
     for scope in sorted(shared | shown):
         home = catalogue.charter.home(scope)
         is_whole = scope in shared
         if home is not None and home.name != me.organisation:
             is_whole |= owners.get(internal(scope)) == InternalAccount(account_of(home.name)).internal
-        found.append(ScopeRows(scope, is_whole, connection.dialect.name == "postgresql"))
-    return found
+        scopes.append(ScopeRows(scope, is_whole, connection.dialect.name == "postgresql"))
+    return scopes
 
 
 _OWNERS = BoundQuery(

@@ -88,15 +88,17 @@ class Stage:
 
     def put(self, table: Table, rows: Sequence[tuple[Any, ...]], columns: Sequence[str] = ()) -> Table:
         """Replaces the content of `table` by `rows`. Returns the table."""
-        if self._is_used(table):
+        was_used = self._prepare(table)
+        if was_used:
             self._empty(table)
         bulk_insert(self.session.connection(), table.name, columns or [column.name for column in table.columns], rows)
         self.count(table)
         return table
 
     def gathered(self, table: Table) -> Table:
-        """Returns `table`, also if nothing was added to it."""
-        self._is_used(table)
+        """Makes `table` ready for rows that the caller inserts itself, and returns it. Earlier rows
+        of this transaction stay."""
+        self._prepare(table)
         return table
 
     def count(self, table: Table) -> None:
@@ -105,9 +107,9 @@ class Stage:
         if self.session.connection().dialect.name == "postgresql":
             self.session.connection().exec_driver_sql(f"ANALYZE {table.name} (name)")
 
-    def _is_used(self, table: Table) -> bool:
-        """Tells whether this transaction has used `table` before, and makes it ready. A table, and
-        perhaps its rows, stay with their connection."""
+    def _prepare(self, table: Table) -> bool:
+        """Makes `table` and empties it, at its first use in this transaction: a table, and perhaps
+        its rows, stay with their connection. Tells whether it was used before."""
         if table.name in self.used:
             return True
         self.used.add(table.name)

@@ -1,4 +1,4 @@
-"""Decides who may see a DID, and what it holds for them (R9.4).
+"""Decides who may see a DID, and what it contains for them (R9.4).
 
     shared    The catalogue shows the DID, and it is not parked. A parked DID may have the name of a
               private one here. Each other DID of this Rucio is private.
@@ -6,7 +6,7 @@
     above     Any other DID has the state of the nearest records above it, and of these PUBLIC wins.
               No state passes through a private collection, or against the will of the DID's home
               (`store.inheritance`).
-    below     A collection holds what is reached without passing a DID that is hidden. A part that
+    below     A collection shows what is reached without passing a DID that is hidden. A part that
               does not inherit its state is hidden from readers, unless it is public by other ways.
 
 `POLICIES` has all that differs between those who ask. What becomes shared is another question,
@@ -147,15 +147,15 @@ class Visibility:
         rows = look_up(self._session, columns, "dids d", key, [names_of(did) for did in dids])
         shared = {Did(external(row.scope), row.name): row for row in rows if row.is_shared}
         entries = catalogue.entries([did for did, row in shared.items() if row.row_state == "P"])
-        found = {}
+        states = {}
         for did, row in shared.items():
             state = None
             if row.row_state == "S":
                 state = SUSPENDED
             elif row.row_state == "P" and isinstance(entry := entries.get(did), DidEntry):
                 state = entry.opendata
-            found[did] = Located(did, row.did_type, state, [])
-        return found
+            states[did] = Located(did, row.did_type, state, [])
+        return states
 
     def state_sql(self, scope: str, name: str, signed: str = "") -> str:
         """Returns the SQL for the state of a record, which is NULL for other DIDs. `signed` is the
@@ -186,21 +186,21 @@ class Visibility:
                 types[did] = row.did_type
             else:
                 links.append(Attachment(did, Did(external(row.child_scope), row.child_name)))
-        found = self._with_states(types, records, links)
+        with_states = self._with_states(types, records, links)
         if self.policy.finds is Finds.PUBLIC:
-            return {did: located for did, located in found.items() if located.state == PUBLIC}
-        return found
+            return {did: located for did, located in with_states.items() if located.state == PUBLIC}
+        return with_states
 
     def above_each(self, dids: Iterable[Did]) -> dict[Did, Located]:
         """Does the same for any number of DIDs, of any scopes."""
         by_scope: dict[str, set[str]] = defaultdict(set)
         for did in dids:
             by_scope[did.scope].add(did.name)
-        found = {}
+        located = {}
         for scope, names in by_scope.items():
             for some in chunks(sorted(names)):
-                found.update(self.above(scope, some))
-        return found
+                located.update(self.above(scope, some))
+        return located
 
     def public_among(self, dids: Iterable[Did]) -> set[Did]:
         """Returns those of `dids` that are PUBLIC, or inherit that state."""
@@ -209,7 +209,7 @@ class Visibility:
     def above_all(
         self, catalogue: Catalogue, dids: Collection[Did], links: Collection[ContentLink]
     ) -> dict[Did, Located]:
-        """Does what `above` does for `dids` and for all that holds them, by `Rows.links_above`.
+        """Does what `above` does for `dids` and for all their ancestors, by `Rows.links_above`.
 
         Here an archive passes its state on too, since whoever keeps it keeps the files in it.
         Readers find only the files that a collection lists.
@@ -223,10 +223,10 @@ class Visibility:
         self, types: Mapping[Did, str], records: Mapping[Did, str], links: Iterable[ContentLink]
     ) -> dict[Did, Located]:
         """Gives each DID in `types` the state of its nearest records."""
-        held = children_by_parent(self._passing([link for link in links if link.child not in records]))
+        children = children_by_parent(self._passing([link for link in links if link.child not in records]))
         nearest: dict[Did, dict[Did, str]] = defaultdict(dict)
         for record, state in records.items():
-            for did in reached_from([record], held):
+            for did in reached_from([record], children):
                 nearest[did][record] = state
         return {did: _located(did, did_type, nearest[did]) for did, did_type in types.items()}
 
@@ -260,7 +260,7 @@ class Visibility:
             text(f"{self.below_sql()} SELECT * FROM below"), {"scope": internal(did.scope), "name": did.name}
         )
         roots, types, links = _read_walk(rows)
-        return {found: types[found] for found in reached_from(roots, children_by_parent(self.shown_links(links)))}
+        return {shown: types[shown] for shown in reached_from(roots, children_by_parent(self.shown_links(links)))}
 
     def public_collections(self) -> dict[Did, str]:
         """Returns all PUBLIC records and the collections that inherit their state, with their
@@ -270,8 +270,8 @@ class Visibility:
         query = f"{self._walk_down_sql(roots_sql, has_many_roots=True)} SELECT * FROM below"
         with using_indexes(self._session.connection()):
             roots, types, links = _read_walk(self._session.execute(text(query)))
-        held = children_by_parent(self._passing(links))
-        return {found: types[found] for found in reached_from(roots, held)}
+        children = children_by_parent(self._passing(links))
+        return {did: types[did] for did in reached_from(roots, children)}
 
     def shown_links(self, links: Collection[AnyLink]) -> set[AnyLink]:
         """Returns the links whose children are shown, if `shows_sql` holds for them."""
@@ -381,9 +381,9 @@ def is_shared(session: Session, common_scope: Any, name: Any) -> ColumnElement[b
     """Returns the condition that a DID is shared, for Rucio's column `name` in a scope as the
     catalogue names it."""
     did = schema.did.c
-    found = select(did.type).where(did.name == (name.collate("C") if _collate(session) else name))
-    found = found.where(did.scope == common_scope, ~is_parked(did.scope, did.name))
-    return found.correlate_except(schema.did).scalar_subquery().is_not(None)
+    its_type = select(did.type).where(did.name == (name.collate("C") if _collate(session) else name))
+    its_type = its_type.where(did.scope == common_scope, ~is_parked(did.scope, did.name))
+    return its_type.correlate_except(schema.did).scalar_subquery().is_not(None)
 
 
 def is_parked(common_scope: Any, name: Any) -> ColumnElement[bool]:

@@ -10,7 +10,7 @@ from typing import Optional
 from nsync.core.catalogue.entries import Conflict, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Replica
+from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.core.namespace.storage import DOWN
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import is_json
@@ -70,7 +70,7 @@ AT_HOME = {
 
 
 def how_to_close(tx: RucioTransaction, root: Did) -> str:
-    """Says how the report ends that the public DID `root` has lost files."""
+    """Says what ends the report that the public DID `root` has lost files."""
     home = tx.charter.home(root.scope)
     if home is not None and home.has_left:
         return f"nothing is left to do, since {home.name} has left and nobody can change its data"
@@ -89,31 +89,41 @@ def is_lost(tx: RucioTransaction, did: Did) -> bool:
     stated = [key for key in tx.catalogue.about([did])[did].slots if isinstance(key, Replica)]
     if tx.catalogue.entries(stated):
         return False
-    holders = (tx.charter.by_name(name) for name in {replica.rse.instance for replica in stated})
-    of_home = (holder for holder in holders if holder is not None and tx.charter.is_home(holder, did.scope))
-    return any(holder.is_closed or holder.name == tx.me.name for holder in of_home)
+    instances = (tx.charter.by_name(name) for name in {replica.rse.instance for replica in stated})
+    of_home = (instance for instance in instances if instance is not None and tx.charter.is_home(instance, did.scope))
+    return any(instance.is_closed or instance.name == tx.me.name for instance in of_home)
 
 
 def fix_of_unreadable(tx: RucioTransaction, did: Did, root: Did) -> str:
     """Returns the advice for a file of `root` that another instance offers; otherwise nothing."""
-    stated = tx.catalogue.about([did])[did].slots
-    foreign = [key for key in stated if isinstance(key, Replica) and key.rse.instance != tx.me.name]
-    entries = tx.catalogue.entries([*foreign, *(replica.rse for replica in foreign)])
-    fix, absent = "", absent_instances(tx)
-    for replica in foreign:
-        entry, rse = entries.get(replica), entries.get(replica.rse)
-        if isinstance(entry, ReplicaEntry) and entry.state == fields.AVAILABLE and isinstance(rse, RseEntry):
-            if replica.rse.instance in absent:
-                why = "has left" if absent[replica.rse.instance] == LEFT else "has been silent for too long"
-                fix = (
-                    f"{replica.rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add"
-                    f" {quote(str(root))} --rse RSE'. If nobody has the file, {how_to_close(tx, root)}"
-                )
-            elif DOWN not in rse.attributes:
-                return FIX_UNREADABLE_HERE
-            else:
-                fix = f"{replica.rse.instance} has closed {replica.rse.rse} for reading; this ends with its downtime"
+    offered = _foreign_offers(tx, did)
+    absent = absent_instances(tx)
+    fix = ""
+    for rse, entry in offered:
+        if rse.instance in absent:
+            why = "has left" if absent[rse.instance] == LEFT else "has been silent for too long"
+            fix = (
+                f"{rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add"
+                f" {quote(str(root))} --rse RSE'. If nobody has the file, {how_to_close(tx, root)}"
+            )
+        elif DOWN in entry.attributes:
+            fix = f"{rse.instance} has closed {rse.rse} for reading; this ends with its downtime"
+        else:  # one offer that should work outweighs all others
+            return FIX_UNREADABLE_HERE
     return fix
+
+
+def _foreign_offers(tx: RucioTransaction, did: Did) -> list[tuple[Rse, RseEntry]]:
+    """Returns the foreign RSEs at which the catalogue shows an available replica of a file."""
+    stated = tx.catalogue.about([did])[did].slots
+    replicas = [key for key in stated if isinstance(key, Replica) and key.rse.instance != tx.me.name]
+    entries = tx.catalogue.entries([*replicas, *(replica.rse for replica in replicas)])
+    offers = []
+    for replica in replicas:
+        entry, rse_entry = entries.get(replica), entries.get(replica.rse)
+        if isinstance(entry, ReplicaEntry) and entry.state == fields.AVAILABLE and isinstance(rse_entry, RseEntry):
+            offers.append((replica.rse, rse_entry))
+    return offers
 
 
 # `first_reason` finds these again in the text of a stored verdict.
@@ -136,8 +146,8 @@ class Causes:
 
     def add_of_home(self, cause: str, home: str) -> None:
         """Adds what the inventory names. A later version may know other causes."""
-        known = cause if cause in AT_HOME else codes.WITHHELD
-        self.add(known, AT_HOME[known].format(home=home))
+        understood = cause if cause in AT_HOME else codes.WITHHELD
+        self.add(understood, AT_HOME[understood].format(home=home))
 
     def add_lost(self, tx: RucioTransaction, file: Did, root: Did, files: int = 1) -> None:
         """Adds files of `root` for which `is_lost` holds."""
@@ -169,17 +179,18 @@ def first_reason(verdict: Verdict) -> str:
 
 
 class Troubles:
-    """Tells why some rows differ from the catalogue."""
+    """Tells why some rows differ from the catalogue, by the lists of withheld, unwritten, parked
+    and overruled facts. Each list is read when it is first needed."""
 
     def __init__(self, tx: RucioTransaction, facts: Collection[Fact]) -> None:
         self._tx, self._facts = tx, facts
 
     @cached_property
     def _withheld(self) -> dict[Fact, list[withheld.Withheld]]:
-        found: dict[Fact, list[withheld.Withheld]] = {}
+        by_fact: dict[Fact, list[withheld.Withheld]] = {}
         for withheld_value in withheld.of(self._tx.connection, self._facts):
-            found.setdefault(withheld_value.fact, []).append(withheld_value)
-        return found
+            by_fact.setdefault(withheld_value.fact, []).append(withheld_value)
+        return by_fact
 
     @cached_property
     def _unwritten(self) -> Mapping[Fact, Mapping[str, Optional[str]]]:
@@ -193,36 +204,40 @@ class Troubles:
     def _conflicts(self) -> Mapping[Fact, Sequence[Conflict]]:
         return self._tx.catalogue.conflicts(self._facts)
 
-    def is_withheld(self, causes: Causes, *facts: Fact) -> bool:
-        """Adds what is withheld of the first of `facts` that has any. Tells whether there is."""
-        found = next((self._withheld[fact] for fact in facts if fact in self._withheld), [])
-        for withheld_value in found:
+    def add_withheld(self, causes: Causes, *facts: Fact) -> bool:
+        """Adds to `causes` what is withheld of the first of `facts` that has anything withheld.
+        Tells whether there is such a fact."""
+        values = next((self._withheld[fact] for fact in facts if fact in self._withheld), [])
+        for withheld_value in values:
             causes.add(codes.WITHHELD, str(withheld_value), withheld_value.fix)
-        return bool(found)
+        return bool(values)
 
-    def is_held_back(self, did: Did) -> bool:
-        """Tells whether `[nsync] publish_max` holds back content of a DID."""
+    def is_paused(self, did: Did) -> bool:
+        """Tells whether `[nsync] publish_max` has paused the publication of a DID's content."""
         return any(row.code == withheld.TOO_MANY for row in self._withheld.get(did, ()))
 
     def add_fields(self, causes: Causes, did: Did, wrong: Sequence[str], lacks_json: bool) -> None:
-        """Adds why these fields of a row are not the shared ones."""
-        if reason := self._unwritten.get(did, {}).get(fields.RECORD):
+        """Adds why the fields `wrong` of a row are not the shared ones. Each known cause explains
+        some of them, and the rest count as edited."""
+        unwritten = self._unwritten.get(did, {})
+        unexplained = list(wrong)
+        if reason := unwritten.get(fields.RECORD):
             causes.add(codes.TAKEN, reason)
-            wrong = [field for field in wrong if field != fields.RECORD]
-        if reason := self._unwritten.get(did, {}).get(fields.OPENDATA):
+            unexplained = [field for field in unexplained if field != fields.RECORD]
+        if reason := unwritten.get(fields.OPENDATA):
             fix = "nothing; this ends when the node has caught up" if reason == waiting_states.REASON else ""
             causes.add(codes.PARKED, f"{did} waits: {reason}", fix)
-            wrong = [field for field in wrong if field not in self._unwritten[did]]
-        if lacks_json and any(map(is_json, wrong)):
+            unexplained = [field for field in unexplained if field not in unwritten]
+        if lacks_json and any(map(is_json, unexplained)):
             causes.add(codes.NO_JSON, f"this Rucio cannot store the JSON of {did}")
-            wrong = [field for field in wrong if not is_json(field)]
-        if wrong:
-            self.add(
-                causes, did, f"{did} has another {', '.join(map(shown, wrong[:5]))} here than in the shared namespace"
-            )
+            unexplained = [field for field in unexplained if not is_json(field)]
+        if unexplained:
+            examples = ", ".join(map(shown, unexplained[:5]))
+            self.add(causes, did, f"{did} has another {examples} here than in the shared namespace")
 
     def add(self, causes: Causes, fact: Fact, text: str, otherwise: str = codes.EDITED) -> None:
-        """Adds a difference, with the list that knows more about it."""
+        """Adds a difference to `causes`: as parked or as a conflict if the fact is one, and else
+        with the cause `otherwise`."""
         reasons, conflicts = self._parked, self._conflicts
         if fact in reasons:
             causes.add(codes.PARKED, f"{_PARKED}{reasons[fact]}")

@@ -25,16 +25,22 @@ from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
 from nsync.store import schema
 from nsync.store.sql.query_cache import is_known_empty
 
-AS_KEEPER = "keeper"
+# There are three *ways* to compute a digest. These values are stored with the sums.
+AS_AUTHOR = "keeper"
 """The way of the instance that states the inventory: all that is not private counts."""
 AS_PEER = "peer"
-"""The way of the others: the rows count as they are."""
+"""The usual way of all other instances: the rows count as they are."""
 THOROUGH = "thorough"
-"""Their way if the sums differ: each row is compared, and the keys of local users are left out."""
+"""The way of those other instances after their sums have differed from the inventory: each row is
+compared with the catalogue, and the metadata keys of local users are left out."""
 
 SUSPECTS_MAX = 50_000
-"""How many rows of each list of troubles are read. With more, every DID is compared with the
-catalogue."""
+"""How many rows are read of each table that `RowDigester.suspects` reads. With more, every DID is
+compared with the catalogue."""
+
+
+_SharedPart = tuple[Identity, dict[str, Any]]
+"""What an inventory counts of a row: its identity, and the values of its fields."""
 
 
 class Member(NamedTuple):
@@ -46,7 +52,7 @@ class Member(NamedTuple):
 
 
 class RowDigester:
-    """Works within one snapshot of the database. It writes nothing."""
+    """Computes digests within one snapshot of the database. It writes nothing."""
 
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
@@ -56,19 +62,19 @@ class RowDigester:
     def suspects(self) -> Optional[set[Any]]:
         """Returns the DIDs of which something is withheld, overruled, parked or not written; None
         for all."""
-        found: set[Any] = set()
+        suspects: set[Any] = set()
         for table in (schema.withheld, schema.conflict, schema.parked, schema.unwritten):
             if is_known_empty(self._tx.connection, table):
                 continue
             rows = self._tx.connection.execute(select(table.c.key, table.c.whole).limit(SUSPECTS_MAX)).all()
             if len(rows) == SUSPECTS_MAX:
                 return None
-            found.update(anchor_of(key_of(codec.load(row.whole or row.key))) for row in rows)
-        return found
+            suspects.update(anchor_of(key_of(codec.load(row.whole or row.key))) for row in rows)
+        return suspects
 
     def usual_way(self, parent: Did) -> str:
         """Returns the way in which the content of a parent is most likely to be compared."""
-        return AS_KEEPER if self.is_own(parent) else AS_PEER
+        return AS_AUTHOR if self.is_own(parent) else AS_PEER
 
     def is_own(self, did: Did) -> bool:
         """Tells whether this organisation is the home of a DID."""
@@ -77,8 +83,8 @@ class RowDigester:
         return self._is_home[did.scope]
 
     def stays_here(self, placement: Placement) -> bool:
-        """Tells whether DIDs are own and private. Another member's collection may hold their
-        dataset, and its inventory does not have them (R5.9)."""
+        """Tells whether the DIDs with this placement are own and private. Another member's
+        collection may contain their dataset, and its inventory does not have them (R5.9)."""
         return placement.visibility == PRIVATE and self.is_own(Did(placement.scope, ""))
 
     def digest(self, way: str, parent: Did, parent_type: str, children: Sequence[ChildDid]) -> Digest:
@@ -87,7 +93,7 @@ class RowDigester:
         members = []
         for child in children:
             assert child.entry is not None
-            if way != AS_KEEPER and self.is_own(parent) and self.stays_here(child.placement):
+            if way != AS_AUTHOR and self.is_own(parent) and self.stays_here(child.placement):
                 continue
             members.append(Member(link(parent, child.did), child.did, child.entry))
         return self.of_members(way, members)
@@ -95,51 +101,72 @@ class RowDigester:
     def of_members(self, way: str, members: Sequence[Member]) -> Digest:
         """Sums up rows in one of the three ways."""
         total, causes = InventorySum(), Causes()
-        doubtful = [member for member in members if self._is_doubtful(way, member)]
-        shared = self._as_shared(way, doubtful, causes) if doubtful else {}
+        to_compare = [member for member in members if self._needs_the_catalogue(way, member)]
+        shared = self._as_shared(way, to_compare, causes) if to_compare else {}
         for link, did, row in members:
             identity, values = shared.get(did) or (row.identity, compared_values(row))
             total.add(link, did, identity, values)
         return Digest(total.inventory(), causes.counts())
 
-    def _is_doubtful(self, way: str, member: Member) -> bool:
-        if way == THOROUGH or member.row.closed is not None or self.suspects is None or member.did in self.suspects:
+    def _needs_the_catalogue(self, way: str, member: Member) -> bool:
+        """Tells whether a row may have more than what is shared, or something else."""
+        is_collection = member.row.closed is not None
+        if way == THOROUGH or is_collection:
             return True
-        return way == AS_KEEPER and (not self.is_own(member.did) or bool(self._tx.private.public_values(member.row)))
+        if self.suspects is None or member.did in self.suspects:
+            return True
+        if way == AS_AUTHOR:
+            return not self.is_own(member.did) or bool(self._tx.private.public_values(member.row))
+        return False
 
-    def _as_shared(
-        self, way: str, doubtful: Sequence[Member], causes: Causes
-    ) -> dict[Did, tuple[Identity, dict[str, Any]]]:
-        """Returns the identity and the shared values of each row, and notes where they are not
-        those of the catalogue."""
-        facts: set[Fact] = {fact for member in doubtful for fact in (member.did, member.link) if fact is not None}
-        entries, troubles = self._tx.catalogue.entries(facts), Troubles(self._tx, facts)
-        found = {}
-        for link, did, row in doubtful:
-            entry = entries.get(did)
-            if link is not None and link not in entries and not troubles.is_withheld(causes, link, did):
+    def _as_shared(self, way: str, members: Sequence[Member], causes: Causes) -> dict[Did, _SharedPart]:
+        """Returns the identity and the shared values of each row. Where they are not those of the
+        catalogue, it adds the reason to `causes`."""
+        facts: set[Fact] = {fact for member in members for fact in (member.did, member.link) if fact is not None}
+        entries = self._tx.catalogue.entries(facts)
+        troubles = Troubles(self._tx, facts)
+        shared = {}
+        for link, did, row in members:
+            if link is not None and link not in entries and not troubles.add_withheld(causes, link, did):
                 troubles.add(causes, link, f"{link} is in this Rucio, and not in the shared namespace")
-            if isinstance(entry, DidEntry):
-                found[did] = identity, values = self._shared_values(way, did, row, entry)
-                wanted = compared_values(entry)
-                names = sorted(wanted.keys() | values.keys())
-                wrong = [field for field in names if not agree(field, wanted.get(field), values.get(field))]
-                if identity != entry.identity:
-                    wrong.append("size or checksum")
-                if (wrong or troubles.is_held_back(did)) and not troubles.is_withheld(causes, did):
-                    troubles.add_fields(causes, did, wrong, isinstance(row, NoJsonEntry))
-        return found
 
-    def _shared_values(self, way: str, did: Did, row: DidEntry, entry: DidEntry) -> tuple[Identity, dict[str, Any]]:
+            entry = entries.get(did)
+            if not isinstance(entry, DidEntry):
+                continue
+            shared[did] = self._shared_values(way, did, row, entry)
+            wrong_fields = _different_fields(shared[did], entry)
+            if (wrong_fields or troubles.is_paused(did)) and not troubles.add_withheld(causes, did):
+                troubles.add_fields(causes, did, wrong_fields, isinstance(row, NoJsonEntry))
+        return shared
+
+    def _shared_values(self, way: str, did: Did, row: DidEntry, entry: DidEntry) -> _SharedPart:
         """Returns what is compared of a row: at the home all that is not private, and elsewhere the
         fields that are shared."""
-        values, wanted = compared_values(row), compared_values(entry)
-        if way != AS_KEEPER or not self.is_own(did):
-            parts = (None if there is None else here for here, there in zip(row.identity, entry.identity))
-            return Identity._make(parts), {field: values[field] for field in values.keys() & wanted.keys()}
+        in_row, in_catalogue = compared_values(row), compared_values(entry)
+        if way != AS_AUTHOR or not self.is_own(did):
+            return _in_both(row, entry, in_row, in_catalogue)
+
         for field, public in self._tx.private.public_values(row).items():
-            if public is None and field in wanted:
-                public = wanted[field]  # another instance has stated it
-            if not agree(field, values[field], wanted.get(field)):
-                values[field] = public
-        return row.identity, {field: value for field, value in values.items() if value is not None}
+            if public is None and field in in_catalogue:
+                public = in_catalogue[field]  # another instance has stated it
+            if not agree(field, in_row[field], in_catalogue.get(field)):
+                in_row[field] = public
+        return row.identity, {field: value for field, value in in_row.items() if value is not None}
+
+
+def _in_both(row: DidEntry, entry: DidEntry, in_row: dict[str, Any], in_catalogue: dict[str, Any]) -> _SharedPart:
+    """Returns the row's identity and values, without the checksums and fields that the entry
+    lacks."""
+    parts = (None if shared is None else here for here, shared in zip(row.identity, entry.identity))
+    return Identity._make(parts), {field: in_row[field] for field in in_row.keys() & in_catalogue.keys()}
+
+
+def _different_fields(shared_part: _SharedPart, entry: DidEntry) -> list[str]:
+    """Names the fields in which the shared part of a row differs from its entry."""
+    identity, in_row = shared_part
+    in_catalogue = compared_values(entry)
+    names = sorted(in_catalogue.keys() | in_row.keys())
+    different = [field for field in names if not agree(field, in_catalogue.get(field), in_row.get(field))]
+    if identity != entry.identity:
+        different.append("size or checksum")
+    return different

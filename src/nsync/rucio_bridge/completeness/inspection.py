@@ -6,7 +6,7 @@ the sums of ranges, and so reads only the files near a change.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -19,7 +19,7 @@ from nsync.records.file_lists import shortfall
 from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable, how_to_close, is_lost
-from nsync.rucio_bridge.completeness.digests import AS_KEEPER, AS_PEER, THOROUGH, Member, RowDigester
+from nsync.rucio_bridge.completeness.digests import AS_AUTHOR, AS_PEER, THOROUGH, Member, RowDigester
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.summing import Sums, shared_types
 from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED, RangeSums, amount_in, files_in
@@ -63,29 +63,40 @@ class Inspector:
             yield {root: self._inspect(root, entries.get(root), rows.get(root)) for root in some}
 
     def _inspect(self, root: Did, entry: Optional[Entry], row: Optional[DidEntry]) -> Inspected:
+        """Settles the cases in which a collection is not public on both sides, and else compares
+        its content."""
         tx = self.tx
         if not is_compared(entry) and not is_compared(row):
             return Inspected(None)
-        keeper = inventory_author(tx.charter, root, entry) if isinstance(entry, DidEntry) else None
-        causes, home = Causes(), keeper or tx.me.name
+        author = inventory_author(tx.charter, root, entry) if isinstance(entry, DidEntry) else None
+        home = author or tx.me.name
         if not isinstance(entry, DidEntry) or not is_compared(entry):
-            if any(row.code == withheld.TOO_MANY for row in withheld.of(tx.connection, [root])):
-                return Inspected(None)  # peers are told the names of incomplete collections
-            return Inspected(self._only_here(root).verdict(root, home, 0))
+            return self._public_only_here(root, home)
         if waiting_states.among(tx.connection, [root]):
             return Inspected(Verdict(NOT_COMPARED, "", waiting_states.REASON))
-        waits = parked.coded_reasons(tx.connection, [root]).get(root)
-        if row is None or (waits is not None and not parked.among(tx.session, [root], had_row=(True,))):
-            causes.add(*_absent(root, waits))
-            return Inspected(causes.verdict(root, home, 0))
-        return _Inspection(self, Member(None, root, row), entry, keeper).run()
 
-    def _only_here(self, root: Did) -> Causes:
+        parked_for = parked.coded_reasons(tx.connection, [root]).get(root)
+        # If it was parked without a row, a row of that name is another DID.
+        if row is None or (parked_for is not None and not parked.among(tx.session, [root], had_row=(True,))):
+            causes = Causes()
+            causes.add(*_absent(root, parked_for))
+            return Inspected(causes.verdict(root, home, 0))
+        return _Inspection(self, Member(None, root, row), entry, author).run()
+
+    def _public_only_here(self, root: Did, home: str) -> Inspected:
+        """Judges a collection that is PUBLIC in this Rucio, and not in the shared namespace."""
+        if any(value.code == withheld.TOO_MANY for value in withheld.of(self.tx.connection, [root])):
+            # It is paused by the publish limit. Peers are told the names of incomplete collections.
+            return Inspected(None)
+        return Inspected(self._why_only_here(root).verdict(root, home, 0))
+
+    def _why_only_here(self, root: Did) -> Causes:
+        """Returns the first cause that applies: withheld, parked, or edited."""
         causes = Causes()
         for withholding in withheld.of(self.tx.connection, [root]):
             causes.add(codes.WITHHELD, str(withholding), withholding.fix)
-        if not causes.found and (waits := parked.reasons(self.tx.connection, [root]).get(root)) is not None:
-            causes.add(codes.PARKED, f"{root} is PUBLIC in this Rucio, and not in the shared namespace: {waits}")
+        if not causes.found and (parked_for := parked.reasons(self.tx.connection, [root]).get(root)) is not None:
+            causes.add(codes.PARKED, f"{root} is PUBLIC in this Rucio, and not in the shared namespace: {parked_for}")
         if not causes.found:
             fix = f"'nsync explain {root} opendata' says why"
             causes.add(codes.EDITED, f"{root} is PUBLIC in this Rucio, and not in the shared namespace", fix)
@@ -95,77 +106,84 @@ class Inspector:
 class _Inspection:
     """Compares one collection that has a row and an entry."""
 
-    def __init__(self, inspector: Inspector, root: Member, entry: DidEntry, keeper: Optional[str]) -> None:
+    def __init__(self, inspector: Inspector, root: Member, entry: DidEntry, author: Optional[str]) -> None:
         self.tx, self.sums, self.digester = inspector.tx, inspector.sums, inspector.digester
-        self.root, self.stated, self.home = root, entry.inventory, keeper or organisation_of(entry.origin)
-        self.is_keeper = keeper == self.tx.me.name
+        self.root, self.stated, self.home = root, entry.inventory, author or organisation_of(entry.origin)
+        self.is_author = author == self.tx.me.name
         # What only the home itself can read is not open.
-        self.rse_ids = {rse_id for rse_id, is_shared in inspector.rses.items() if is_shared or not self.is_keeper}
-        self.archives = (SHOWN, SUSPENDED) if self.is_keeper else (SHOWN, SUSPENDED, PRIVATE)
+        self.rse_ids = {rse_id for rse_id, is_shared in inspector.rses.items() if is_shared or not self.is_author}
+        self.archives = (SHOWN, SUSPENDED) if self.is_author else (SHOWN, SUSPENDED, PRIVATE)
+        """The kinds of archives through which a file counts as readable."""
         self.spoilt, self.entry = inspector.spoilt, entry
         self.causes = Causes()
         self.collections: dict[Did, int] = {}
-        """The collection and those in it, each with how many DIDs it holds."""
+        """The collection and those in it, each with how many DIDs it contains."""
         self.lost: dict[Did, int] = {}
         """Examples of the files that nobody has any more, each with how many are like it."""
 
     def run(self) -> Inspected:
-        if self.is_keeper:
-            return self._at_home(self._sum_up(AS_KEEPER))
+        """Sums up the rows. The inventory's author states the result, and the others compare it."""
+        if self.is_author:
+            return self._at_home(self._sum_up(AS_AUTHOR))
         return self._elsewhere(self._sum_up(AS_PEER))
 
-    def _incomplete(self, held: Inventory) -> Optional[Verdict]:
-        # These come last, since they explain no difference of rows, and are not in the inventory.
+    def _incomplete(self, summed: Inventory) -> Optional[Verdict]:
+        """Returns the verdict by all causes that were found; None if there is none."""
+        # Lost files come last: they explain no difference of rows, and are not in the inventory.
         for file, count in self.lost.items():
             self.causes.add_lost(self.tx, file, self.root.did, count)
-        return self.causes.verdict(self.root.did, self.home, held.files)
+        return self.causes.verdict(self.root.did, self.home, summed.files)
 
-    def _elsewhere(self, held: Inventory) -> Inspected:
+    def _elsewhere(self, summed: Inventory) -> Inspected:
         """Compares the sums with those that the home has stated."""
         self._find_parked_links()  # first, since a known cause saves the thorough pass
         stated = self.stated
         if stated is None:
             text = f"{self.home} has not published a summary of its content yet (nsync 0.2.0 never does)"
-            return Inspected(self._incomplete(held) or Verdict(NOT_COMPARED, UNSTATED, text, "", held.files))
+            return Inspected(self._incomplete(summed) or Verdict(NOT_COMPARED, UNSTATED, text, "", summed.files))
         if stated.lacks:
-            if not held.agrees(stated) or stated.lacks == codes.LOST:
+            if not summed.agrees(stated) or stated.lacks == codes.LOST:
                 self.causes.add_of_home(stated.lacks, self.home)
-        elif not held.agrees(stated) and not self._is_explained:
-            held = self._explained(held, stated)
-        return Inspected(self._incomplete(held) or Verdict(COMPLETE, files=held.files))
+        elif not summed.agrees(stated) and not self._is_explained:
+            summed = self._explained(summed, stated)
+        return Inspected(self._incomplete(summed) or Verdict(COMPLETE, files=summed.files))
 
-    def _at_home(self, held: Inventory) -> Inspected:
+    def _at_home(self, summed: Inventory) -> Inspected:
         """Looks for losses, and returns the inventory to state if it has changed."""
         own = {did: count for did, count in self.collections.items() if self.digester.is_own(did)}
         for did, count in sorted(losses.lost(self.tx.session, own).items()):
             self.causes.add(codes.LOST, f"{did} has lost {count} of its DIDs since it was closed")
         self._find_parked_links()
-        held = held._replace(lacks=next((cause for cause in self.causes.found if cause in AT_HOME), ""))
-        verdict = self._incomplete(held) or Verdict(COMPLETE, files=held.files)
-        return Inspected(verdict, held if held != self.stated else None)
+        told_to_peers = [cause for cause in self.causes.found if cause in AT_HOME]
+        inventory = summed._replace(lacks=told_to_peers[0] if told_to_peers else "")
+        verdict = self._incomplete(inventory) or Verdict(COMPLETE, files=inventory.files)
+        return Inspected(verdict, inventory if inventory != self.stated else None)
 
     @property
     def _is_explained(self) -> bool:
+        """Tells whether a cause was found that makes the sums differ. Unreadable files and a
+        shortfall against the document do not."""
         return any(cause not in (codes.UNREADABLE, codes.SHORT) for cause in self.causes.found)
 
-    def _explained(self, held: Inventory, stated: Inventory) -> Inventory:
+    def _explained(self, summed: Inventory, stated: Inventory) -> Inventory:
         """Finds out why the sums differ. They may be equal without the keys of local users."""
-        if held.files < stated.files:
+        if summed.files < stated.files:
             self.causes.add(
-                codes.REMOVED, f"this Rucio has {held.files} of the {stated.files} files that {self.home} holds"
+                codes.REMOVED, f"this Rucio has {summed.files} of the {stated.files} files that {self.home} holds"
             )
-            return held
+            return summed
         self.causes = Causes()
-        held = self._sum_up(THOROUGH)
-        if not held.agrees(stated) and not self._is_explained:
-            what = "files" if held.content != stated.content else "metadata"
+        summed = self._sum_up(THOROUGH)
+        if not summed.agrees(stated) and not self._is_explained:
+            what = "files" if summed.content != stated.content else "metadata"
             # The home may not know yet that a rule has overruled it.
             overruled = min(self.tx.catalogue.conflicts(self.collections), default=self.root.did)
             text = f"the {what} here are not those that {self.home} holds"
             Troubles(self.tx, [overruled]).add(self.causes, overruled, text, codes.DIFFERS)
-        return held
+        return summed
 
     def _find_parked_links(self) -> None:
+        """Adds a cause for each collection to which an attachment is parked or hidden."""
         if not parked.has_any(self.tx.session):
             return
         for did in sorted(self.collections):
@@ -174,32 +192,51 @@ class _Inspection:
                 self.causes.add(*_absent(first.fact, reason, is_hidden=first.kind is BatchKind.HIDDEN))
 
     def _sum_up(self, way: str) -> Inventory:
-        """Adds up the collection's own row and all ranges in it, with their causes."""
+        """Adds up the collection's own row and all ranges in it. It fills `collections` and `lost`,
+        and adds all causes that the sums show."""
         types = {self.root.did: self.root.row.identity.type}
         below = self.sums.below(types, way)
-        if not self.is_keeper:
+        if not self.is_author:
             below = self._without_private_collections(below)
         ranges = [sums for its_ranges in below.values() for sums in its_ranges]
-        types.update(item for sums in ranges for item in sums.inner.items())
+        for sums in ranges:
+            types.update(sums.inner)
         self.collections = {did: sum(sums.links for sums in below[did]) for did in below if types[did] != fields.FILE}
+
+        inventory = self._add_digests(way, ranges)
+        self._find_files_without_replica(ranges)
+        self._find_bad_copies(below.keys())
+        self._find_shortfalls({did: amount_in(below[did]) for did in below if types[did] == fields.DATASET})
+        return inventory
+
+    def _add_digests(self, way: str, ranges: Sequence[RangeSums]) -> Inventory:
+        """Adds up the digests of the collection's row and of `ranges`, and notes their causes."""
         digests = [self.digester.of_members(way, [self.root]), *(sums.digests[way] for sums in ranges)]
-        for count in (count for digest in digests for count in digest.causes):
-            self.causes.add(count.cause, count.text, count.fix, count.cases)
-        self.lost = {}
+        for digest in digests:
+            for count in digest.causes:
+                self.causes.add(count.cause, count.text, count.fix, count.cases)
+        return added(digest.inventory for digest in digests)
+
+    def _find_files_without_replica(self, ranges: Sequence[RangeSums]) -> None:
+        """Notes the files that have no readable replica, as lost or as unreadable."""
+        self.lost = {}  # a thorough pass finds them again
         for placement, amount in files_in(ranges):
-            is_compared_here = self.is_keeper or not self.digester.stays_here(placement)
-            if is_compared_here and self.rse_ids.isdisjoint(placement.available_at(self.archives)):
-                example = Did(placement.scope, amount.example)
-                if not placement.replicas and is_lost(self.tx, example):
-                    self.lost[example] = self.lost.get(example, 0) + amount.files
-                else:
-                    self._add_unreadable(example, amount.files)
-        for did in sorted(self.spoilt.keys() & below.keys()):
+            is_in_inventory = self.is_author or not self.digester.stays_here(placement)
+            if not is_in_inventory or not self.rse_ids.isdisjoint(placement.available_at(self.archives)):
+                continue
+            example = Did(placement.scope, amount.example)
+            if not placement.replicas and is_lost(self.tx, example):
+                self.lost[example] = self.lost.get(example, 0) + amount.files
+            else:
+                self._add_unreadable(example, amount.files)
+
+    def _find_bad_copies(self, parents: Set[Did]) -> None:
+        """Adds a cause for each dataset with files of which verification has found all replicas
+        bad."""
+        for did in sorted(self.spoilt.keys() & parents):
             text = f"verification has found every shared replica of {counted(self.spoilt[did], 'file')} of {did} bad"
             fix = f"'nsync copies {did}' names them. If nobody has them intact, {how_to_close(self.tx, self.root.did)}"
             self.causes.add(codes.UNREADABLE, text, fix, self.spoilt[did])
-        self._find_shortfalls({did: amount_in(below[did]) for did in below if types[did] == fields.DATASET})
-        return added(digest.inventory for digest in digests)
 
     def _without_private_collections(self, below: dict[Did, list[RangeSums]]) -> dict[Did, list[RangeSums]]:
         """Leaves out the own holders that are not shared, with their content (R5.9)."""
@@ -207,8 +244,8 @@ class _Inspection:
         private = own - shared_types(self.tx, own).keys()
         if not private:
             return below
-        held = {did: {inner for sums in below[did] for inner in sums.inner} - private for did in below}
-        return {did: below[did] for did in reached_from([self.root.did], held)}
+        children = {did: {inner for sums in below[did] for inner in sums.inner} - private for did in below}
+        return {did: below[did] for did in reached_from([self.root.did], children)}
 
     def _find_shortfalls(self, datasets: Mapping[Did, tuple[int, int]]) -> None:
         """Compares the files and bytes of datasets with what their documents state (R7.19)."""
@@ -220,16 +257,16 @@ class _Inspection:
             self.causes.add(codes.SHORT, f"{self.root.did} has {lacking}")
 
     def _add_unreadable(self, did: Did, files: int) -> None:
-        is_example = not self.is_keeper and codes.UNREADABLE not in self.causes.found
-        text = f"{did} has no replica that {'others' if self.is_keeper else 'users here'} can read"
+        is_example = not self.is_author and codes.UNREADABLE not in self.causes.found
+        text = f"{did} has no replica that {'others' if self.is_author else 'users here'} can read"
         fix = fix_of_unreadable(self.tx, did, self.root.did) if is_example else ""
         self.causes.add(codes.UNREADABLE, text, fix, files)
 
 
-def _absent(fact: Fact, waits: Optional[Reason], is_hidden: bool = False) -> tuple[str, str]:
+def _absent(fact: Fact, parked_for: Optional[Reason], is_hidden: bool = False) -> tuple[str, str]:
     """Returns the cause and the text for a fact that has no row."""
-    if waits is None:
+    if parked_for is None:
         return codes.REMOVED, f"{fact} was removed from this Rucio"
-    if is_hidden or waits.code is ReasonCode.HIDDEN:
+    if is_hidden or parked_for.code is ReasonCode.HIDDEN:
         return codes.HIDDEN, f"{fact.child if isinstance(fact, Attachment) else fact} is hidden here"
-    return codes.PARKED, f"{fact} is parked: {waits.text}"
+    return codes.PARKED, f"{fact} is parked: {parked_for.text}"

@@ -6,7 +6,7 @@ dates the collection by the link, where a user's detach has the collection's own
 necromancer marks the file as lost. The undertaker detaches as a user does, and its next round
 removes the lifetime or the row of the DID. So the drain notes these links in `nsync_expired`.
 
-A collection that is erased leaves no row to judge by. So the last public ones are kept by name.
+A collection that is erased leaves no row to judge by. So the last public ones are stored by name.
 """
 
 from __future__ import annotations
@@ -47,40 +47,46 @@ def note_detached(tx: RucioTransaction, links: Collection[Attachment]) -> None:
     """Notes which of these links were taken out of closed collections because their child had
     expired."""
     names = [(*names_of(link.parent), *names_of(link.child)) for link in links]
-    at = [f"c.{column}" for column in _COLUMNS]
+    key = [f"c.{column}" for column in _COLUMNS]
+    detached, expired = set(), set()
     with using_indexes(tx.connection):
-        rows = list(look_up(tx.session, f"{', '.join(at)}, {_HAD_EXPIRED}", _SINCE_CLOSED, at, names))
-    for statement, found in ((_FORGET, rows), (_NOTE, [row for row in rows if row[-1]])):
-        if found:
-            tx.session.execute(statement, [dict(zip(_COLUMNS, link)) for link in {row[:4] for row in found}])
+        for *ends, had_expired in look_up(tx.session, f"{', '.join(key)}, {_HAD_EXPIRED}", _SINCE_CLOSED, key, names):
+            detached.add(tuple(ends))
+            if had_expired:
+                expired.add(tuple(ends))
+    if detached:  # first, since an earlier detach of the same link may have been noted
+        tx.session.execute(_FORGET, [dict(zip(_COLUMNS, link)) for link in detached])
+    if expired:
+        tx.session.execute(_NOTE, [dict(zip(_COLUMNS, link)) for link in expired])
 
 
 def lost(session: Session, counts: Mapping[Did, int]) -> dict[Did, int]:
     """Returns how many DIDs these collections have lost since they were closed. `counts` has how
-    many each holds now."""
+    many each contains now. A loss may show in the length and in the history, so the greater of the
+    two numbers counts."""
     names, at = list(map(names_of, counts)), ("d.scope", "d.name")
     closed = "(SELECT * FROM dids WHERE did_type = 'D' AND NOT is_open) d"
-    shorter: dict[Did, int] = {}
-    marked: dict[Did, int] = {}
+    by_length: dict[Did, int] = {}
+    by_history: dict[Did, int] = {}
     with using_indexes(session.connection()):
         for scope, name, length in look_up(session, "d.scope, d.name, d.length", closed, at, names):
             did = Did(external(scope), name)
-            shorter[did] = (length or 0) - counts[did]
+            by_length[did] = (length or 0) - counts[did]
         for scope, name, is_lost in look_up(session, f"d.scope, d.name, {_IS_LOST}", _SINCE_CLOSED, at, names):
             did = Did(external(scope), name)
-            marked.setdefault(did, 0)
+            by_history.setdefault(did, 0)
             if is_lost:
-                marked[did] += 1
-    found = {did: max(shorter.get(did, 0), marked.get(did, 0)) for did in counts}
-    return {did: count for did, count in found.items() if count > 0}
+                by_history[did] += 1
+    lost_counts = {did: max(by_length.get(did, 0), by_history.get(did, 0)) for did in counts}
+    return {did: count for did, count in lost_counts.items() if count > 0}
 
 
 def note_erased(connection: Connection, dids: Collection[Did], now_ms: int) -> None:
     """Notes that the rows of these PUBLIC collections are gone."""
     if dids:
         newest = {**_stored(connection), **dict.fromkeys(dids, now_ms)}
-        kept = sorted((ms, *did.names) for did, ms in newest.items())[-ERASED_MAX:]
-        named_values.write(connection, _ERASED, json.dumps(kept).encode())
+        last_ones = sorted((ms, *did.names) for did, ms in newest.items())[-ERASED_MAX:]
+        named_values.write(connection, _ERASED, json.dumps(last_ones).encode())
 
 
 def erased(connection: Connection, now_ms: int) -> dict[Did, int]:

@@ -9,7 +9,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import Any
 
@@ -44,37 +44,62 @@ def follow_up(tx: RucioTransaction, applied: Applied) -> None:
     """Marks what a changeset concerns in these ways. Call it after its rows are written."""
     seqs = range(applied.first, applied.last + 1)
     if tx.charter.name_of(applied.author) == tx.me.name:
-        _doubt_own_rows(tx, applied.author, seqs)
+        _mark_restored_replicas(tx, applied.author, seqs)
         audit.request_for_own_branch(tx.connection)
     elif positions := acknowledgements.ops_since_waiting(tx.catalogue, tx.me, applied.author, seqs):
         for part in _statements(tx, positions):
             stale.mark_facts(tx, _replicas(key for key, _ in part))
 
 
-def _doubt_own_rows(tx: RucioTransaction, author: bytes, seqs: range) -> None:
-    signed_here = tx.branches.own_branch(author)
-    branches = [branch for branch in tx.branches.of(author) if branch.id != signed_here]
-    positions = [LogPosition(it.id, seq) for it in branches for seq in seqs if it.first <= seq <= it.applied]
-    let_go = set[str]()
-    for part in _statements(tx, positions):
+def _mark_restored_replicas(tx: RucioTransaction, author: bytes, seqs: range) -> None:
+    """Marks own replicas as unconfirmed, if these ops of the own log say that they had gone. Such
+    ops were signed after the backup from which the rows come."""
+    released_datasets: set[str] = set()
+    for part in _statements(tx, _signed_elsewhere(tx, author, seqs)):
+        # An attribute of a replica is its state, such as BAD.
         gone = _replicas(key for key, value in part if value is RETRACT or key[0] == fields.ATTRIBUTE)
         own = [replica for replica in gone if replica.rse.instance == tx.me.name]
         replica_marks.mark_unconfirmed(tx.connection, replica_marks.by_row(tx.rows, own))
         stale.mark_facts(tx, own)
-        let_go.update(
-            digest for key, value in part if (digest := holds.digest_in(key)) and holds.state_in(value) != holds.HELD
-        )
-    # No deletion is stated while a file is not shared, or without a grant. But the word is.
-    if let_go:
-        _doubt_files(tx, _KEPT)
-    for some in chunks(let_go):
-        named = select(schema.dataset.c.scope, schema.dataset.c.name).where(schema.dataset.c.digest.in_(some))
-        for scope, name in tx.connection.execute(named).all():
+        released_datasets |= _no_longer_held(part)
+    # No deletion is stated while a file is not shared, or without a grant. But the hold state is.
+    if released_datasets:
+        _mark_replicas_of(tx, _KEPT)
+        _mark_foreign_datasets(tx, released_datasets)
+
+
+def _signed_elsewhere(tx: RucioTransaction, author: bytes, seqs: range) -> list[LogPosition]:
+    """Returns the positions of these applied ops in the branches that this database has not
+    signed."""
+    signed_here = tx.branches.own_branch(author)
+    positions = []
+    for branch in tx.branches.of(author):
+        if branch.id != signed_here:
+            positions += [LogPosition(branch.id, seq) for seq in seqs if branch.first <= seq <= branch.applied]
+    return positions
+
+
+def _no_longer_held(statements: Iterable[tuple[Any, Any]]) -> set[str]:
+    """Returns the digests of the datasets for which another hold state than HELD is stated."""
+    digests = set()
+    for key, value in statements:
+        digest = holds.digest_in(key)
+        if digest and holds.state_in(value) != holds.HELD:
+            digests.add(digest)
+    return digests
+
+
+def _mark_foreign_datasets(tx: RucioTransaction, digests: Collection[str]) -> None:
+    """Marks the own replicas in those of these datasets that other organisations own."""
+    for some in chunks(digests):
+        query = select(schema.dataset.c.scope, schema.dataset.c.name).where(schema.dataset.c.digest.in_(some))
+        for scope, name in tx.connection.execute(query).all():
             if not tx.charter.is_home(tx.me, scope):
-                _doubt_files(tx, _IN_DATASET, scope=internal(scope), name=name)
+                _mark_replicas_of(tx, _IN_DATASET, scope=internal(scope), name=name)
 
 
-def _doubt_files(tx: RucioTransaction, files: str, **values: str) -> None:
+def _mark_replicas_of(tx: RucioTransaction, files: str, **values: str) -> None:
+    """Marks as unconfirmed the own replicas of the files that the SQL query `files` finds."""
     for rows in tx.connection.execute(text(_OWN_REPLICAS.format(files=files)), values).partitions(KEYS_MAX):
         replica_marks.mark_unconfirmed(tx.connection, [tuple(row) for row in rows])
         stale.mark_facts(tx, [Did(external(scope), name) for scope, name, _ in rows])

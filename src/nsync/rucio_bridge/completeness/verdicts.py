@@ -7,7 +7,7 @@ compared with the catalogue when it is asked for.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cached_property
 from typing import NamedTuple, Optional
 
@@ -23,7 +23,7 @@ from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.capture.outbox_facts import facts_in
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable, is_lost
 from nsync.rucio_bridge.storage.readable import readable_rses
-from nsync.rucio_bridge.sums.content import ContentReader
+from nsync.rucio_bridge.sums.content import ChildDid, ContentReader
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.rucio_bridge.sums.values import PRIVATE, SHOWN, SUSPENDED
@@ -40,9 +40,10 @@ class Concerned(NamedTuple):
     """What the node will mark as due when it reads the outbox. Stored results about it are old."""
 
     collections: set[Did]
-    """Of those that are compared."""
+    """The public collections whose comparisons are concerned."""
     datasets: set[Did]
-    """Of those that are counted, and each DID that the outbox names: it may have become public."""
+    """The DIDs whose counts are concerned, and each DID in the outbox: it may have become
+    public."""
 
 
 def concerned_by_outbox(tx: RucioTransaction) -> Optional[Concerned]:
@@ -76,12 +77,15 @@ class CurrentVerdicts:
         self._tx = tx
 
     def __call__(self, entries: Mapping[Did, DidEntry]) -> dict[Did, Verdict]:
+        """Returns the verdicts of the public collections and of the files among `entries`."""
         public = [did for did, entry in entries.items() if is_compared(entry)]
         stored = comparisons.verdicts(self._tx.connection, public)
-        found = {
-            did: IS_DUE if self._changed is None or did in self._changed else stored.get(did, IS_DUE) for did in public
-        }
-        return {**found, **self._of_files({did: entry for did, entry in entries.items() if entry.closed is None})}
+        verdicts = {}
+        for did in public:
+            is_outdated = self._changed is None or did in self._changed
+            verdicts[did] = IS_DUE if is_outdated else stored.get(did, IS_DUE)
+        files = {did: entry for did, entry in entries.items() if entry.closed is None}
+        return {**verdicts, **self._of_files(files)}
 
     @cached_property
     def _changed(self) -> Optional[set[Did]]:
@@ -90,24 +94,40 @@ class CurrentVerdicts:
         return None if concerned is None else concerned.collections
 
     def _of_files(self, entries: Mapping[Did, DidEntry]) -> dict[Did, Verdict]:
+        """Compares the rows of files with their entries now, and looks for a readable replica."""
         if not entries:
             return {}
-        found, rows = {}, ContentReader(self._tx, with_entries=True).named(entries)
+        files = ContentReader(self._tx, with_entries=True).named(entries)
         readable = readable_rses(self._tx)
         troubles = Troubles(self._tx, entries)
+        verdicts = {}
         for did, entry in entries.items():
-            causes, file = Causes(), rows.get(did)
-            if file is None or file.entry is None:
-                troubles.add(causes, did, f"{did} was removed from this Rucio", comparisons.REMOVED)
-            elif not troubles.is_withheld(causes, did):
-                values = file.entry.stated()
-                wrong = [field for field, value in entry.stated().items() if not agree(field, value, values.get(field))]
-                wrong += [] if file.entry.identity.agrees(entry.identity) else ["size or checksum"]
-                troubles.add_fields(causes, did, wrong, isinstance(file.entry, NoJsonEntry))
-            if file is not None and not file.placement.replicas and is_lost(self._tx, did):
-                causes.add_lost(self._tx, did, did)
-            elif file is not None and file.placement.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable):
-                text = f"{did} has no replica that users here can read"
-                causes.add(comparisons.UNREADABLE, text, fix_of_unreadable(self._tx, did, did))
-            found[did] = causes.verdict(did, entry.origin, 0 if file is None else 1) or Verdict(COMPLETE, files=1)
-        return found
+            causes, file = Causes(), files.get(did)
+            _compare_row(causes, troubles, did, entry, None if file is None else file.entry)
+            if file is not None:
+                self._check_replicas(causes, file, readable)
+            verdicts[did] = causes.verdict(did, entry.origin, 0 if file is None else 1) or Verdict(COMPLETE, files=1)
+        return verdicts
+
+    def _check_replicas(self, causes: Causes, file: ChildDid, readable_rse_ids: Collection[str]) -> None:
+        """Adds a cause if a file is lost, or has no replica that users here can read."""
+        did = file.did
+        if not file.placement.replicas and is_lost(self._tx, did):
+            causes.add_lost(self._tx, did, did)
+        elif file.placement.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable_rse_ids):
+            text = f"{did} has no replica that users here can read"
+            causes.add(comparisons.UNREADABLE, text, fix_of_unreadable(self._tx, did, did))
+
+
+def _compare_row(causes: Causes, troubles: Troubles, did: Did, entry: DidEntry, row: Optional[DidEntry]) -> None:
+    """Adds a cause if the row of a file is missing, or lacks a shared value."""
+    if row is None:
+        troubles.add(causes, did, f"{did} was removed from this Rucio", comparisons.REMOVED)
+        return
+    if troubles.add_withheld(causes, did):  # that explains any difference
+        return
+    in_row = row.stated()
+    wrong = [field for field, value in entry.stated().items() if not agree(field, value, in_row.get(field))]
+    if not row.identity.agrees(entry.identity):
+        wrong.append("size or checksum")
+    troubles.add_fields(causes, did, wrong, isinstance(row, NoJsonEntry))

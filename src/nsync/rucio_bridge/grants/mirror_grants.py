@@ -59,28 +59,33 @@ def grant_for(instance: str, scope: str) -> Grant:
 
 def of(tx: Transaction, organisation: str) -> list[MirrorGrant]:
     """Returns the mirror grants of an organisation, revoked ones included."""
+    all_grants = tx.grants_of(organisation)
     grants = [
-        grant for grant in tx.grants_of(organisation) if grant.grant == grant_for(grant.grant.to, grant.grant.scope)
+        recorded for recorded in all_grants if recorded.grant == grant_for(recorded.grant.to, recorded.grant.scope)
     ]
-    marked = {
+    by_option = _ops_of_the_option(tx, {recorded.grant.scope for recorded in grants})
+    mirror_grants = []
+    for recorded in grants:
+        is_by_option = (recorded.dot.branch, recorded.dot.seq) in by_option
+        maintained_by = tx.charter.by_author(recorded.dot.author) if is_by_option else None
+        is_revoked_by_hand = any((dot.branch, dot.seq) not in by_option for dot in recorded.revocations)
+        mirror_grants.append(MirrorGrant(recorded, maintained_by, is_revoked_by_hand))
+    return mirror_grants
+
+
+def _ops_of_the_option(tx: Transaction, scopes: Iterable[str]) -> set[tuple[int, int]]:
+    """Returns the branch and number of each op that directly follows a MARK of these scopes."""
+    return {
         (mark.position.branch, mark.position.seq + 1)
-        for scope in {grant.grant.scope for grant in grants}
+        for scope in scopes
         for mark, _ in tx.catalogue.statements.history(Attribute(Scope(scope), MARK))
     }
-    return [
-        MirrorGrant(
-            grant,
-            tx.charter.by_author(grant.dot.author) if (grant.dot.branch, grant.dot.seq) in marked else None,
-            any((dot.branch, dot.seq) not in marked for dot in grant.revocations),
-        )
-        for grant in grants
-    ]
 
 
 def named(option: Collection[str], charter: Charter, me: Instance) -> list[Instance]:
     """Returns the instances of other organisations that the words of the option stand for."""
-    others = (instance for instance in charter.instances if instance.organisation != me.organisation)
-    return [instance for instance in others if not {ALL, instance.name, instance.organisation}.isdisjoint(option)]
+    foreign = (instance for instance in charter.instances if instance.organisation != me.organisation)
+    return [instance for instance in foreign if not {ALL, instance.name, instance.organisation}.isdisjoint(option)]
 
 
 def to_make(grants: Sequence[MirrorGrant], mirrors: Iterable[Instance], scopes: Collection[str]) -> list[Grant]:
@@ -96,18 +101,16 @@ def to_revoke(grants: Sequence[MirrorGrant], mirrors: Iterable[Instance], me: In
     An instance that has left keeps its grants. They allow it nothing more, and a revocation would
     void its last retractions if they are still on their way.
     """
-    names, refused = (
-        {instance.name for instance in mirrors},
-        {grant.pair for grant in grants if grant.is_revoked_by_hand},
-    )
-    return [
-        grant.recorded
-        for grant in grants
-        if grant.is_in_force
-        and grant.maintained_by is not None
-        and (grant.maintained_by.name == me.name or grant.maintained_by.is_closed)
-        if grant.pair in refused or grant.recorded.grant.to not in names
-    ]
+    mirror_names = {instance.name for instance in mirrors}
+    revoked_by_hand = {grant.pair for grant in grants if grant.is_revoked_by_hand}
+    unwanted = []
+    for grant in grants:
+        if not grant.is_in_force or grant.maintained_by is None:
+            continue
+        is_mine_to_revoke = grant.maintained_by.name == me.name or grant.maintained_by.is_closed
+        if is_mine_to_revoke and (grant.pair in revoked_by_hand or grant.recorded.grant.to not in mirror_names):
+            unwanted.append(grant.recorded)
+    return unwanted
 
 
 def ops_of(made: Iterable[Grant], revoked: Iterable[RecordedGrant]) -> Iterator[bytes]:

@@ -1,7 +1,7 @@
 """Does what the grants ask of a node (R5.2).
 
 It follows the grants that this instance has got, revokes those of its organisation whose time is
-over, and keeps those of `[nsync] mirrors`. While nothing changes, a step is one short query.
+over, and maintains those of `[nsync] mirrors`. While nothing changes, a step is one short query.
 """
 
 from __future__ import annotations
@@ -58,6 +58,18 @@ class _Seen(NamedTuple):
     """How many ops were applied when the other scopes were searched for public data."""
 
 
+class _Plan(NamedTuple):
+    """What a step has found to do, without the write lock."""
+
+    seen: _Seen
+    """What is dealt with once the step has succeeded."""
+    public_scopes: set[str]
+    """The own scopes with public data in which a mirror may lack a grant."""
+    must_sign: bool
+    must_follow: bool
+    """Whether this instance has got or lost a grant."""
+
+
 class GrantStep(NamedTuple):
     """Says what one step has done."""
 
@@ -82,27 +94,43 @@ class GrantUpkeep:
         return self._is_done and now_ms < self._seen.end_ms
 
     def step(self, shared_scopes: Sequence[str], now_ms: int) -> GrantStep:
-        """Does what is due."""
+        """Follows the grants that this instance has got or lost, and signs those that are due."""
         self._is_done = False
         with self._database.quick_read() as tx:
-            *counts, ops = tx.connection.execute(_COUNTS).one()
-            seen, grants = self._seen, (*counts, tx.charter.hash, self.option)
-            is_news = grants != seen.grants or now_ms >= seen.end_ms
-            if not is_news and (not self.option or ops == seen.ops):
-                self._is_done = True
-                return GrantStep()
-            if is_news:
-                seen = _Seen(grants, tx.ended_grants(tx.me.organisation, now_ms)[1], self._settled(tx))
-            scopes, is_searched = self._with_public_data(tx, seen.settled, now_ms)
-            signs = bool((is_news or scopes) and self._ops(tx, scopes, now_ms))
-            seen = seen._replace(grants=None) if is_news and self.option and _lacks_own_ops(tx) else seen
-            follows = is_news and _has_other_grants(tx, shared_scopes)
-        if follows:
+            plan = self._plan(tx, shared_scopes, now_ms)
+        if plan is None:
+            self._is_done = True
+            return GrantStep()
+
+        if plan.must_follow:
             self._follow(shared_scopes)
-        published = self._publish(scopes, now_ms) if signs else ()
-        if published is not None:
-            self._seen = seen._replace(ops=ops if is_searched else None)
-        return GrantStep(published or (), follows)
+        published = self._publish(plan.public_scopes, now_ms) if plan.must_sign else ()
+        if published is not None:  # otherwise nothing may be signed now, and the next step tries again
+            self._seen = plan.seen
+        return GrantStep(published or (), requests_audit=plan.must_follow)
+
+    def _plan(self, tx: RucioTransaction, shared_scopes: Sequence[str], now_ms: int) -> Optional[_Plan]:
+        """Finds out what is to do; None if nothing has changed since the last step."""
+        grant_count, revocation_count, applied_ops = tx.connection.execute(_COUNTS).one()
+        grants = (grant_count, revocation_count, tx.charter.hash, self.option)
+        seen = self._seen
+        have_grants_changed = grants != seen.grants or now_ms >= seen.end_ms
+        may_have_new_public_data = bool(self.option) and applied_ops != seen.ops
+        if not have_grants_changed and not may_have_new_public_data:
+            return None
+
+        if have_grants_changed:
+            _, next_end_ms = tx.ended_grants(tx.me.organisation, now_ms)
+            seen = _Seen(grants, next_end_ms, self._settled(tx))
+        scopes, is_search_complete = self._with_public_data(tx, seen.settled, now_ms)
+        seen = seen._replace(ops=applied_ops if is_search_complete else None)
+        must_sign = bool((have_grants_changed or scopes) and self._ops(tx, scopes, now_ms))
+        if not have_grants_changed:
+            return _Plan(seen, scopes, must_sign, must_follow=False)
+
+        if self.option and _lacks_own_ops(tx):  # no grant is made until they are applied, so look again
+            seen = seen._replace(grants=None)
+        return _Plan(seen, scopes, must_sign, must_follow=_has_other_grants(tx, shared_scopes))
 
     def _follow(self, shared_scopes: Sequence[str]) -> None:
         """Shares the scopes that were granted, and no longer those that were revoked."""
@@ -112,6 +140,7 @@ class GrantUpkeep:
             granted_scopes.audit_replicas(tx, granted_scopes.with_other_replica_grants(tx))
 
     def _settled(self, tx: RucioTransaction) -> frozenset[str]:
+        """Returns the own scopes in which no mirror lacks a grant."""
         if not self.option:
             return frozenset()
         own, mirrors = own_scopes(tx), mirror_grants.named(self.option, tx.charter, tx.me)
@@ -122,17 +151,20 @@ class GrantUpkeep:
         """Returns the own scopes with public data that are not `settled`. Also tells whether these
         are all, or a search must wait."""
         unsettled = own_scopes(tx) - settled if self.option else set()
-        found = scopes_with_records(tx, unsettled)
-        if found == unsettled or now_ms < self._search_ms:
-            return found, found == unsettled
+        public = scopes_with_records(tx, unsettled)
+        if public == unsettled or now_ms < self._search_ms:
+            return public, public == unsettled
         began = time.monotonic()
-        found |= scopes_with_content(tx, unsettled - found)
+        public |= scopes_with_content(tx, unsettled - public)
         took_ms = (time.monotonic() - began) * 1000
         self._search_ms = now_ms + took_ms * SEARCH_PAUSES if took_ms > SEARCH_MS_FREE else 0
-        return found, True
+        return public, True
 
     def _ops(self, tx: RucioTransaction, scopes: Collection[str], now_ms: int) -> list[bytes]:
-        return [*tx.ended_grants(tx.me.organisation, now_ms)[0], *mirror_grants.ops_of(*self._changes(tx, scopes))]
+        """Returns the ops to sign: the revocations of ended grants, and those of the option."""
+        revocations, _ = tx.ended_grants(tx.me.organisation, now_ms)
+        made, revoked = self._changes(tx, scopes)
+        return [*revocations, *mirror_grants.ops_of(made, revoked)]
 
     def _changes(self, tx: RucioTransaction, scopes: Collection[str]) -> tuple[list[Grant], list[RecordedGrant]]:
         """Returns what the option grants and revokes now.
@@ -178,9 +210,9 @@ def _pairs(grants: Iterable[Grant]) -> str:
 
 def _has_other_grants(tx: RucioTransaction, shared_scopes: Sequence[str]) -> bool:
     """Tells whether this instance has got or lost a grant that it has not followed yet."""
-    held = set(tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
+    shared_now = set(tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
     passing = set(shared_scopes) - publish_limit.held_scopes(tx.connection)
-    return held != granted_scopes.shared(tx) | passing or bool(granted_scopes.with_other_replica_grants(tx))
+    return shared_now != granted_scopes.shared(tx) | passing or bool(granted_scopes.with_other_replica_grants(tx))
 
 
 def _lacks_own_ops(tx: RucioTransaction) -> bool:
@@ -220,16 +252,20 @@ def scopes_with_records(tx: RucioTransaction, scopes: Collection[str]) -> set[st
 def scopes_with_content(tx: RucioTransaction, scopes: Collection[str]) -> set[str]:
     """Returns those of `scopes` in which a DID lies in something PUBLIC. It may read the content of
     all public collections."""
-    found: set[str] = set()
+    public_scopes: set[str] = set()
     with scope_names.in_effect(tx.connection):
         public = list(map(names_of, tx.visibility(Audience.MIRROR_GRANTS).public_collections()))
         with using_indexes(tx.connection):
             rows = list(look_up(tx.session, f"DISTINCT {', '.join(_IN_SCOPE)}", "contents c", _IN_SCOPE[:2], public))
             for scope, name, local_child_scope in rows:
                 parent, child_scope = Did(external(scope), name), external(local_child_scope)
-                if child_scope in scopes and child_scope not in found and _makes_public(tx, parent, child_scope):
-                    found.add(child_scope)
-    return found
+                if (
+                    child_scope in scopes
+                    and child_scope not in public_scopes
+                    and _makes_public(tx, parent, child_scope)
+                ):
+                    public_scopes.add(child_scope)
+    return public_scopes
 
 
 def _makes_public(tx: RucioTransaction, parent: Did, scope: str) -> bool:

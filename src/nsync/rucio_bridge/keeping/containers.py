@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Iterable, Sequence
 from itertools import count
 from typing import Any, NamedTuple
 
@@ -74,9 +75,9 @@ def keeping_for(session: Session, rule: models.ReplicationRule) -> Keeping:
     if scope == KEPT_SCOPE:
         return next(keeping for keeping in keepings(session.connection()) if keeping.container == name)
     stem = re.sub(r"[^A-Za-z0-9._-]", "_", f"{rule.id}.{scope}.{name}")[:NAME_CHARS_MAX]
-    named = (Keeping(stem if number == 1 else f"{stem}.{number}", scope, name) for number in count(1))
-    # What users have taken over of an earlier one is theirs.
-    keeping = next(keeping for keeping in named if not any(_exists(session, did) for did in keeping.names))
+    candidates = (Keeping(stem if number == 1 else f"{stem}.{number}", scope, name) for number in count(1))
+    # Users may have taken over collections of an earlier container, so those names are not reused.
+    keeping = next(keeping for keeping in candidates if not any(_exists(session, did) for did in keeping.names))
     if not check_scope(InternalScope(KEPT_SCOPE), session=session):
         add_scope(InternalScope(KEPT_SCOPE), InternalAccount("root"), session=session)
     session.execute(insert(schema.keeping).values(keeping._asdict()))
@@ -102,10 +103,10 @@ def add_dataset(session: Session, keeping: Keeping, account: InternalAccount) ->
 def is_taken_over(session: Session, keeping: Keeping) -> bool:
     """Tells whether users have given the kept files a rule or a parent of their own. Then no file
     is taken out of their dataset, since that would end this protection too."""
-    its = [keeping.inner, keeping.dataset]
-    is_child = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & CONTENTS.c.child_name.in_(its)
+    below_container = [keeping.inner, keeping.dataset]
+    is_child = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & CONTENTS.c.child_name.in_(below_container)
     parents = session.execute(select(CONTENTS.c.scope, CONTENTS.c.name).where(is_child))
-    ruled = select(_Rule.id).where(_Rule.scope == InternalScope(KEPT_SCOPE), _Rule.name.in_(its)).limit(1)
+    ruled = select(_Rule.id).where(_Rule.scope == InternalScope(KEPT_SCOPE), _Rule.name.in_(below_container)).limit(1)
     has_parent = any(scope.external != KEPT_SCOPE or name not in keeping.names for scope, name in parents.all())
     return has_parent or session.execute(ruled).first() is not None
 
@@ -130,30 +131,49 @@ def end(session: Session, keeping: Keeping) -> None:
     stays on the container if it cannot go back.
     """
     container, origin = (KEPT_SCOPE, keeping.container), (keeping.scope, keeping.name)
-    rules, did_type = rules_of(session, *container), _children(session, keeping.container).get(origin)
-    is_like = {(rule.account, rule.rse_expression, rule.copies) for rule in rules_of(session, *origin)}
-    staying = [
-        rule for rule in rules if did_type is None or (rule.account, rule.rse_expression, rule.copies) in is_like
-    ]
-    others = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & _at(CONTENTS.c, *container)
-    had_dataset = session.execute(delete(CONTENTS).where(others)).rowcount  # type: ignore[attr-defined]
-    for rule in (rule for rule in rules if rule not in staying):
-        assert did_type is not None
-        _move(session, rule, *origin, did_type)
-        LOG.info("rule %s keeps no other files any more, and is on %s:%s again", rule.id, *origin)
-    for name in (keeping.inner, keeping.dataset):
-        _delete_unused(session, name)
-    if not staying:
+    rules = rules_of(session, *container)
+    origin_type = _children(session, keeping.container).get(origin)
+    rules_at_origin = rules_of(session, *origin)
+
+    # This link goes first, since a collection that has a parent is not deleted.
+    to_kept_files = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & _at(CONTENTS.c, *container)
+    had_dataset = session.execute(delete(CONTENTS).where(to_kept_files)).rowcount  # type: ignore[attr-defined]
+
+    all_moved = True
+    for rule in rules:
+        if origin_type is None or _has_twin(rule, rules_at_origin):  # None: the origin is gone
+            all_moved = False
+        else:
+            _move(session, rule, *origin, origin_type)
+            LOG.info("rule %s keeps no other files any more, and is on %s:%s again", rule.id, *origin)
+
+    _delete_unused(session, keeping.inner)  # before the dataset, whose parent it is
+    _delete_unused(session, keeping.dataset)
+    if all_moved:
         _move_lifetime(session, container, origin)
         _delete_unused(session, keeping.container)
         session.execute(delete(schema.keeping).where(schema.keeping.c.container == keeping.container))
     if had_dataset:
-        session.execute(_FORGET_FILES)
-        locks = models.DatasetLock.__table__
-        at = _at(locks.c, KEPT_SCOPE, keeping.dataset) & locks.c.rule_id.in_([rule.id for rule in rules])
-        session.execute(delete(locks).where(at))
-        for scope, name in {(str(rule.scope.external), rule.name) for rule in rules}:
-            evaluate(session, scope, name)
+        _unlock_kept_files(session, keeping, rules)
+
+
+def _has_twin(rule: models.ReplicationRule, rules: Iterable[models.ReplicationRule]) -> bool:
+    """Tells whether Rucio would take `rule` for a duplicate of one of `rules`, on the same DID."""
+    return any(
+        (other.account, other.rse_expression, other.copies) == (rule.account, rule.rse_expression, rule.copies)
+        for other in rules
+    )
+
+
+def _unlock_kept_files(session: Session, keeping: Keeping, rules: Sequence[models.ReplicationRule]) -> None:
+    """Lets the judge remove the locks of `rules` on the files that they kept. Call it after the
+    rules were moved, since the judge finds them by their DIDs."""
+    session.execute(_FORGET_FILES)
+    locks = models.DatasetLock.__table__
+    of_these_rules = _at(locks.c, KEPT_SCOPE, keeping.dataset) & locks.c.rule_id.in_([rule.id for rule in rules])
+    session.execute(delete(locks).where(of_these_rules))
+    for scope, name in {(str(rule.scope.external), rule.name) for rule in rules}:
+        evaluate(session, scope, name)
 
 
 def evaluate(session: Session, scope: str, name: str, action: DIDReEvaluation = DIDReEvaluation.DETACH) -> None:
@@ -167,8 +187,8 @@ def evaluate(session: Session, scope: str, name: str, action: DIDReEvaluation = 
 
 
 def _at(columns: Any, scope: str, name: str) -> ColumnElement[bool]:
-    found: ColumnElement[bool] = (columns.scope == InternalScope(scope)) & (columns.name == name)
-    return found
+    condition: ColumnElement[bool] = (columns.scope == InternalScope(scope)) & (columns.name == name)
+    return condition
 
 
 def _children(session: Session, container: str) -> dict[tuple[str, str], DIDType]:

@@ -7,7 +7,7 @@ noted before each detachment, and looked at again when all attachments are writt
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from itertools import islice
 
 from rucio.db.sqla import models
@@ -66,12 +66,17 @@ class Keeper:
         replace the one that protects it. Without a local copy there is nothing to lose.
         """
         locks = list(look_up(self._session, _LOCK, "locks c", _AT, leaving))
-        copied = {(scope, name) for _, scope, name, is_copy in locks if is_copy}
-        rows = {(rule, *file, *leaving[file]) for rule, scope, name, _ in locks if (file := (scope, name)) in copied}
+        with_copy = {(scope, name) for _, scope, name, is_copy in locks if is_copy}
+        rows = {
+            (rule, scope, name, *leaving[scope, name]) for rule, scope, name, _ in locks if (scope, name) in with_copy
+        }
         bulk_insert(self._tx.connection, _LEAVING.name, _LEAVING.columns.keys(), sorted(rows), skip_known=True)
-        below = look_up(self._session, "c.scope, c.name, c.child_scope, c.child_name", "contents c", _AT, leaving, True)
-        while part := {tuple(row[2:]): leaving[row[0], row[1]] for row in islice(below, KEYS_MAX)}:
-            self._note(part)
+
+        # The content of a collection leaves the same parent as that collection.
+        columns = "c.scope, c.name, c.child_scope, c.child_name"
+        links = look_up(self._session, columns, "contents c", _AT, leaving, many=True)
+        while part := list(islice(links, KEYS_MAX)):
+            self._note({(child_scope, child): leaving[scope, name] for scope, name, child_scope, child in part})
 
     def note_attached(self, links: Collection[Attachment]) -> None:
         """Notes attachments that may bring kept files back."""
@@ -82,26 +87,40 @@ class Keeper:
         are below them again."""
         if not self._ruled and not self._filled:
             return
-        known = containers.keepings(self._tx.connection)
-        own = {keeping.container for keeping in known}
+        # Read first: a container that is made below has nothing to give back yet.
+        keepings = containers.keepings(self._tx.connection)
         if self._ruled:
-            self._stage.count(_LEAVING)
-        for did in sorted(did for did in self._ruled if did.scope != KEPT_SCOPE or did.name in own):
+            self._keep_detached(keepings, batch, now_ms)
+        if keepings:
+            self._give_back_attached(keepings)
+
+    def _keep_detached(self, keepings: Sequence[Keeping], batch: str, now_ms: int) -> None:
+        self._stage.count(_LEAVING)
+        made_by_nsync = {keeping.container for keeping in keepings}
+        for did in sorted(self._ruled):
+            if did.scope == KEPT_SCOPE and did.name not in made_by_nsync:
+                continue  # users have put this rule on kept files themselves
             for rule in containers.rules_of(self._session, *names_of(did)):
                 self._keep(rule, batch, now_ms)
-        above = {*self._filled, *self._tx.rows.ancestors_of(self._filled)} if known else set()
-        for keeping in (keeping for keeping in known if Did(external(keeping.scope), keeping.name) in above):
-            self._give_back(keeping)
+
+    def _give_back_attached(self, keepings: Sequence[Keeping]) -> None:
+        with_new_content = {*self._filled, *self._tx.rows.ancestors_of(self._filled)}
+        for keeping in keepings:
+            if Did(external(keeping.scope), keeping.name) in with_new_content:
+                self._give_back(keeping)
 
     def _with_rules(self, collections: set[Did]) -> set[Did]:
+        """Returns those of `collections`, and of all above them, that have a rule."""
         above = list(map(names_of, collections.union(self._tx.rows.ancestors_of(collections))))
         rows = look_up(self._session, "r.scope, r.name", "rules r", ("r.scope", "r.name"), above)
         return {Did(external(scope), name) for scope, name in rows}
 
     def _keep(self, rule: models.ReplicationRule, batch: str, now_ms: int) -> None:
+        """Puts the noted files that have left the DID of one rule into its dataset of kept
+        files."""
         values = {"rule": rule.id, "scope": rule.scope.internal, "name": rule.name}
         with using_indexes(self._tx.connection):
-            self._session.execute(_STILL_BELOW, values)
+            self._session.execute(_FORGET_STILL_BELOW, values)
             count = self._session.execute(_COUNT, values).scalar_one()
             if not count:
                 return
@@ -118,10 +137,13 @@ class Keeper:
         )
 
     def _give_back(self, keeping: Keeping) -> None:
+        """Takes the files that are below the rule's own collection again out of the kept ones."""
         if containers.is_taken_over(self._session, keeping):
             return
         with using_indexes(self._tx.connection):
-            self._session.execute(_BACK, {"scope": keeping.scope, "name": keeping.name, "dataset": keeping.dataset})
+            self._session.execute(
+                _DETACH_RETURNED, {"scope": keeping.scope, "name": keeping.name, "dataset": keeping.dataset}
+            )
         containers.end_if_unused(self._session, keeping)
 
 
@@ -155,7 +177,7 @@ _IS_BELOW = """
 """The condition that a file lies in the collection `:scope`:`:name`, at any depth. With IS
 TRUE, PostgreSQL hashes the datasets once."""
 
-_STILL_BELOW = text(
+_FORGET_STILL_BELOW = text(
     f"DELETE FROM {_LEAVING.name} WHERE rule = :rule AND"
     + _IS_BELOW.format(scope=f"{_LEAVING.name}.scope", name=f"{_LEAVING.name}.name")
 )
@@ -181,7 +203,7 @@ _REMEMBER = text(
         changeset = excluded.changeset, since_ms = excluded.since_ms
     """
 )
-_BACK = text(
+_DETACH_RETURNED = text(
     f"DELETE FROM contents WHERE scope = '{KEPT_SCOPE}' AND name = :dataset AND"
     + _IS_BELOW.format(scope="contents.child_scope", name="contents.child_name")
 )

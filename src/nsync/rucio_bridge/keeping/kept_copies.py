@@ -1,4 +1,4 @@
-"""Lists the copies that are kept for local rules, and lets them go when the operator says so."""
+"""Lists the copies that are kept for local rules, and releases them when the operator says so."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class KeptFile(NamedTuple):
     rule_did: str
     """The collection that the rule was made for."""
     dataset: str
-    """The local dataset that holds the file now."""
+    """The local dataset that contains the file now."""
     taken_from: str
     changeset: str
     since_ms: int
@@ -80,16 +80,16 @@ def listing(connection: Connection) -> Iterator[KeptFile]:
 
 def groups(connection: Connection) -> list[KeptGroup]:
     """Sums up the kept files by rule. The example of each is a last copy, if there is one."""
-    found = []
+    kept_groups = []
     for keeping in containers.keepings(connection):
-        for kind in (f"AND NOT {_is_withdrawn(connection)}", f"AND {_is_withdrawn(connection)}"):
-            only_last = f"{kind} AND {_IS_LAST}"
-            files, last = _count(connection, keeping, kind), _count(connection, keeping, only_last)
-            example = next(_files(connection, keeping, only_last if last else kind, "LIMIT 1"), None)
+        for where in (f"AND NOT {_is_withdrawn(connection)}", f"AND {_is_withdrawn(connection)}"):
+            only_last = f"{where} AND {_IS_LAST}"
+            files, last = _count(connection, keeping, where), _count(connection, keeping, only_last)
+            example = next(_files(connection, keeping, only_last if last else where, "LIMIT 1"), None)
             if example is not None:
                 group = KeptGroup(example, files, last)
-                found.append(_with_withdrawal(connection, keeping, group) if example.withdrawn else group)
-    return found
+                kept_groups.append(_with_withdrawal(connection, keeping, group) if example.withdrawn else group)
+    return kept_groups
 
 
 def _with_withdrawal(connection: Connection, keeping: Keeping, group: KeptGroup) -> KeptGroup:
@@ -116,52 +116,61 @@ def _is_withdrawn(connection: Connection) -> str:
 
 
 def _stands_for_all(did: str, keeping: Keeping) -> bool:
+    """Tells whether `did` names the collection of a rule or one that nsync made for it, and no
+    file."""
     return did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{name}" for name in keeping.names))
 
 
 def locks_of(session: Session, dids: Collection[str]) -> list[LockChoice]:
     """Returns the locks that `release` would end."""
-    found = []
+    choices = []
     for keeping in containers.keepings(session.connection()):
         rules = session.scalars(_RULE_IDS, {"container": keeping.container}).all()
         for did in dids:
             scope, _, name = did.partition(":")
             where = _IS_KEPT if _stands_for_all(did, keeping) else f"k.scope = :scope AND k.name = :name AND {_IS_KEPT}"
             values = {"dataset": keeping.dataset, "scope": scope, "name": name}
-            found += [LockChoice(rule_id, where, values) for rule_id in rules]
-    return found
+            choices += [LockChoice(rule_id, where, values) for rule_id in rules]
+    return choices
 
 
 def release(session: Session, dids: Collection[str]) -> int:
     """Lets Rucio's judge unlock kept files: those among `dids`, and all that the rules of these
     collections keep. Returns how many. Call it only behind the guard of R7.18. Raises ConfigError
     if a DID stands for none; the transaction must then be rolled back."""
-    known, files = containers.keepings(session.connection()), 0
+    keepings = containers.keepings(session.connection())
+    total = 0
     for did in dids:
-        scope, _, name = did.partition(":")
-        before = files
-        for keeping in known:
-            is_all = _stands_for_all(did, keeping)
-            where = "" if is_all else "AND c.child_scope = :scope AND c.child_name = :name"
-            values = {"dataset": keeping.dataset, "container": keeping.container, "scope": scope, "name": name}
-            count = session.execute(text(f"SELECT count(*) {_KEPT} {where}"), values).scalar_one()
-            files += count
-            if count and is_all:
-                containers.end(session, keeping)
-            elif count and containers.is_taken_over(session, keeping):
-                raise ConfigError(
-                    f"nothing is released: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a parent of"
-                    f" its own that would lose the file. Release all of {keeping.scope}:{keeping.name}, or end that"
-                )
-            elif count:
-                session.execute(_DETACH, values)
-                containers.evaluate(session, KEPT_SCOPE, keeping.dataset)
-                containers.end_if_unused(session, keeping)
-        if files == before:
+        files = sum(_release_from(session, keeping, did) for keeping in keepings)
+        if not files:
             raise ConfigError(
                 f"nothing is kept for {did}, and nothing is released; 'nsync did kept' lists the kept files"
             )
-    return files
+        total += files
+    return total
+
+
+def _release_from(session: Session, keeping: Keeping, did: str) -> int:
+    """Releases the files that `did` stands for in one container. Returns how many."""
+    scope, _, name = did.partition(":")
+    is_all = _stands_for_all(did, keeping)
+    where = "" if is_all else "AND c.child_scope = :scope AND c.child_name = :name"
+    values = {"dataset": keeping.dataset, "container": keeping.container, "scope": scope, "name": name}
+    count: int = session.execute(text(f"SELECT count(*) {_KEPT} {where}"), values).scalar_one()
+    if not count:
+        return 0
+    if is_all:
+        containers.end(session, keeping)
+        return count
+    if containers.is_taken_over(session, keeping):
+        raise ConfigError(
+            f"nothing is released: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a parent of"
+            f" its own that would lose the file. Release all of {keeping.scope}:{keeping.name}, or end that"
+        )
+    session.execute(_DETACH, values)
+    containers.evaluate(session, KEPT_SCOPE, keeping.dataset)
+    containers.end_if_unused(session, keeping)
+    return count
 
 
 def _values(connection: Connection, keeping: Keeping) -> dict[str, str]:
@@ -174,13 +183,15 @@ def _count(connection: Connection, keeping: Keeping, where: str) -> int:
 
 
 def _files(connection: Connection, keeping: Keeping, where: str, limit: str = "") -> Iterator[KeptFile]:
+    """Yields the kept files of one container that meet the SQL condition `where`."""
     sql = _FILES.format(where=where, limit=limit, is_withdrawn=_is_withdrawn(connection))
     query = text(sql).execution_options(stream_results=not limit)
     origin, dataset = f"{keeping.scope}:{keeping.name}", f"{KEPT_SCOPE}:{keeping.dataset}"
     with connection.execute(query, _values(connection, keeping)) as rows:
-        for (did, rule, account, *why, is_last, is_withdrawn), its in groupby(rows, lambda row: row[:-1]):
-            rses = tuple(row[-1] for row in its if row[-1] is not None)
-            taken_from, changeset, since_ms = why
+        # There is a row for each lock of a file, and they differ only in the last column, the RSE.
+        for file, its_rows in groupby(rows, lambda row: row[:-1]):
+            did, rule, account, taken_from, changeset, since_ms, is_last, is_withdrawn = file
+            rses = tuple(row.rse for row in its_rows if row.rse is not None)
             yield KeptFile(
                 did,
                 rule,

@@ -30,23 +30,23 @@ def follow_logs(tx: RucioTransaction) -> None:
     if not changed:
         return
     stated = withdrawals.of(tx.catalogue, changed)
-    listed = withdrawn.among(tx.connection, changed)
+    withdrawn_here = withdrawn.among(tx.connection, changed)
 
-    learnt = sorted(stated.keys() - listed)
+    learnt = sorted(stated.keys() - withdrawn_here)
     for did in learnt:
         withdrawn.add(tx.connection, did, stated[did].stated_ms)
         LOG.warning("%s, so it is withdrawn at this instance too", stated[did])
     rows = tx.rows.read_states(learnt)
     opendata.suspend(tx.session, [did for did, row in rows.items() if row.opendata is not None])
 
-    for did in listed - stated.keys():
+    for did in withdrawn_here - stated.keys():
         if _was_stated(tx, did):
             withdrawn.remove(tx.connection, did)
 
 
 def _end_undone(tx: RucioTransaction) -> None:
-    """Stops calling kept rows of other homes withdrawn, since operators delete their files for
-    that."""
+    """Stops calling the leftover rows of other homes withdrawn once that is undone, since operators
+    delete the files of withdrawn rows."""
     foreign = {did for did in tx.catalogue.changed_withdrawals if not tx.charter.is_home(tx.me, did.scope)}
     if not foreign - withdrawals.of(tx.catalogue, foreign).keys():
         return

@@ -35,12 +35,13 @@ RECORD_IDS = "record ids"
 """The name of the batch of all DIDs that are here without their record id."""
 
 KEEPINGS = " containers of kept copies"
-"""The name under which these are checked. It comes first: they may hold rows of batches."""
+"""The name under which these are checked. It sorts first, since they may be why the
+rows of other batches stay."""
 
-KEPT_ROWS_MAX = 1000
-"""Up to how many rows that only stay a batch is tried each time."""
+LEFTOVER_ROWS_MAX = 1000
+"""A batch with up to so many leftover rows is tried again in each round."""
 REST_MS = 30
-"""Sets the pause for a larger one, for each row. So it takes about 1 % of the time."""
+"""The pause before a larger one is tried again, for each row. So it takes about 1 % of the time."""
 
 
 class Accepted(NamedTuple):
@@ -80,19 +81,19 @@ class Commands:
         shared_rses.request_renewal(tx.connection)
         prerequisites.map_scopes(tx, scope_map)
         done: list[Applied] = []
-        began, is_all, sweeps = time.monotonic(), False, True
+        began, is_finished, is_sweeping = time.monotonic(), False, True
         with scope_names.in_effect(tx.connection):
             with suppress(InterruptedError), giving_way(tx.connection):
                 while (time.monotonic() - began) * 1000 < ms_max:
                     with tx.session.begin_nested():  # an interrupted step leaves nothing
                         tx.session.connection()  # only this sends the SAVEPOINT
-                        sweeps = sweeps and poll is not None and poll.sweep(tx, now_ms)
+                        is_sweeping = is_sweeping and poll is not None and poll.sweep(tx, now_ms)
                         changesets, audited = self._try_step(tx, now_ms)
                     done += changesets
-                    if not sweeps and not audited and not changesets:
-                        is_all = audit.reason_to_run(tx.connection, now_ms) is None
+                    if not is_sweeping and not audited and not changesets:
+                        is_finished = audit.reason_to_run(tx.connection, now_ms) is None
                         break
-            inspect(tx.session, done, is_all)
+            inspect(tx.session, done, is_finished)
 
     def _try_step(self, tx: RucioTransaction, now_ms: int) -> tuple[list[Applied], bool]:
         """Does one step of a node. Returns its changesets, and whether it has audited a part."""
@@ -111,14 +112,14 @@ class Commands:
         while self.publisher.poll is not None and self.publisher.poll.sweep(tx, now_ms):
             self.publisher.publish(tx, now_ms, catalogue=False)
         self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written
-        moved = tx.rebuild_with_changes()
+        changed_count = tx.rebuild_with_changes()
         self._writer.write(tx, "rebuilt catalogue", now_ms)
         stale.renew_all(tx)
-        return moved
+        return changed_count
 
     def is_worth_a_retry(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
         """Tells whether a parked batch is to be tried now."""
-        return batch.name == KEEPINGS or not (_waits_for_its_rse(tx, batch) or self._rests(tx, batch, now_ms))
+        return batch.name == KEEPINGS or not (_waits_for_its_rse(tx, batch) or self._is_resting(tx, batch, now_ms))
 
     def retry(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
         """Tries to write a parked batch. Tells whether it is not parked any more."""
@@ -136,19 +137,20 @@ class Commands:
         failpoint("retry-before-commit")
         return released
 
-    def _rests(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
+    def _is_resting(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
         """Tells whether a large batch of rows that only stay is left alone this time. It may stay
         for years, and nobody waits for it."""
         if now_ms < self._rests_until.get(batch.name, 0):
             return True
         count = parked.count(tx.session, batch.name) if batch.kind is BatchKind.KEPT else 0
-        if count > KEPT_ROWS_MAX:
+        if count > LEFTOVER_ROWS_MAX:
             self._rests_until[batch.name] = now_ms + count * REST_MS
         return False
 
     def accept(self, tx: RucioTransaction, batch: str, now_ms: int) -> Accepted:
         """Accepts `batch` partially, and writes what fits."""
-        count, name = parked.accept(tx.session, batch), Batch(batch, BatchKind.PARTIAL).name
+        count = parked.accept(tx.session, batch)
+        name = Batch(batch, BatchKind.PARTIAL).name  # accepting has renamed it
         before = parked.list_batch(tx.session, name, tx.catalogue.changes)
         self._writer.write(tx, batch, now_ms, kind=BatchKind.PARTIAL)
         rest = tuple(parked.listing(tx.session, name))
@@ -158,8 +160,8 @@ class Commands:
 def publish_again(tx: RucioTransaction, batch: str) -> int:
     """Captures what of `batch` left the namespace, stays in this Rucio, and belongs to this
     organisation (R5.7). Returns how many facts that are. Raises ConfigError if there are none."""
-    kept = (parked_fact.fact for parked_fact in parked.kept(tx.session) if parked_fact.batch == batch)
-    own = [fact for fact in kept if tx.charter.is_home(tx.me, scope_of(fact) or "")]
+    leftovers = (parked_fact.fact for parked_fact in parked.kept(tx.session) if parked_fact.batch == batch)
+    own = [fact for fact in leftovers if tx.charter.is_home(tx.me, scope_of(fact) or "")]
     if not own:
         raise ConfigError(f"nothing of {batch!r} was made here and left the namespace; 'nsync diff' lists what did")
     parked.release(tx.session, own)

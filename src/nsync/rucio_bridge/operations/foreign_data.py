@@ -1,5 +1,5 @@
 """Removes from this Rucio what nsync brought: the DIDs and replicas of other organisations. What
-local rules or users hold stays, with all that is in it.
+local rules or users need stays, with all that is in it.
 
 It works in parts, each a transaction of its own. Each part looks again at what is there. So the
 process may be killed at any moment, and another run removes the rest. The triggers must be dropped
@@ -30,13 +30,14 @@ from nsync.rucio_access.tables.metadata import CONTENTS
 from nsync.rucio_access.tables.rows import DIDS
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.materialise.removals import Removal
+from nsync.store.inheritance import reached_from
 from nsync.store.sql.transactions import retried
 
 COLLECTIONS_MAX, DIDS_MAX, LINKS_MAX = 100, 5000, 10_000
 """How many collections, DIDs and attachments one transaction deals with: about a second."""
 
 _RULES, _LOCKS = models.ReplicationRule.__table__, models.DatasetLock.__table__
-_PLACE = ("c.scope", "c.name")
+_AT_DID = ("c.scope", "c.name")
 _STILL_PUBLIC = text(
     """
     SELECT count(*) OVER (), o.scope, o.name FROM dids_opendata o
@@ -57,14 +58,17 @@ class Removed(NamedTuple):
     removed: Counter[str]
     """How many DIDs, attachments, replicas, RSEs and accounts were removed."""
     left: Counter[str]
-    """How many DIDs stay, by what holds them here."""
+    """How many DIDs stay, by their local use."""
 
 
 def still_public(connection: Connection) -> tuple[int, Optional[Did]]:
     """Counts the DIDs that nsync brought and that are PUBLIC here, and names one. It needs no table
     of nsync."""
     row = connection.execute(_STILL_PUBLIC, {"accounts": account_of("%")}).first()
-    return (0, None) if row is None else (row[0], Did(external(row[1]), row[2]))
+    if row is None:
+        return 0, None
+    count, scope, name = row
+    return count, Did(external(scope), name)
 
 
 class BroughtData:
@@ -78,11 +82,12 @@ class BroughtData:
             *(instance.name for instance in charter.instances),
         }
         self._accounts = [InternalAccount(account_of(name)) for name in sorted(names) if organisation_of(name) != mine]
-        self._proxies = {account.internal for account in self._accounts}
+        self._internal_accounts = {account.internal for account in self._accounts}
         self.done = Removed(Counter(), Counter())
 
     def remove(self) -> Removed:
-        """Removes everything that nothing here holds."""
+        """Removes everything that has no local use."""
+        # In the order of the foreign keys: attachments, DIDs, and last their RSEs and accounts.
         self._in_parts(self._empty, COLLECTIONS_MAX, (DIDType.CONTAINER, DIDType.DATASET))
         self._in_parts(self._delete, DIDS_MAX, tuple(DIDType))
         self._remove_owners()
@@ -100,8 +105,10 @@ class BroughtData:
         after: Optional[tuple[Any, str]] = None
         is_last = False
         while not is_last:
-            if (page := self._one_part(step, size, types, after)) is not None:
-                after, is_last = page[-1] if page else None, len(page) < size
+            page = self._one_part(step, size, types, after)
+            if page is not None:  # otherwise the same page needs another transaction
+                after = page[-1] if page else None
+                is_last = len(page) < size
             failpoint("brought-data-removed")
 
     @retried
@@ -123,55 +130,61 @@ class BroughtData:
         scope, name = DIDS.c.scope, DIDS.c.name
         query = select(scope, name).where(DIDS.c.account.in_(self._accounts), DIDS.c.did_type.in_(types))
         if after is not None:
-            query = query.where((scope > after[0]) | ((scope == after[0]) & (name > after[1])))
+            last_scope, last_name = after
+            query = query.where((scope > last_scope) | ((scope == last_scope) & (name > last_name)))
         return [(row.scope, row.name) for row in tx.session.execute(query.order_by(scope, name).limit(size))]
 
     def _empty(self, tx: RucioTransaction, removal: Removal, page: set[Did]) -> bool:
-        """Detaches what is in collections that nothing holds. Tells whether all of it is."""
-        free = page - self._held(tx, page)
-        names, columns = list(map(names_of, free)), "c.scope, c.name, c.child_scope, c.child_name"
-        rows = []
-        for row in look_up(tx.session, columns, f"{CONTENTS.name} c", _PLACE, names):
-            rows.append(row)
-            if len(rows) == LINKS_MAX:
+        """Detaches up to LINKS_MAX DIDs from the collections that have no local use. Tells whether
+        these are empty now."""
+        unneeded = list(map(names_of, page - self._locally_needed(tx, page)))
+        columns = "c.scope, c.name, c.child_scope, c.child_name"
+        links = []
+        for scope, name, child_scope, child in look_up(tx.session, columns, f"{CONTENTS.name} c", _AT_DID, unneeded):
+            links.append(Attachment(Did(external(scope), name), Did(external(child_scope), child)))
+            if len(links) == LINKS_MAX:
                 break
-        removal.attachments([Attachment(Did(external(a), b), Did(external(c), d)) for a, b, c, d in rows])
-        return len(rows) < LINKS_MAX
+        removal.attachments(links)
+        return len(links) < LINKS_MAX
 
-    def _held(self, tx: RucioTransaction, page: set[Did]) -> set[Did]:
+    def _locally_needed(self, tx: RucioTransaction, page: set[Did]) -> set[Did]:
         """Returns the collections of `page` that local users need: by a rule, or because they are
         in a local collection, at any depth."""
-        parents = tx.rows.ancestors_of(page)
-        everything = list(map(names_of, {*page, *parents}))
-        held = {
-            Did(external(scope), name)
-            for table in (_RULES, _LOCKS)
-            for scope, name in look_up(tx.session, "c.scope, c.name", f"{table.name} c", _PLACE, everything)
-        }
-        owners = look_up(tx.session, "c.scope, c.name, c.account", f"{DIDS.name} c", _PLACE, everything)
-        held |= {Did(external(scope), name) for scope, name, account in owners if account not in self._proxies}
-        frontier = held
-        while frontier := {child for did in frontier for child in parents.get(did, ())} - held:
-            held |= frontier
-        return held
+        children_of = tx.rows.ancestors_of(page)
+        names = list(map(names_of, {*page, *children_of}))
+        needed = set()
+        for table in (_RULES, _LOCKS):
+            for scope, name in look_up(tx.session, "c.scope, c.name", f"{table.name} c", _AT_DID, names):
+                needed.add(Did(external(scope), name))
+        for scope, name, account in look_up(tx.session, "c.scope, c.name, c.account", f"{DIDS.name} c", _AT_DID, names):
+            if account not in self._internal_accounts:
+                needed.add(Did(external(scope), name))
+        return reached_from(needed, children_of)
 
     def _delete(self, tx: RucioTransaction, removal: Removal, page: set[Did]) -> bool:
-        """Deletes the DIDs that nothing holds, with their replicas at other instances."""
+        """Deletes the DIDs that have no local use, with their replicas at other instances."""
         inside = [link for link in tx.rows.links_to(page) if isinstance(link, Constituent) and link.archive in page]
         archives.remove(tx.session, inside)
-        free = set(page) - self._count(removal.local_uses(page), ("replicas", "metadata"))
+        # Replicas and metadata may be nsync's own. So each counts as a use only after those that
+        # nsync wrote are gone, and these go only from DIDs that have no other use.
+        free = page - self._count_staying(removal.local_uses(page), ignored=("replicas", "metadata"))
         removal.replicas(removal.foreign_replicas(free))
-        free -= self._count(removal.local_uses(free), ("metadata",))
+        free -= self._count_staying(removal.local_uses(free), ignored=("metadata",))
         metadata.delete_json(tx.session, tx.catalogue.about, free)
-        free -= self._count(removal.local_uses(free))
+        free -= self._count_staying(removal.local_uses(free))
         removal.dids(free)
         return True
 
-    def _count(self, held: dict[Did, set[str]], ignored: Collection[str] = ()) -> set[Did]:
-        """Counts the DIDs that stay, and returns them."""
-        stay = {did: holders.difference(ignored) for did, holders in held.items() if holders.difference(ignored)}
-        self.done.left.update(min(holders) for holders in stay.values())
-        return set(stay)
+    def _count_staying(self, uses_by_did: dict[Did, set[str]], ignored: Collection[str] = ()) -> set[Did]:
+        """Returns the DIDs that have another use than those `ignored`, and counts them in
+        `done`."""
+        staying = set()
+        for did, all_uses in uses_by_did.items():
+            uses = all_uses.difference(ignored)
+            if uses:
+                staying.add(did)
+                self.done.left[min(uses)] += 1
+        return staying
 
     def _delete_owners(self, tx: RucioTransaction) -> Counter[str]:
         """Marks as deleted the RSEs and accounts of other organisations that have nothing more."""
@@ -187,7 +200,7 @@ class BroughtData:
         return removed
 
     def _idle_accounts(self, tx: RucioTransaction) -> Iterator[InternalAccount]:
-        one = models.Account
-        is_active = one.account.in_(self._accounts) & (one.status == AccountStatus.ACTIVE)
-        has_dids = select(DIDS.c.name).where(DIDS.c.account == one.account).exists()
-        yield from tx.session.execute(select(one.account).where(is_active, ~has_dids)).scalars().all()
+        accounts = models.Account
+        is_active = accounts.account.in_(self._accounts) & (accounts.status == AccountStatus.ACTIVE)
+        has_dids = select(DIDS.c.name).where(DIDS.c.account == accounts.account).exists()
+        yield from tx.session.execute(select(accounts.account).where(is_active, ~has_dids)).scalars().all()

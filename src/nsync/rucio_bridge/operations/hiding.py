@@ -27,25 +27,38 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
         raise ConfigError(f"{did} belongs to {tx.me.organisation} itself: suspend or remove it in Rucio, for everybody")
     if parked.hidden(tx.session, [did]):
         return
-    stale.mark_hidden(tx, did)
+
+    stale.mark_hidden(tx, did)  # first, since it finds the collections above by their rows
     stage = Stage(tx.session)
     removal, collections = Removal(tx, stage), CollectionWriter(tx.session, stage)
     row_locks.lock_facts(tx, [did, *removal.foreign_replicas([did])])
     links = _links(tx, removal, did)
+    # What nsync wrote goes first, so that whatever still refers to the DID is local.
+    _detach(tx, removal, collections, did, links)
+    replicas_in_use = removal.replicas([link for link in links if isinstance(link, Replica)])
+    _delete_did(tx, removal, did, has_replicas_in_use=bool(replicas_in_use))
+    collections.recount()
+    parked.hide(tx.session, did, links, now_ms)
+
+
+def _detach(tx: RucioTransaction, removal: Removal, collections: CollectionWriter, did: Did, links: set[Fact]) -> None:
+    """Removes the attachments and constituents among `links`."""
     attachments = [link for link in links if isinstance(link, Attachment)]
     collections.changed({link.parent for link in attachments if link.parent != did})
     removal.attachments(attachments)
     archives.remove(tx.session, [link for link in links if isinstance(link, Constituent)])
-    locked = removal.replicas([link for link in links if isinstance(link, Replica)])
-    holders = {"rules or transfers"} if locked else removal.local_uses([did]).get(did, set()) - {"metadata"}
-    if holders or not removal.removable([did]):
-        who = " and ".join(sorted(holders)) or "users"
+
+
+def _delete_did(tx: RucioTransaction, removal: Removal, did: Did, has_replicas_in_use: bool) -> None:
+    """Deletes the row of `did` with its shared JSON. Raises ConfigError if it has a local use."""
+    uses = {"rules or transfers"} if has_replicas_in_use else removal.local_uses([did]).get(did, set())
+    uses.discard("metadata")  # they are judged below, when the shared JSON has gone
+    if uses or not removal.removable([did]):
+        who = " and ".join(sorted(uses)) or "users"
         raise ConfigError(f"{did} stays in this Rucio, since local {who} hold it: end that, and hide it again")
     metadata.delete_json(tx.session, tx.catalogue.about, [did])
     if removal.dids([did]):
         raise ConfigError(f"{did} stays in this Rucio, since users here wrote metadata of it")
-    collections.recount()
-    parked.hide(tx.session, did, links, now_ms)
 
 
 def _links(tx: RucioTransaction, removal: Removal, did: Did) -> set[Fact]:

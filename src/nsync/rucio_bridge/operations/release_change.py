@@ -89,15 +89,17 @@ def _list_record_ids(tx: RucioTransaction, dids: list[Did]) -> None:
     """Lists the record id, and no other field, of each DID whose row lacks the shared one. An own
     DID keeps a number that local users have given it since the upgrade."""
     rows, entries = tx.rows.read_dids(dids), tx.catalogue.entries(dids)
-    wrong = [
-        did
-        for did, row in rows.items()
-        if isinstance(entry := entries.get(did), DidEntry) and entry.record not in (None, row.record)
-        if row.record is None or not tx.charter.is_home(tx.me, did.scope)
-    ]
-    changed, unwritten = ChangedFields(tx, False, None), fields_of(tx.connection, wrong)
-    waiting = parked.among(tx.session, wrong)
-    for did in wrong:
+    to_write = []
+    for did, row in rows.items():
+        entry = entries.get(did)
+        lacks_shared_id = isinstance(entry, DidEntry) and entry.record not in (None, row.record)
+        if lacks_shared_id and (row.record is None or not tx.charter.is_home(tx.me, did.scope)):
+            to_write.append(did)
+
+    changed = ChangedFields(tx, is_captured=False, repairs=None)
+    unwritten = fields_of(tx.connection, to_write)
+    waiting = parked.among(tx.session, to_write)
+    for did in to_write:
         if did not in waiting or did in unwritten:  # otherwise all its fields are written when it fits
             changed.note(did, {**unwritten.get(did, {}), fields.RECORD: None})
-    tx.catalogue.changes.add(did for did in wrong if did not in waiting)
+    tx.catalogue.changes.add(did for did in to_write if did not in waiting)

@@ -49,7 +49,7 @@ class Withdrawn(NamedTuple):
     open_here: tuple[Did, ...]
     """The PUBLIC DIDs through which the open-data listing of this Rucio shows it."""
     holds_shared: bool
-    """Tells whether something that it holds is shared."""
+    """Tells whether something that it contains is shared."""
 
 
 def withdraw(
@@ -89,18 +89,18 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
             if did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.PUBLIC_AGAIN):
                 return  # an undo was interrupted, and this one goes on with it
             raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists the withdrawn DIDs")
-        unheld = _show_inherited(tx, did) if _is_inherited(tx, did) else []
+        without_parent = _show_inherited(tx, did) if _is_inherited(tx, did) else []
         _capture(tx, did)
         polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
         # Reopened open data return whole: their state must come before the late attachments (R6.5).
         is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
-        if is_large and not unheld and not tx.rows.reopened([did]):
+        if is_large and not without_parent and not tx.rows.reopened([did]):
             withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
             publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did], statements=statements))
             publisher.request_content(tx, {did})
         else:
             _capture_content(tx, did)
-            publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=unheld))
+            publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=without_parent))
 
     with database.reading() as tx:
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
@@ -120,6 +120,8 @@ def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
 
 
 def _hide_inherited(tx: RucioTransaction, did: Did) -> None:
+    """Suspends a DID that a sidecar has inherited. Raises ConfigError if an own shared collection
+    contains it."""
     parents = [parent for parent, children in tx.rows.ancestors_of([did]).items() if did in children]
     own = [parent for parent in parents if tx.charter.is_home(tx.me, parent.scope)]
     if shared := sorted(map(str, tx.catalogue.entries(own))):
@@ -176,10 +178,12 @@ def _release_restored_rows(tx: RucioTransaction, did: Did) -> None:
 
 
 def _capture(tx: RucioTransaction, did: Did) -> None:
+    """Lets the next drain read `did`, its replicas, and the links to its parents."""
     polling.capture_again(tx.connection, {did, *tx.rows.links_of([did])}, tx.me.name)
 
 
 def _capture_content(tx: RucioTransaction, did: Did) -> None:
+    """Lets the next drain read the links from `did` to its content."""
     for table in (table for table in CAPTURED if "child_name" in table.names):
         named = text(table.insert_names("r.scope = :scope AND r.name = :name"))
         tx.connection.execute(named, dict(zip(("scope", "name"), names_of(did))))
@@ -229,8 +233,10 @@ def _result(tx: RucioTransaction, did: Did) -> Optional[Withdrawn]:
     """Returns how `did` is now; None while parts wait."""
     if withdrawal_parts.remaining(tx.connection):
         return None
-    holders = children_by_parent(tx.inheritance.passing(tx.rows.links_above([did])))
-    above = tx.rows.read_states([holder for holder in (did, *holders) if did in reached_from([holder], holders)])
+    children_of = children_by_parent(tx.inheritance.passing(tx.rows.links_above([did])))
+    above = tx.rows.read_states(
+        [ancestor for ancestor in (did, *children_of) if did in reached_from([ancestor], children_of)]
+    )
     return Withdrawn(
         shared=bool(tx.catalogue.entries([did])),
         open_here=tuple(sorted(did for did, row in above.items() if is_public(row))),
@@ -239,7 +245,7 @@ def _result(tx: RucioTransaction, did: Did) -> Optional[Withdrawn]:
 
 
 def holds_shared(tx: RucioTransaction, did: Did) -> bool:
-    """Tells whether something that a collection holds in this Rucio is shared."""
+    """Tells whether something that a collection contains in this Rucio is shared."""
     children = tx.connection.execute(_SHARED_CHILD, dict(zip(("scope", "name"), names_of(did))))
     return children.first() is not None
 

@@ -37,7 +37,12 @@ _HOLD = f"""
     WHEN (SELECT 1 FROM nsync_replica_mark LIMIT 1) IS NULL THEN '{holds.HELD}'
     ELSE coalesce((SELECT max(k.word) FROM nsync_replica_mark k WHERE {is_about("k", "p")}), '{holds.HELD}') END
     """
-"""The word for a replica `p`. Most often there are no marks, and the second test is made once."""
+"""The hold state of a replica `p`. Most often there are no marks, and the second test is made
+once."""
+
+
+_SPAN_NUMBER = itemgetter(-1)
+"""Reads the last column of a row of `_first_children`."""
 
 
 class Span(NamedTuple):
@@ -60,6 +65,7 @@ class ChildDid(NamedTuple):
     did_type: str
     bytes: int
     is_parent: bool
+    """Whether it has content itself: it is a collection or an archive."""
     placement: Placement
     """Without the prefix of a grant."""
     entry: Optional[DidEntry]
@@ -87,70 +93,87 @@ class ContentReader:
         is_signed = "c.created_at = d.created_at"
         columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})", is_signed=is_signed)
         bound = [(number, *span.row()) for number, span in enumerate(spans)]
-        found: list[list[ChildDid]] = [[] for _ in spans]
         rows = _first_children(table, columns, self._source, most).rows(self._tx.connection, bound)
-        for number, its_rows in groupby(rows, itemgetter(-1)):
-            found[number] += self._without_retracted(list(self._children(list(its_rows))))
+        content: list[list[ChildDid]] = [[] for _ in spans]
+        for span_number, its_rows in groupby(rows, _SPAN_NUMBER):
+            content[span_number] += self._without_retracted(list(self._children(list(its_rows))))
         if parent_type == fields.DATASET:
-            return self._with_inheritance([span.parent for span in spans], found)
-        return found
+            return self._with_inheritance([span.parent for span in spans], content)
+        return content
 
     def named(self, dids: Collection[Did]) -> dict[Did, ChildDid]:
         """Returns those of `dids` that have a row."""
-        columns, names = (
-            f"{self._columns(is_other='TRUE', is_signed='FALSE')}, 0 AS span",
-            [names_of(did) for did in dids],
-        )
+        # The last column stands for the number of a span, so that `_children` can read these rows.
+        columns = f"{self._columns(is_other='TRUE', is_signed='FALSE')}, 0 AS span"
+        names = [names_of(did) for did in dids]
         rows = list(look_up(self._tx.session, columns, self._source, ("d.scope", "d.name"), names))
         return {child.did: child for child in self._without_retracted(list(self._children(rows)))}
 
     def _with_inheritance(self, datasets: Sequence[Did], content: list[list[ChildDid]]) -> list[list[ChildDid]]:
-        """Fills `Placement.public_through` for the files of each dataset (R5.9)."""
-        inheritance, doubtful = self._tx.inheritance, {}
+        """Fills `Placement.public_through` for the files that are not PUBLIC themselves, and do not
+        inherit the state of the dataset in which they were read (R5.9)."""
+        inheritance = self._tx.inheritance
+        other_datasets = self._links_to_check(datasets, content)
+        blocked = other_datasets.keys() - inheritance.passing(other_datasets)
+        if not blocked:
+            return content
+
+        blocked_files = {link.child for link in blocked}
+        own_states = self._tx.visibility(Audience.PRESERVATION).state(self._tx.catalogue, blocked_files)
+        other_links = (Attachment(other, link.child) for link in blocked for other in other_datasets[link])
+        passing = inheritance.passing(other_links)
+
+        def with_sources(dataset: Did, file: ChildDid) -> ChildDid:
+            is_public = file.did in own_states and own_states[file.did].state == fields.PUBLIC
+            if is_public or Attachment(dataset, file.did) not in blocked:
+                return file
+            sources = tuple(other for other in file.placement.datasets if Attachment(other, file.did) in passing)
+            return file._replace(placement=file.placement._replace(public_through=sources))
+
+        return [[with_sources(dataset, file) for file in files] for dataset, files in zip(datasets, content)]
+
+    def _links_to_check(
+        self, datasets: Sequence[Did], content: list[list[ChildDid]]
+    ) -> dict[Attachment, tuple[Did, ...]]:
+        """Returns the links that may pass no state, each with the other datasets of its file. These
+        join two homes, or local users may have added them to a foreign dataset."""
+        inheritance = self._tx.inheritance
+        other_datasets = {}
         for dataset, files in zip(datasets, content):
             is_foreign = inheritance.is_foreign(dataset.scope)
             for file in files:
                 if inheritance.crosses(dataset.scope, file.did.scope) or (is_foreign and not file.is_signed):
-                    doubtful[Attachment(dataset, file.did)] = file.placement.datasets
-        blocked = doubtful.keys() - inheritance.passing(doubtful)
-        if not blocked:
-            return content
-        own_states = self._tx.visibility(Audience.PRESERVATION).state(self._tx.catalogue, {it.child for it in blocked})
-        other_ways = inheritance.passing(Attachment(other, link.child) for link in blocked for other in doubtful[link])
-
-        def judged(dataset: Did, file: ChildDid) -> ChildDid:
-            is_public = file.did in own_states and own_states[file.did].state == fields.PUBLIC
-            if is_public or Attachment(dataset, file.did) not in blocked:
-                return file
-            sources = tuple(other for other in file.placement.datasets if Attachment(other, file.did) in other_ways)
-            return file._replace(placement=file.placement._replace(public_through=sources))
-
-        return [[judged(dataset, file) for file in files] for dataset, files in zip(datasets, content)]
+                    other_datasets[Attachment(dataset, file.did)] = file.placement.datasets
+        return other_datasets
 
     def _without_retracted(self, children: list[ChildDid]) -> list[ChildDid]:
-        """Leaves out the replicas whose retraction waits for the home. Their rows are still
-        here."""
-        places = {
-            (placement.scope, at.rse_id)
-            for placement in {child.placement for child in children}
-            for at in placement.replicas
-        }
-        rses = self._tx.rows.rses({rse_id for _, rse_id in places})
-        waiting = {(scope, rse_id) for scope, rse_id in places if self._may_wait(scope, rses[rse_id].fact.instance)}
-        if not waiting:
+        """Leaves out the replicas whose retraction waits for the home. Their rows are still here,
+        but they are no copies any more (R7.13)."""
+        candidates = self._perhaps_retracted(children)
+        if candidates is None:
             return children
-        asked = {
-            (child.did, at): Replica(child.did, rses[at.rse_id].fact)
-            for child in children
-            for at in child.placement.replicas
-            if (child.did.scope, at.rse_id) in waiting and not at.archive
-        }
-        retracted = acknowledgements.retracted_by_holders(self._tx.catalogue, asked.values())
-        found = []
+        retracted = acknowledgements.retracted_by_holders(self._tx.catalogue, candidates.values())
+        corrected = []
         for child in children:
-            replicas = tuple(at for at in child.placement.replicas if asked.get((child.did, at)) not in retracted)
-            found.append(child._replace(placement=child.placement._replace(replicas=replicas)))
-        return found
+            replicas = tuple(at for at in child.placement.replicas if candidates.get((child.did, at)) not in retracted)
+            corrected.append(child._replace(placement=child.placement._replace(replicas=replicas)))
+        return corrected
+
+    def _perhaps_retracted(self, children: list[ChildDid]) -> Optional[dict[tuple[Did, StoredAt], Replica]]:
+        """Returns the replicas whose holder has ops that the file's home has not acknowledged. None
+        if there is no such holder, which is usual, and is found without a look at each file."""
+        placements = {child.placement for child in children}
+        scopes_at_rses = {(placement.scope, at.rse_id) for placement in placements for at in placement.replicas}
+        rses = self._tx.rows.rses({rse_id for _, rse_id in scopes_at_rses})
+        waiting = {(scope, id_) for scope, id_ in scopes_at_rses if self._may_wait(scope, rses[id_].fact.instance)}
+        if not waiting:
+            return None
+        candidates = {}
+        for child in children:
+            for at in child.placement.replicas:
+                if (child.did.scope, at.rse_id) in waiting and not at.archive:
+                    candidates[child.did, at] = Replica(child.did, rses[at.rse_id].fact)
+        return candidates
 
     def _has_waiting_ops(self, scope: str, holder: str) -> bool:
         tx = self._tx
@@ -159,19 +182,21 @@ class ContentReader:
         )
 
     def _children(self, rows: Sequence[Any]) -> Iterator[ChildDid]:
-        read: Iterable[tuple[Any, Did, Optional[DidEntry]]]
+        """Decodes rows that end with the eight columns which `_columns` adds to those of the DID,
+        and with the number of a span. Equal placements are decoded once."""
+        with_entries: Iterable[tuple[Any, Did, Optional[DidEntry]]]
         if self._entries is None:
-            read = ((row, Did(external(row[0]), row[1]), None) for row in rows)
+            with_entries = ((row, Did(external(row[0]), row[1]), None) for row in rows)
         else:
-            read = self._entries.entries(rows)
+            with_entries = self._entries.entries(rows)
         placements: dict[tuple[Any, ...], Placement] = {}
-        for row, did, entry in read:
+        for row, did, entry in with_entries:
             did_type, size, is_archive, visibility, replicas, archives, datasets, is_signed, _ = row[-9:]
-            listed = (did.scope, visibility, replicas, archives, datasets)
-            if listed not in placements:
-                placements[listed] = _placement(*listed)
+            raw_placement = (did.scope, visibility, replicas, archives, datasets)
+            if raw_placement not in placements:
+                placements[raw_placement] = _placement(*raw_placement)
             is_parent = bool(is_archive) or did_type != fields.FILE
-            yield ChildDid(did, did_type, size or 0, is_parent, placements[listed], entry, bool(is_signed))
+            yield ChildDid(did, did_type, size or 0, is_parent, placements[raw_placement], entry, bool(is_signed))
 
     def _columns(self, is_other: str, is_signed: str) -> str:
         """Returns the columns about a DID `d`. `is_other` selects among its attachments `h`."""
@@ -204,11 +229,13 @@ class ContentReader:
 def _placement(
     scope: str, visibility: str, replicas: Optional[str], archives: Optional[str], datasets: Optional[str]
 ) -> Placement:
-    listed = f"{replicas or ''},{archives or ''}".replace("-", "").split(",")
-    stored = {StoredAt(*replica.split()) for replica in listed if replica}
+    """Decodes the texts in which `_columns` has joined a DID's replicas, those of its archives, and
+    its datasets."""
+    replica_texts = f"{replicas or ''},{archives or ''}".replace("-", "").split(",")
+    stored = {StoredAt(*replica.split()) for replica in replica_texts if replica}
     summed = sorted(at for at in stored if at.state == AVAILABLE or at.state in BAD)
-    parents = sorted(Did(external(its_scope), name) for its_scope, name in json.loads(datasets or "[]"))
-    return Placement(scope, "", visibility, tuple(summed), tuple(parents))
+    other_datasets = sorted(Did(external(its_scope), name) for its_scope, name in json.loads(datasets or "[]"))
+    return Placement(scope, "", visibility, tuple(summed), tuple(other_datasets))
 
 
 def _child_of(sql: KeyedSql) -> tuple[str, str]:
@@ -219,6 +246,9 @@ def _child_of(sql: KeyedSql) -> tuple[str, str]:
 
 @lru_cache(maxsize=64)
 def _first_children(table: str, columns: str, source: str, most: int) -> BoundQuery:
+    """Returns the query for the first `most` children in each bound span. Its last column is the
+    number of the span."""
+
     def spell(sql: KeyedSql) -> str:
         child = ", ".join(_child_of(sql))
         from_start = f"{same('c', 'scope', 'name')} AND ({child}) >= (s.start_scope, s.start_name)"

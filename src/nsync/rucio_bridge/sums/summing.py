@@ -94,17 +94,17 @@ class Sums:
         ranges = self.as_stored(parents)
         for parent_type in SPANS_AT_ONCE:
             of_type = (summed for did in parents if parents[did] == parent_type for summed in ranges[did])
-            self._renew([summed for summed in of_type if not self._answers(summed, way)], parent_type, way)
+            self._renew([summed for summed in of_type if not self._is_usable(summed, way)], parent_type, way)
         return {did: [summed.sums for summed in self._ranges[did] if summed.sums is not None] for did in parents}
 
     def below(self, parents: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
         """Does the same for these parents and all parents in them, at any depth."""
-        found: dict[Did, list[RangeSums]] = {}
+        reached: dict[Did, list[RangeSums]] = {}
         while parents:
-            found.update(self.of(parents, way))
-            inner = (item for did in parents for sums in found[did] for item in sums.inner.items())
-            parents = {did: did_type for did, did_type in inner if did not in found}
-        return found
+            reached.update(self.of(parents, way))
+            inner = (item for did in parents for sums in reached[did] for item in sums.inner.items())
+            parents = {did: did_type for did, did_type in inner if did not in reached}
+        return reached
 
     def as_stored(self, parents: Collection[Did]) -> dict[Did, list[SummedRange]]:
         """Returns the ranges of parents, valid or not. It reads no row of Rucio."""
@@ -118,16 +118,17 @@ class Sums:
         return {did: item for did, child in children.items() for item in self._placements([child]).items()}
 
     def as_readers_see(self, files: Iterable[tuple[Placement, FileSum]]) -> list[tuple[Placement, FileSum]]:
-        """Marks the files of public datasets as NOT_PUBLIC that are public in no way."""
-        listed = list(files)
-        sources = {dataset for placement, _ in listed for dataset in placement.public_through or ()}
+        """Returns the files of public datasets, with the visibility NOT_PUBLIC for those that are
+        neither PUBLIC nor inherit that state from any dataset."""
+        all_files = list(files)
+        sources = {dataset for placement, _ in all_files for dataset in placement.public_through or ()}
         public = self.tx.visibility(Audience.PRESERVATION).public_among(sources)
-        judged = []
-        for placement, amount in listed:
+        marked = []
+        for placement, amount in all_files:
             is_hidden = placement.public_through is not None and public.isdisjoint(placement.public_through)
             visibility = NOT_PUBLIC if is_hidden and placement.visibility != PRIVATE else placement.visibility
-            judged.append((placement._replace(visibility=visibility, public_through=None), amount))
-        return judged
+            marked.append((placement._replace(visibility=visibility, public_through=None), amount))
+        return marked
 
     def renew_due(self) -> Renewed:
         """Reads the marked ranges that have waited longest. Returns them with all that was read
@@ -144,7 +145,9 @@ class Sums:
 
     # ---- reading ranges again
 
-    def _answers(self, summed: SummedRange, way: Optional[str]) -> bool:
+    def _is_usable(self, summed: SummedRange, way: Optional[str]) -> bool:
+        """Tells whether the stored sums of a range are valid, have the digest `way`, and were made
+        under the grants that are in effect now."""
         sums = summed.sums
         if sums is None or not summed.is_valid:
             return False
@@ -155,6 +158,18 @@ class Sums:
 
     def _renew(self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str]) -> None:
         """Replaces ranges by those that their rows make now. Then it joins small neighbours."""
+        pieces = self._read_in_pieces(outdated, parent_type, way)
+        for parent in {summed.span.parent for summed in outdated}:
+            ranges = []
+            for old in self._ranges[parent]:
+                ranges += pieces.get((parent, old.span.end), [old])
+            self._ranges[parent] = list(_joining_small(ranges))
+
+    def _read_in_pieces(
+        self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str]
+    ) -> dict[tuple[Did, Optional[Names]], list[SummedRange]]:
+        """Reads ranges, and splits those that have grown beyond LINKS_MAX. Returns the pieces of
+        each by its parent and its end, since what is left to read of a range has the same end."""
         pieces: dict[tuple[Did, Optional[Names]], list[SummedRange]] = {}
         unread = list(outdated)
         while unread:
@@ -165,13 +180,11 @@ class Sums:
             count = SPANS_AT_ONCE[parent_type]
             some, unread = unread[:count], unread[count:]
             for summed, piece in zip(some, self._read(some, parent_type, way)):
-                # What is left of a range has the same end, so that names it.
                 pieces.setdefault((summed.span.parent, summed.span.end), []).append(piece)
                 if piece.span.end is not None and piece.span.end != summed.span.end:
-                    unread.append(summed._replace(span=summed.span._replace(start=piece.span.end)))
-        for parent in {summed.span.parent for summed in outdated}:
-            ranges = [piece for old in self._ranges[parent] for piece in pieces.get((parent, old.span.end), [old])]
-            self._ranges[parent] = list(_joining_small(ranges))
+                    rest = summed.span._replace(start=piece.span.end)
+                    unread.append(summed._replace(span=rest))
+        return pieces
 
     @collector_paused()
     def _read(self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str]) -> list[SummedRange]:
@@ -181,7 +194,7 @@ class Sums:
         pieces = []
         for summed, children in zip(outdated, read):
             span = summed.span
-            if len(children) > LINKS_MAX:
+            if len(children) > LINKS_MAX:  # one more was read, and the next piece begins with it
                 span = span._replace(end=names_of(children.pop().did))
             dids, placements = [child.did for child in children], self._placements(children)
             sums = RangeSums(
@@ -208,6 +221,8 @@ class Sums:
         return {way: self._digester.digest(way, parent, parent_type, children) for way in ways}
 
     def _placements(self, children: Sequence[ChildDid]) -> dict[Placement, FileSum]:
+        """Groups the files among `children` by their placement, with the longest prefix of a grant
+        that fits their names, and sums up each group."""
         groups: dict[Placement, list[ChildDid]] = {}
         for child in children:
             if child.did_type == fields.FILE:
@@ -243,8 +258,9 @@ class Sums:
 
 
 def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
-    last, *others = ranges
-    for summed in others:
+    """Joins neighbouring ranges as long as they have at most LINKS_MAX DIDs together."""
+    last, *following = ranges
+    for summed in following:
         assert last.sums is not None and summed.sums is not None, "all ranges of a parent are renewed together"
         if last.sums.links + summed.sums.links <= LINKS_MAX:
             span, versions = last.span._replace(end=summed.span.end), last.versions | summed.versions
@@ -258,7 +274,7 @@ def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
 def save_renewed(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Did, list[RangeSums]]:
     """Stores what the node has read. Returns the new sums of the datasets among it.
 
-    Only shared parents keep rows, since the changes of others are not captured.
+    Only shared parents have rows, since the changes of others are not captured.
     """
     parents = {*renewed.ranges, *renewed.unshared}
     types = shared_types(tx, parents)
@@ -274,12 +290,12 @@ def save_renewed(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Di
 def shared_types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
     """Returns the types of those DIDs that the catalogue shows."""
     query = select(schema.did.c.scope, schema.did.c.name, schema.did.c.type)
-    found = {}
+    types = {}
     for is_named in among_dids(tx.connection, schema.did, dids):
         for scope, name, did_type in tx.connection.execute(query.where(is_named)):
             if did_type is not None:
-                found[Did(scope, name)] = did_type
-    return found
+                types[Did(scope, name)] = did_type
+    return types
 
 
 def replica_grants(homes: Iterable[HomeGrants], scope: Optional[str] = None) -> Iterator[Grant]:

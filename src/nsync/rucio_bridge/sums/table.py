@@ -7,7 +7,7 @@ a change adds 1 to `due`, the node reads without a lock, and what was marked mea
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple, Optional
+from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection, or_, select, text, update
 
@@ -98,6 +98,8 @@ class ChangedRanges:
         _MARK.run(self._tx.connection, sorted(keys))
 
     def _look_up(self, unless_below: int = 1) -> None:
+        """Finds the ranges of the DIDs and links that were added, unless these are still too
+        few."""
         if len(self._children) + len(self._links) >= unless_below:
             connection = self._tx.session.connection()
             self._keys.update(map(tuple, _WITH_CHILDREN.rows(connection, self._children)))
@@ -128,9 +130,9 @@ def _ranges_of(sql: KeyedSql, link: str, is_outer: bool = False) -> str:
 def _with_children(sql: KeyedSql) -> str:
     """Spells the query for the ranges with some DIDs, and with the files in them if they are
     archives: these can be read through them."""
-    holds = "c.child_scope = n.scope AND c.child_name = n.name"
-    found = " UNION ".join(
-        f"SELECT {_COLUMNS} FROM named n {sql.join(table, 'c', holds)} {_ranges_of(sql, 'c')}"
+    contains = "c.child_scope = n.scope AND c.child_name = n.name"
+    ranges = " UNION ".join(
+        f"SELECT {_COLUMNS} FROM named n {sql.join(table, 'c', contains)} {_ranges_of(sql, 'c')}"
         for table in ("contents", "archive_contents")
     )
     return f"""
@@ -138,7 +140,7 @@ def _with_children(sql: KeyedSql) -> str:
             SELECT s.scope, s.name FROM {sql.rows}
             UNION ALL
             SELECT a.child_scope, a.child_name FROM {sql.rows} {sql.join("archive_contents", "a", same("a", *_PARENT))}
-        ) {found}
+        ) {ranges}
         """
 
 
@@ -168,17 +170,22 @@ def load(
 ) -> dict[Did, list[SummedRange]]:
     """Returns the ranges of each parent in their order. The rows with the keys `changed` count as
     marked. `renews`: the sums that an audit has made due are left out."""
-    found: dict[Did, list[SummedRange]] = {did: [] for did in parents}
-    rows = _LOAD.rows(connection, [names_of(did) for did in parents])  # the last range first
-    for scope, name, *start, marks, saved_ms, is_changed, stored in rows:
+    # The rows come with the last range first, since a range ends where the next one starts.
+    backwards: dict[Did, list[SummedRange]] = {did: [] for did in parents}
+    rows = _LOAD.rows(connection, [names_of(did) for did in parents])
+    for scope, name, *start, marks, saved_ms, is_changed, encoded in rows:
         parent = Did(external(scope), name)
-        later = found[parent]
-        span = Span(parent, tuple(start), later[-1].span.start if later else None)
-        sums = None if stored is None or (renews and marks and not is_changed) else values.decode(stored)
+        later_ranges = backwards[parent]
+        end = later_ranges[-1].span.start if later_ranges else None
+        span = Span(parent, tuple(start), end)
+
+        is_due_by_audit = marks and not is_changed
+        sums = None if encoded is None or (renews and is_due_by_audit) else values.decode(encoded)
         is_valid = not is_changed and (scope, name, *start) not in changed
         versions = frozenset([RowVersion(span.start, marks, saved_ms)])
-        later.append(SummedRange(span, sums, is_valid, versions, is_saved=True))
-    return {did: ranges[::-1] or [SummedRange(Span(did))] for did, ranges in found.items()}
+        later_ranges.append(SummedRange(span, sums, is_valid, versions, is_saved=True))
+    # A parent without rows has one range of all names, which is still to be read.
+    return {did: ranges[::-1] or [SummedRange(Span(did))] for did, ranges in backwards.items()}
 
 
 def due_parents(connection: Connection, most: int) -> list[Did]:
@@ -189,20 +196,20 @@ def due_parents(connection: Connection, most: int) -> list[Did]:
 
 def parents_at(connection: Connection, rse_ids: Collection[str]) -> set[Did]:
     """Returns the parents that had a replica at one of these RSEs when they were summed."""
-    found = set()
+    parents = set()
     for some in chunks(rse_ids):
         is_there = or_(*(_ROW.rse_ids.contains(rse_id) for rse_id in some))
         for scope, name in connection.execute(select(_ROW.scope, _ROW.name).where(is_there)):
-            found.add(Did(external(scope), name))
-    return found
+            parents.add(Did(external(scope), name))
+    return parents
 
 
 def rse_ids_of(connection: Connection, parents: Collection[Did]) -> dict[Did, set[str]]:
     """Returns the RSEs at which each parent had a replica when it was summed."""
-    found: dict[Did, set[str]] = {did: set() for did in parents}
+    by_parent: dict[Did, set[str]] = {did: set() for did in parents}
     for scope, name, *_, rse_ids in _RSE_IDS.rows(connection, [names_of(did) for did in parents]):
-        found[Did(external(scope), name)].update(rse_ids.split())
-    return found
+        by_parent[Did(external(scope), name)].update(rse_ids.split())
+    return by_parent
 
 
 def _rows_of(sql: KeyedSql, columns: str) -> str:
@@ -225,25 +232,46 @@ _VERSIONS = BoundQuery(_PARENT, lambda sql: _rows_of(sql, "t.due, t.saved_ms"))
 def save(connection: Connection, parents: Mapping[Did, Sequence[SummedRange]], now_ms: int) -> set[Did]:
     """Stores the new ranges among all of these parents. Returns the parents for which it has done
     so: all but those that another node has saved since they were loaded."""
-    stored: dict[Did, set[RowVersion]] = {did: set() for did in parents}
-    for scope, name, *start, marks, saved_ms in _VERSIONS.rows(connection, [names_of(did) for did in parents]):
-        stored[Did(external(scope), name)].add(RowVersion(tuple(start), marks, saved_ms))
-    saved, old_keys, new_rows = set(), set[Names](), []
+    stored_versions = _stored_versions(connection, parents)
+    saved: set[Did] = set()
+    old_keys: set[Names] = set()
+    new_rows = []
     for did, ranges in parents.items():
-        if _saves(version for summed in ranges for version in summed.versions) != _saves(stored[did]):
+        stored = stored_versions[did]
+        loaded = (version for summed in ranges for version in summed.versions)
+        if _without_marks(loaded) != _without_marks(stored):
             continue
         saved.add(did)
-        saved_ms = max([now_ms, *(version.saved_ms + 1 for version in stored[did])])
+        # It must grow whatever the clock says, since other nodes notice this save by it.
+        saved_ms = max([now_ms, *(version.saved_ms + 1 for version in stored)])
         for summed in ranges:
             if not summed.is_saved and summed.sums is not None:
                 old_keys.update((*names_of(did), *version.start) for version in summed.versions)
-                # Without a row, no change could have left its mark.
-                due = 0 if summed.versions and summed.versions <= stored[did] else 1
-                rse_ids, encoded = " ".join(sorted(summed.sums.rse_ids)), values.encode(summed.sums)
-                new_rows.append((*names_of(did), *summed.span.start, due, due > 0, saved_ms, rse_ids, encoded))
+                new_rows.append(_row(summed.span, summed.sums, _is_still_due(summed, stored), saved_ms))
     _DELETE.run(connection, old_keys)
     _SAVE.run(connection, new_rows)
     return saved
+
+
+def _stored_versions(connection: Connection, parents: Collection[Did]) -> dict[Did, set[RowVersion]]:
+    versions: dict[Did, set[RowVersion]] = {did: set() for did in parents}
+    for scope, name, *start, marks, saved_ms in _VERSIONS.rows(connection, [names_of(did) for did in parents]):
+        versions[Did(external(scope), name)].add(RowVersion(tuple(start), marks, saved_ms))
+    return versions
+
+
+def _is_still_due(summed: SummedRange, stored: set[RowVersion]) -> bool:
+    """Tells whether a range may have changed since it was read."""
+    if not summed.versions:  # without a row, no change could have left its mark
+        return True
+    return not summed.versions <= stored
+
+
+def _row(span: Span, sums: RangeSums, is_due: bool, saved_ms: int) -> tuple[Any, ...]:
+    """Returns the bound row for _SAVE."""
+    marks = 1 if is_due else 0
+    rse_ids = " ".join(sorted(sums.rse_ids))
+    return (*names_of(span.parent), *span.start, marks, is_due, saved_ms, rse_ids, values.encode(sums))
 
 
 def remove(connection: Connection, parents: Collection[Did]) -> None:
@@ -251,7 +279,7 @@ def remove(connection: Connection, parents: Collection[Did]) -> None:
     _REMOVE.run(connection, [names_of(did) for did in parents])
 
 
-def _saves(versions: Iterable[RowVersion]) -> set[tuple[Names, int]]:
+def _without_marks(versions: Iterable[RowVersion]) -> set[tuple[Names, int]]:
     return {(version.start, version.saved_ms) for version in versions}
 
 

@@ -33,7 +33,8 @@ class StoredAt(NamedTuple):
     rse_id: str
     state: str
     hold: str = HELD
-    """A word of `core.namespace.holds`, by the rows here. It means nothing at a foreign RSE."""
+    """Its hold state (`core.namespace.holds`) by the rows here. It means nothing at a foreign
+    RSE."""
     archive: str = ""
     """Empty for a replica of the file itself; otherwise what its archive is to readers."""
 
@@ -47,7 +48,7 @@ class Placement(NamedTuple):
     visibility: str
     replicas: tuple[StoredAt, ...]
     datasets: tuple[Did, ...]
-    """The shared datasets that hold it, besides the parent that was read."""
+    """The shared datasets that contain it, besides the parent that was read."""
     public_through: Optional[tuple[Did, ...]] = None
     """None if the file is PUBLIC, or inherits the state of that parent. Otherwise those of
     `datasets` whose state it inherits."""
@@ -130,11 +131,11 @@ def joined(first: RangeSums, second: RangeSums) -> RangeSums:
 
 def by_placement(amounts: Iterable[tuple[Placement, FileSum]]) -> dict[Placement, FileSum]:
     """Adds up the amounts with the same placement."""
-    found: dict[Placement, FileSum] = {}
+    totals: dict[Placement, FileSum] = {}
     for placement, amount in amounts:
-        before = found.get(placement, FileSum(0, 0, amount.example))
-        found[placement] = FileSum(before.files + amount.files, before.bytes + amount.bytes, before.example)
-    return found
+        before = totals.get(placement, FileSum(0, 0, amount.example))
+        totals[placement] = FileSum(before.files + amount.files, before.bytes + amount.bytes, before.example)
+    return totals
 
 
 def files_in(ranges: Iterable[RangeSums]) -> Iterator[tuple[Placement, FileSum]]:
@@ -164,7 +165,7 @@ def encode(sums: RangeSums) -> str:
     """Returns the stored form."""
     placements = []
     for placement, amount in sums.placements.items():
-        listed = [
+        columns = [
             placement.scope,
             placement.prefix,
             placement.visibility,
@@ -173,8 +174,8 @@ def encode(sums: RangeSums) -> str:
             amount,
         ]
         if placement.public_through is not None:
-            listed.append(_names(placement.public_through))
-        placements.append(listed)
+            columns.append(_names(placement.public_through))
+        placements.append(columns)
     inner = [(*did.names, did_type) for did, did_type in sums.inner.items()]
     digests = {
         way: (inventory.files, inventory.content.hex(), inventory.metadata.hex(), causes)
