@@ -31,7 +31,7 @@ from nsync.preservation.mirrors.tables import LEFT_OUT, Mirror, MirrorChoice, Mi
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.naming_rules import is_valid
-from nsync.rucio_access.host.release import worded
+from nsync.rucio_access.host.release import adapt_commands
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables.lookup import utc_now
 from nsync.rucio_bridge.storage import transfers
@@ -103,7 +103,7 @@ def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str, checks_
     )
     if not node_runs(tx.connection):
         problems.append(NO_NODE)
-    problems = [problem._replace(fix=worded(problem.fix)) for problem in problems]
+    problems = [problem._replace(fix=adapt_commands(problem.fix)) for problem in problems]
     return MirrorReport(mirror, progress.amounts(tx, mirror), problems, progress.given_up(tx, mirror))
 
 
@@ -375,4 +375,4 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     if amount.bytes > quota:
         dialogue.warn(f"the account {mirror.account} has only {size(int(quota))} of quota left there; run '{command}'")
     for problem in visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms()):
-        dialogue.warn(f"{problem.text}; {worded(problem.fix)}")
+        dialogue.warn(f"{problem.text}; {adapt_commands(problem.fix)}")

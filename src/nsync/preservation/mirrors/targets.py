@@ -15,7 +15,7 @@ from sqlalchemy import select, true
 from nsync.errors import ConfigError, some_of
 from nsync.preservation.mirrors.tables import Mirror
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.host.release import worded
+from nsync.rucio_access.host.release import adapt_commands
 from nsync.rucio_access.tables.rows import RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
@@ -79,4 +79,4 @@ def quota_left(tx: RucioTransaction, mirror: Mirror, at: list[LocalRse]) -> floa
 
 def more_quota(account: str, rse: str = "RSE") -> str:
     """Returns the command that gives an account quota."""
-    return worded(f"rucio account limit set {account} --rse {rse} --bytes BYTES")
+    return adapt_commands(f"rucio account limit set {account} --rse {rse} --bytes BYTES")
