@@ -47,7 +47,7 @@ def _print(found: CheckedInstance) -> None:
         if problem.code != "node-down":  # the headline has all of it
             click.echo(f"\n{problem.code}: {problem.text}\n  {problem.command}".rstrip())
     if report.progress.behind or report.catching_up.waiting_records:
-        own = f"; {counted(report.found.outbox, 'local change')} not published yet" if report.found.outbox else ""
+        own = f"; {counted(report.counts.outbox, 'local change')} not published yet" if report.counts.outbox else ""
         click.echo(f"\ncatching up: {report.progress}{report.catching_up}{own}")
     for note in report.summary.notes:
         click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())

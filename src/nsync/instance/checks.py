@@ -64,7 +64,7 @@ class LiveNode(NamedTuple):
 
 
 class Subject:
-    """Reads one instance for one run of checks. Each part is read when a check first needs it.
+    """Reads one instance for one pass of the checks. Each part is read when a check first needs it.
     Nothing is written."""
 
     def __init__(
@@ -86,18 +86,18 @@ class Subject:
         self._cached: dict[object, Any] = {}
 
     def cached(self, read: Callable[[Subject], _T]) -> _T:
-        """Calls `read` once in this run, so that several checks can share what it reads."""
+        """Calls `read` once in this pass, so that several checks can share what it reads."""
         if read not in self._cached:
             self._cached[read] = read(self)
         return cast(_T, self._cached[read])
 
     def has(self, needs: Needs) -> bool:
         """Tells whether a check with these needs can run."""
-        return not (
-            (needs >= Needs.TABLES and (self.database_problem or self.tables_problem))
-            or (needs >= Needs.SETTINGS and self.settings_problem)
-            or (needs >= Needs.KNOWN_RUCIO and self.schema_problem)
-        )
+        if needs >= Needs.TABLES and (self.database_problem or self.tables_problem):
+            return False
+        if needs >= Needs.SETTINGS and self.settings_problem:
+            return False
+        return not (needs >= Needs.KNOWN_RUCIO and self.schema_problem)
 
     @cached_property
     def database_problem(self) -> Optional[str]:

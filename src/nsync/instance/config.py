@@ -137,7 +137,7 @@ class PublicSettings(NamedTuple):
 
 def read(charter: Optional[Charter] = None) -> Settings:
     """Reads the settings with the private keys, for the node and for commands that sign. `charter`
-    is used in place of the one in effect in Rucio's database. Raises ConfigError.
+    is used instead of the one in effect in Rucio's database. Raises ConfigError.
 
     A restored database first gets the documents and the anchor that lie beside the key.
     """
@@ -148,8 +148,8 @@ def read(charter: Optional[Charter] = None) -> Settings:
     # A node that was stopped puts the manifest with the pin of its new certificate in effect only
     # after it has started.
     certificate = _certificate(newest.by_name(name) or me)
-    found = {**_options(charter, me), **certificate, "readers": read_readers_port()}
-    return Settings(me=me, charter=charter, key=key, key_file=key_path, **found)
+    fields = {**_options(charter, me), **certificate, "readers": read_readers_port()}
+    return Settings(me=me, charter=charter, key=key, key_file=key_path, **fields)
 
 
 def read_for_new_charter(running: Settings) -> Settings:
@@ -170,8 +170,8 @@ def read_for_new_charter(running: Settings) -> Settings:
     latest = newest.by_name(name) or me
     if running.tls_pin is None or not tls.is_accepted(latest, running.tls_pin):
         certificate = _certificate(latest)
-    found = {**_options(charter, me), **certificate, "readers": read_readers_port()}
-    return Settings(me=me, charter=charter, key=key, key_file=running.key_file, **found)
+    fields = {**_options(charter, me), **certificate, "readers": read_readers_port()}
+    return Settings(me=me, charter=charter, key=key, key_file=running.key_file, **fields)
 
 
 def read_without_key() -> Settings:
@@ -196,8 +196,8 @@ def read_public() -> PublicSettings:
     with suppress(ConfigError):
         public = SigningKey.load(Path(options.text("key"))).public
         me = me.with_key(public) or _myself(newest, name, public) or me
-    found = {"me": me, "charter": charter, **_options(charter, me)}
-    return PublicSettings(*(found[name] for name in PublicSettings._fields))
+    fields = {"me": me, "charter": charter, **_options(charter, me)}
+    return PublicSettings(*(fields[name] for name in PublicSettings._fields))
 
 
 def require_key(connection: Connection) -> None:
@@ -226,7 +226,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
     metrics = options.text("metrics")
     distance = options.whole_number("distance", range(1, DISTANCE_MAX + 1))
     server_limits.read()  # Rucio's server reads them, where a mistake would show only in its log
-    is_public()
+    is_public()  # likewise, this only checks the value
     return {
         "host": host,
         "port": port,
@@ -282,8 +282,8 @@ def _fts() -> Optional[str]:
 def _allowed_storage() -> tuple[str, ...]:
     urls = options.words("allow_storage")
     for url in urls:
-        found = _STORAGE_URL.fullmatch(url)
-        if found is None or int(found["port"] or 0) > PORT_MAX:
+        match = _STORAGE_URL.fullmatch(url)
+        if match is None or int(match["port"] or 0) > PORT_MAX:
             raise ConfigError(
                 f"[nsync] allow_storage, {url!r}: it should be the URL of a directory, as"
                 " root://eos.example.org/eos/opendata/ or file:///mnt/open/"
@@ -292,41 +292,45 @@ def _allowed_storage() -> tuple[str, ...]:
 
 
 def _scope_map(charter: Charter, me: Instance) -> Mapping[str, str]:
-    from nsync.rucio_access.host.naming_rules import name_problem
-
-    found: dict[str, str] = {}
-    for part in options.words("scope_map"):
-        foreign, colon, local = part.partition(":")
-        home = charter.home(foreign)
-        wrong = None
-        if not colon or not local or ":" in local:
-            wrong = "it should be FOREIGN_SCOPE:LOCAL_SCOPE"
-        elif home is None or home.name == me.organisation:
-            wrong = (
-                f"the charter delegates scope {foreign!r} to nobody"
-                if home is None
-                else f"scope {foreign!r} belongs to {home.name} itself, so it needs no other name here"
-            )
-        elif (other := charter.home(local)) is not None:
-            wrong = f"the local name {local!r} belongs to {other.name}; choose one that the charter gives to nobody"
-        elif foreign in found or local in found.values():
-            wrong = "each scope and each name may occur only once"
-        else:
-            wrong = name_problem("scope", local)
-        if wrong is not None:
-            raise ConfigError(f"[nsync] scope_map, {part!r}: {wrong}")
-        found[foreign] = local
-    shared = sorted(found.keys() & set(options.words("shared_scopes")))
+    """Reads `scope_map`: the local name of each foreign scope that has one. Raises ConfigError."""
+    local_names: dict[str, str] = {}
+    for pair in options.words("scope_map"):
+        foreign, _, local = pair.partition(":")
+        if (problem := _scope_pair_problem(charter, me, foreign, local, local_names)) is not None:
+            raise ConfigError(f"[nsync] scope_map, {pair!r}: {problem}")
+        local_names[foreign] = local
+    shared = sorted(local_names.keys() & set(options.words("shared_scopes")))
     if shared:
         raise ConfigError(
             f"[nsync] scope_map: a scope that has another name here cannot be shared from here; remove {shared[0]} from"
             " shared_scopes"
         )
-    return found
+    return local_names
+
+
+def _scope_pair_problem(
+    charter: Charter, me: Instance, foreign: str, local: str, earlier: Mapping[str, str]
+) -> Optional[str]:
+    """Says why the scope `foreign` cannot be called `local` here; None if it can."""
+    from nsync.rucio_access.host.naming_rules import name_problem
+
+    if not local or ":" in local:
+        return "it should be FOREIGN_SCOPE:LOCAL_SCOPE"
+    home = charter.home(foreign)
+    if home is None:
+        return f"the charter delegates scope {foreign!r} to nobody"
+    if home.name == me.organisation:
+        return f"scope {foreign!r} belongs to {home.name} itself, so it needs no other name here"
+    if (owner := charter.home(local)) is not None:
+        return f"the local name {local!r} belongs to {owner.name}; choose one that the charter gives to nobody"
+    if foreign in earlier or local in earlier.values():
+        return "each scope and each name may occur only once"
+    return name_problem("scope", local)
 
 
 def _private_metadata() -> tuple[str, ...]:
-    """Reads keys that are separated by commas or line breaks. A key that is misread would leave."""
+    """Reads keys that are separated by commas or line breaks. Anything unclear is an error,
+    since the metadata of a misread key would be shared."""
     keys = tuple(filter(None, (pattern.strip() for pattern in re.split("[,\n]", options.text("private_metadata")))))
     for key in keys:
         if re.search(r"""[\s"';#\[\]]""", key):
@@ -365,6 +369,8 @@ def is_public() -> bool:
 
 
 def _myself(charter: Charter, name: str, key: bytes) -> Optional[Instance]:
+    """Returns the instance `name` with `key` in use; None if the charter does not list that key for
+    it."""
     listed = charter.by_name(name)
     return None if listed is None else listed.with_key(key)
 
@@ -422,7 +428,7 @@ def _source_address(value: str) -> Optional[str]:
         ) from error
 
 
-# ---- Reads the options by which the node itself answers readers.
+# ---- the port at which a sidecar answers readers
 
 
 READERS_LISTEN, READERS_CERTIFICATE, READERS_KEY = "readers_listen", "readers_tls_cert", "readers_tls_key"
@@ -438,11 +444,8 @@ class ReadersPort(NamedTuple):
 
 def read_readers_port() -> Optional[ReadersPort]:
     """Returns the port with its TLS files loaded; None if there is none. Raises ConfigError."""
-    listen, certificate, key = (
-        options.text(READERS_LISTEN),
-        options.path(READERS_CERTIFICATE),
-        options.path(READERS_KEY),
-    )
+    listen = options.text(READERS_LISTEN)
+    certificate, key = options.path(READERS_CERTIFICATE), options.path(READERS_KEY)
     if not (listen and options.flag("public")):
         return None
     if (certificate is None) != (key is None):
@@ -453,7 +456,7 @@ def read_readers_port() -> Optional[ReadersPort]:
     return ReadersPort(*options.address(READERS_LISTEN, listen), context)
 
 
-# ---- Reads options from Rucio's table `configs`.
+# ---- options in Rucio's table `configs`
 #
 # Rucio's own function answers from a cache, and takes a failure of the database for a missing
 # option. It also writes the caller's default into that cache, where Rucio's daemons find it.

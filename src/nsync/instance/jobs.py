@@ -83,7 +83,7 @@ class Job(NamedTuple):
     begins_after: Optional[Callable[[], Awaitable[object]]] = None
     """What the first step waits for."""
     once: Optional[Callable[[], Awaitable[object]]] = None
-    """What `--run-once` does in place of the steps, after its last exchange with the peers."""
+    """What `--run-once` does instead of the steps, after its last exchange with the peers."""
     repeats_in_run_once: bool = False
     """Whether the steps are repeated during `--run-once` too."""
 
@@ -138,7 +138,7 @@ class JobThreads:
         self._others = ThreadPoolExecutor(THREADS_MAX, "nsync-job")
 
     async def run(self, call: Callable[..., T], *arguments: Any) -> T:
-        """Runs a call that needs no write lock. However long it takes, it holds up no other job."""
+        """Runs a call that needs no write lock. However long it takes, it blocks no other job."""
         return await asyncio.get_running_loop().run_in_executor(self._others, call, *arguments)
 
     async def write(self, call: Callable[..., T], *arguments: Any) -> T:

@@ -26,27 +26,29 @@ def checked(source: str, value: str, charter: Optional[Charter], organisation: s
     A member stays in the charter when it leaves, so a value that was right stays right.
     """
     words = tuple(dict.fromkeys(value.replace(",", " ").split()))
-    if words in ((ALL,), (NONE,)):
-        return () if words == (NONE,) else words
-    members = [member for member in (charter.organisations if charter else ()) if member.name != organisation]
-    others = sorted(
-        {organisation.name for organisation in members}
-        | {instance.name for organisation in members for instance in organisation.instances}
-    )
-    if (wrong := _problem(words, others, organisation)) is not None:
-        raise ConfigError(f"{source}: {wrong}")
+    if words == (NONE,):
+        return ()
+    if words == (ALL,):
+        return words
+    possible_mirrors = set()
+    for member in charter.organisations if charter else ():
+        if member.name != organisation:
+            possible_mirrors.add(member.name)
+            possible_mirrors.update(instance.name for instance in member.instances)
+    if (problem := _problem(words, sorted(possible_mirrors), organisation)) is not None:
+        raise ConfigError(f"{source}: {problem}")
     return words
 
 
-def _problem(words: Sequence[str], others: Sequence[str], organisation: str) -> Optional[str]:
+def _problem(words: Sequence[str], possible_mirrors: Sequence[str], organisation: str) -> Optional[str]:
     if not words or {ALL, NONE} & set(words):
         return f"it should be {ALL}, {NONE}, or only names of members, with commas between them"
     for word in words:
         if organisation_of(word) == organisation:
             return f"{word} is of your own organisation, which needs no grant; leave it out"
-        if word not in others:
+        if word not in possible_mirrors:
             return (
                 f"no member is called {word!r}, and one can be named only once it has joined. You can write"
-                f" {choices(word, [ALL, NONE, *others])}"
+                f" {choices(word, [ALL, NONE, *possible_mirrors])}"
             )
     return None

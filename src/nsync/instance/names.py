@@ -33,16 +33,16 @@ NEIGHBOURS = 50
 
 def instance(charter: Charter, name: str) -> Instance:
     """Returns the instance `name`. Raises ConfigError."""
-    if (found := charter.by_name(name)) is None:
-        known = [instance.name for instance in charter.instances]
-        raise ConfigError(f"no manifest lists an instance {name!r}; they list {choices(name, known)}")
-    return found
+    if (named := charter.by_name(name)) is None:
+        existing = [instance.name for instance in charter.instances]
+        raise ConfigError(f"no manifest lists an instance {name!r}; they list {choices(name, existing)}")
+    return named
 
 
 def no_member(charter: Charter, name: str) -> Optional[str]:
     """Says that the charter has no organisation `name`; None if it has."""
-    known = [organisation.name for organisation in charter.organisations]
-    return None if name in known else f"the charter has no member {name!r}; it has {choices(name, known)}"
+    existing = [organisation.name for organisation in charter.organisations]
+    return None if name in existing else f"the charter has no member {name!r}; it has {choices(name, existing)}"
 
 
 # ---- names in the database
@@ -61,8 +61,8 @@ def scopes(connection: Connection, charter: Charter) -> set[str]:
 
 def no_scope(connection: Connection, charter: Charter, scope: str) -> Optional[str]:
     """Says that there is no such scope here; None if there is."""
-    known = scopes(connection, charter)
-    return None if scope in known else f"there is no scope {scope!r} here{hint(scope, known)}"
+    existing = scopes(connection, charter)
+    return None if scope in existing else f"there is no scope {scope!r} here{hint(scope, existing)}"
 
 
 def no_did(connection: Connection, charter: Charter, did: Did) -> Optional[str]:
@@ -84,8 +84,8 @@ def with_doi(connection: Connection, pasted: str) -> list[Did]:
     row = schema.record.c
     for key in doi.keys(pasted):
         query = select(row.scope, row.name).where(row.doi_key == key).order_by(row.scope, row.name)
-        if found := connection.execute(query).all():
-            return [Did(*record) for record in found]
+        if records := connection.execute(query).all():
+            return [Did(*record) for record in records]
     return []
 
 

@@ -82,9 +82,6 @@ def bridge_of(settings: Settings, clone_check: Optional[CloneCheck] = None) -> B
     return bridge
 
 
-# ---- Opens the one snapshot of the database from which a report is read.
-
-
 @contextmanager
 def snapshot(settings: Optional[PublicSettings] = None) -> Iterator[RucioTransaction]:
     """Opens a snapshot of the instance that rucio.cfg names. It needs no key, and delays no writer.

@@ -44,15 +44,15 @@ def seconds(name: str, default: Optional[str] = None, zero: bool = False) -> flo
     """Reads an interval. With `zero` it may be 0."""
     value = text(name, default)
     try:
-        found = float(value)
+        number = float(value)
     except ValueError:
-        found = -1.0
-    if not 0 < found <= SECONDS_MAX and not (zero and found == 0):  # this is also true for NaN
+        number = -1.0
+    if not 0 < number <= SECONDS_MAX and not (zero and number == 0):  # this is also true for NaN
         least = "0" if zero else "more than 0"
         raise ConfigError(
             f"[nsync] {name} = {value}: it should be a number of seconds, {least} and at most {SECONDS_MAX}"
         )
-    return found
+    return number
 
 
 def rows(name: str) -> int:
@@ -117,13 +117,13 @@ def _assert_listed(name: str) -> None:
 def read_again() -> Iterator[None]:
     """Takes [nsync] and [opendata] from the file as it is now. Rucio keeps what it has read first.
     If the block fails, the options stay as they were."""
-    kept, fresh = get_config(), Config().parser
-    before = _sections(kept)
+    cached, fresh = get_config(), Config().parser
+    before = _sections(cached)
     try:
-        _replace(kept, _sections(fresh))
+        _replace(cached, _sections(fresh))
         yield
     except BaseException:
-        _replace(kept, before)
+        _replace(cached, before)
         raise
 
 

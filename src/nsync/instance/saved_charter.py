@@ -62,8 +62,8 @@ def restore(engine: Engine, key_file: Path) -> None:
     """Gives a database what only the files have. Raises ConfigError."""
     with engine.connect() as connection:
         stored = documents.known(connection)
-    found = merged(stored, key_file)
-    if (found.digest, found.anchor) != (stored.digest, stored.anchor):
+    complete = merged(stored, key_file)
+    if (complete.digest, complete.anchor) != (stored.digest, stored.anchor):
         with writing(engine) as connection:
             documents.store(connection, merged(documents.known(connection), key_file))
         LOG.warning(
@@ -80,10 +80,10 @@ def merged(stored: KnownDocuments, key_file: Path) -> KnownDocuments:
         copied = _copied(stored, documents_file(key_file))
         if len(stored) and len(copied) and stored.federation != copied.federation:
             return stored
-        found, _ = stored.with_documents(copied, verify)
+        combined, _ = stored.with_documents(copied, verify)
         if saved is None:
-            return found
-        if saved.version not in found.lines.versions:
+            return combined
+        if saved.version not in combined.lines.versions:
             raise ConfigError(f"neither the database nor {documents_file(key_file)} has the charter that it names")
     except ConfigError as error:
         raise ConfigError(
@@ -91,9 +91,9 @@ def merged(stored: KnownDocuments, key_file: Path) -> KnownDocuments:
             " invitation before you start the node"
         ) from error
     if stored.anchor is None:
-        return found.anchored(saved)
+        return combined.anchored(saved)
     saved = saved._replace(organisation=stored.anchor.organisation or saved.organisation)
-    return found.anchored(found.lines.restored(stored.anchor, saved))
+    return combined.anchored(combined.lines.restored(stored.anchor, saved))
 
 
 def _copied(stored: KnownDocuments, path: Path) -> KnownDocuments:

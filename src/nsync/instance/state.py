@@ -57,10 +57,11 @@ def _duration(seconds: int) -> str:
 
 
 class StatusReport(NamedTuple):
-    """Holds what this database holds at one moment."""
+    """Describes this database at one moment."""
 
     summary: InstanceSummary
-    found: progress.Status
+    counts: progress.Status
+    """The stored logs, and how many captured rows, parked facts and conflicts there are."""
     logs: dict[str, progress.LogStatus]
     waits: dict[bytes, str]
     clock: Optional[str]
@@ -86,10 +87,11 @@ class StatusReport(NamedTuple):
 def has_left(settings: PublicSettings) -> bool:
     """Tells whether the organisation has left the charter, or this instance has revoked all its
     keys by leaving."""
-    organisation, keys = settings.charter.organisation(settings.me.organisation), settings.me.keys
-    return (organisation is not None and organisation.has_left) or (
-        bool(keys) and all(key.ends is not None for key in keys)
-    )
+    organisation = settings.charter.organisation(settings.me.organisation)
+    if organisation is not None and organisation.has_left:
+        return True
+    keys = settings.me.keys
+    return bool(keys) and all(key.ends is not None for key in keys)
 
 
 def read_report(connection: Connection, settings: PublicSettings, now_ms: int, knows_rucio: bool) -> StatusReport:
@@ -97,54 +99,85 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
 
     The summary has no problems yet: `checks.outputs.checked_report` adds them.
     """
-    charter, records = settings.charter, peer_table.load(connection)
+    charter = settings.charter
+    records = peer_table.load(connection)
     log = Transaction(connection, charter)
-    found, peer_heads = progress.status(connection), progress.believed_heads(records, charter)
-    logs, audits, awaited = _logs(charter, found), audit.pending(connection), backlog.load(connection)
+    counts = progress.status(connection)
+    logs = _logs(charter, counts)
+    audits = audit.pending(connection)
+
+    # The work to do is all that peers are believed to have, and what the node is catching up with.
+    peer_heads = progress.believed_heads(records, charter)
+    awaited = backlog.load(connection)
     overall = progress.progress(connection, [*peer_heads, *awaited.targets])
-    known_peers = [record for record in records if charter.by_name(record.name) is not None]
-    nodes = running_nodes.load(connection)
-    running = [node for node in nodes if node.works(now_ms, connection.dialect.name)]
-    lacking = overall.known - min(overall.stored, overall.applied)
-    seconds_left = awaited.seconds_left(overall.applied, overall.known, now_ms) if running else None
+    lacking_ops = overall.known - min(overall.stored, overall.applied)
+
+    nodes = _read_nodes(connection, now_ms)
+    seconds_left = awaited.seconds_left(overall.applied, overall.known, now_ms) if nodes.working else None
     summary = InstanceSummary(
-        runs=bool(running),
-        seen_s=(now_ms - nodes[0].seen_ms) // 1000 if nodes else None,
+        runs=bool(nodes.working),
+        seen_s=nodes.seen_s,
         peers=tuple(_peers(connection, log, settings.me, records, now_ms)),
         datasets=due.count_public_datasets(connection),
         marked_datasets=opendata.count_marked_datasets(connection) if knows_rucio else 0,
-        waiting=lacking + found.outbox + len(audits),
+        waiting=lacking_ops + counts.outbox + len(audits),
         tally=comparisons.tally(connection),
         has_left=has_left(settings),
-        is_stalled=not running and any(node.is_stalled(now_ms, connection.dialect.name) for node in nodes),
-        may_run_elsewhere=not running and not all(node.is_known_down for node in nodes),
+        is_stalled=nodes.is_stalled,
+        may_run_elsewhere=nodes.may_run_elsewhere,
     )
+    listed_peers = [record for record in records if charter.by_name(record.name) is not None]
     return StatusReport(
         summary=summary,
-        found=found,
+        counts=counts,
         logs=logs,
         waits=log.waiting_reasons(now_ms),
         clock=clock_problem_from(records, now_ms),
-        homes=_homes(connection, log, logs.values(), peer_heads, known_peers),
+        homes=_homes(connection, log, logs.values(), peer_heads, listed_peers),
         progress=overall,
         catching_up=CatchUpStatus(seconds_left, waiting_states.count(connection)),
         audits=audits,
         damaged=list_damage(connection, charter),
         branched=progress.branched_logs(connection, charter),
         returned=returned.listing(connection) if knows_rucio else (),
-        unsigned=[
-            f"{title(proposal.document)} still needs the signature of {' or '.join(proposal.asked)}"
-            for proposal in open_proposals(documents.known(connection))
-            if settings.me.organisation not in proposal.asked
-        ],
+        unsigned=_missing_signatures(connection, settings.me.organisation),
         documents_wait=documents.has_newer(connection),
-        failures=[node.problem for node in running if node.problem],
+        failures=[node.problem for node in nodes.working if node.problem],
     )
 
 
-def _logs(charter: Charter, found: progress.Status) -> dict[str, progress.LogStatus]:
+class _Nodes(NamedTuple):
+    """Sums up the records of this instance's nodes. `InstanceSummary` explains the fields."""
+
+    working: Sequence[running_nodes.NodeRecord]
+    seen_s: Optional[int]
+    is_stalled: bool = False
+    may_run_elsewhere: bool = False
+
+
+def _read_nodes(connection: Connection, now_ms: int) -> _Nodes:
+    nodes = running_nodes.load(connection)  # the one that was seen last comes first
+    dialect = connection.dialect.name
+    working = [node for node in nodes if node.works(now_ms, dialect)]
+    seen_s = (now_ms - nodes[0].seen_ms) // 1000 if nodes else None
+    if working:
+        return _Nodes(working, seen_s)
+    is_stalled = any(node.is_stalled(now_ms, dialect) for node in nodes)
+    return _Nodes(working, seen_s, is_stalled, may_run_elsewhere=not all(node.is_known_down for node in nodes))
+
+
+def _missing_signatures(connection: Connection, organisation: str) -> list[str]:
+    """Says who has yet to sign each open proposal that does not wait for `organisation`."""
+    return [
+        f"{title(proposal.document)} still needs the signature of {' or '.join(proposal.asked)}"
+        for proposal in open_proposals(documents.known(connection))
+        if organisation not in proposal.asked
+    ]
+
+
+def _logs(charter: Charter, counts: progress.Status) -> dict[str, progress.LogStatus]:
     """Returns the status of each log by name, also of those that are empty here."""
-    stored = {entry.author: entry for entry in found.logs}
+    stored = {entry.author: entry for entry in counts.logs}
     logs = {
         name: stored.get(key.author, progress.LogStatus(key.author, 0, 0, None))
         for instance in charter.instances
@@ -173,14 +206,14 @@ def _homes(
         home = log.charter.home(scope)
         if home is not None:
             scopes.setdefault(home.name, []).append(scope)
-    found = {}
+    homes = {}
     for organisation in log.charter.organisations:
         authors = [key.author for key in organisation.keys]
         if organisation.name in scopes or any(log.branches.of(author) for author in authors):
             peers = {record.name: peer_progress(connection, log.branches, authors, record.heads) for record in records}
             here = local_progress(logs, authors, peer_heads)
-            found[organisation.name] = HomeStatus(tuple(scopes.get(organisation.name, ())), here, peers)
-    return found
+            homes[organisation.name] = HomeStatus(tuple(scopes.get(organisation.name, ())), here, peers)
+    return homes
 
 
 # ---- what the summary is made of
@@ -189,36 +222,49 @@ def _homes(
 def _peers(
     connection: Connection, log: Transaction, me: Instance, records: Sequence[PeerRecord], now_ms: int
 ) -> Iterator[PeerSummary]:
-    known, mine = {record.name: record for record in records}, set(log.stored_heads())
-    authors, digest = {head.author for head in mine}, heads_digest(mine)
+    """Yields a summary for each other instance whose key is valid, also if it has no record yet."""
+    records_by_name = {record.name: record for record in records}
+    my_heads = set(log.stored_heads())
+    my_digest = heads_digest(my_heads)
     for instance in log.charter.instances:
         if instance.name == me.name or instance.is_closed:
             continue
-        record = known.get(instance.name, PeerRecord(instance.name))
-        has_all = record.heads is not None and (
-            mine.issubset(record.heads)
-            or peer_progress(connection, log.branches, authors, record.heads).state != "behind"
-        )
-        word = record.compared
-        parked, parked_code = (None, "") if word is None else word.parked_of(me.name)
-        since_ms = record.since_ms if record.failures else None
-        yield PeerSummary(
-            record.name,
-            answers=record.contact_ms is not None and record.contact_ms >= (since_ms or 0),
-            failing_s=None if since_ms is None else (now_ms - since_ms) // 1000,
-            reason=record.reason,
-            has_all=has_all,
-            unreached=record.unreached,
-            is_old=record.version == "",
-            compared=word if word is not None and word.applied == digest and not word.pending else None,
-            parked=parked,
-            parked_code=parked_code,
-        )
+        record = records_by_name.get(instance.name, PeerRecord(instance.name))
+        yield _peer_summary(record, me, _has_all(connection, log, my_heads, record), my_digest, now_ms)
 
 
-# ---- Holds the state of an instance: its node, its peers, and what the checks have found.
-#
-# Pure: ages are passed in.
+def _has_all(connection: Connection, log: Transaction, my_heads: set[Head], peer: PeerRecord) -> bool:
+    """Tells whether a peer has everything that is stored here, by the heads that it last sent."""
+    if peer.heads is None:
+        return False
+    if my_heads.issubset(peer.heads):  # this needs no query
+        return True
+    authors = {head.author for head in my_heads}
+    return peer_progress(connection, log.branches, authors, peer.heads).state != "behind"
+
+
+def _peer_summary(record: PeerRecord, me: Instance, has_all: bool, my_digest: bytes, now_ms: int) -> PeerSummary:
+    report = record.compared
+    parked, parked_code = (None, "") if report is None else report.parked_of(me.name)
+    # Its comparisons say something about the data here only if they are finished, on the same logs.
+    is_comparable = report is not None and report.applied == my_digest and not report.pending
+    failing_since_ms = record.since_ms if record.failures else None
+    return PeerSummary(
+        record.name,
+        # A peer can answer although each exchange with it fails, as when it refuses a segment.
+        answers=record.contact_ms is not None and record.contact_ms >= (failing_since_ms or 0),
+        failing_s=None if failing_since_ms is None else (now_ms - failing_since_ms) // 1000,
+        reason=record.reason,
+        has_all=has_all,
+        unreached=record.unreached,
+        is_old=record.version == "",
+        compared=report if is_comparable else None,
+        parked=parked,
+        parked_code=parked_code,
+    )
+
+
+# ---- the summary: the node, its peers, and what the checks have found
 
 
 class Problem(NamedTuple):
@@ -263,7 +309,7 @@ class PeerSummary(NamedTuple):
 
 
 class InstanceSummary(NamedTuple):
-    """Holds what the sentence is made of."""
+    """Holds what the first line of `nsync status` is made of."""
 
     runs: bool
     """Tells whether a node runs, and has recently written to the database."""
@@ -279,7 +325,7 @@ class InstanceSummary(NamedTuple):
     notes: tuple[Problem, ...] = ()
     """What they have found that needs no attention."""
     tally: Tally = Tally()
-    """How the public collections here compare with what their homes hold."""
+    """How the public collections here compare with what their homes have."""
     has_left: bool = False
     """Tells that this instance has left the federation, or was expelled."""
     uncounted: int = 0
@@ -307,6 +353,8 @@ class InstanceSummary(NamedTuple):
     def is_behind(self) -> bool:
         """Tells whether this instance has something left to do, as far as it knows."""
         reachable = [peer for peer in self.peers if peer.failing_s is None]
+        # A peer that has not finished comparing may still publish the inventories that are missing.
         may_state = any(not peer.is_old and peer.compared is None for peer in reachable)
         is_comparing = self.tally.due or (self.tally.unstated and may_state)
-        return bool(self.waiting or is_comparing or self.uncounted) or any(not peer.answers for peer in reachable)
+        awaits_first_answer = any(not peer.answers for peer in reachable)
+        return bool(self.waiting or is_comparing or self.uncounted or awaits_first_answer)

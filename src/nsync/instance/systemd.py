@@ -94,13 +94,13 @@ def _unit(config: Path, key: Path, inherited: Sequence[str], description: str, c
         "RUCIO_CONFIG": config.absolute(),
         **{variable: os.environ[variable] for variable in inherited if variable in os.environ},
     }
-    places = (Path(sys.executable), config.absolute(), files.behind_links(config), key.absolute())
+    needed_paths = (Path(sys.executable), config.absolute(), files.behind_links(config), key.absolute())
     return _UNIT.format(
         units=UNITS,
         description=description,
         command=command,
         more=more,
-        mounts=" ".join(dict.fromkeys(_quoted(path.parent) for path in places)),
+        mounts=" ".join(dict.fromkeys(_quoted(path.parent) for path in needed_paths)),
         python=_quoted(sys.executable),
         environment=" ".join(_quoted(f"{name}={value}") for name, value in variables.items()),
         user=user_of(key),

@@ -41,7 +41,7 @@ class CheckedInstance(NamedTuple):
             "notes": list(map(_problem_json, report.summary.notes)),
             "instance": self.settings.me.name,
             "charter": self.settings.charter.version,
-            **report.found._asdict(),
+            **report.counts._asdict(),
             "clock": report.clock,
             "logs": {name: _log_json(log, report.waits) for name, log in report.logs.items()},
             "homes": {

@@ -45,7 +45,7 @@ a mirror adds one by one share the reading of their range. A long round is follo
 rest."""
 LOOK_S = 5.0
 """How often it looks without a reason: another process may have marked a collection."""
-HOLDS_S_MAX = 300.0
+VALID_S_MAX = 300.0
 """After how long it makes a whole round, although nothing seems to have changed."""
 WATCH_S = 60.0
 """For how long after a peer has failed it makes one at every second look. Nothing else tells it
@@ -65,7 +65,7 @@ _DUE_ROWS = select(
 
 class Comparing:
     """Compares and counts what is due. Both are one job, so that together they take at most half of
-    the time. The rows are read without a lock, so a large collection holds up no changeset."""
+    the time. The rows are read without a lock, so a large collection blocks no changeset."""
 
     def __init__(self, bridge: Bridge, gossip: Gossip, threads: JobThreads, working: Working) -> None:
         self._bridge = bridge
@@ -81,8 +81,8 @@ class Comparing:
         """Tells whether more was due than the last round could take."""
         self._tally: Optional[comparisons.Tally] = None
         """The results that peers were told of."""
-        self._holds_until_s = -math.inf
-        """Until when the last round holds, unless the results have changed."""
+        self._valid_until_s = -math.inf
+        """Until when the last round is valid, unless the results have changed."""
 
     def job(self) -> Job:
         """Returns the job. It signs inventories, so it begins after the peers are met."""
@@ -92,10 +92,10 @@ class Comparing:
 
     def note_change(self) -> None:
         """Notes that the tables have changed, perhaps by another process."""
-        self._holds_until_s = -math.inf
+        self._valid_until_s = -math.inf
 
     def wake(self) -> None:
-        """Notes that the bridge has worked. What peers were told may not hold any more."""
+        """Notes that the bridge has worked. What peers were told may be out of date."""
         if self._gossip.status_report is not None and not self._gossip.status_report.pending:
             self._gossip.status_report = self._gossip.status_report._replace(pending=1)
         self._changed.set()
@@ -107,10 +107,12 @@ class Comparing:
                 break
 
     async def _step(self) -> Pause:
+        """Makes a round unless the last one is still valid. Then rests at least as long as that
+        took."""
         await self._wait_while_busy()
         began_s = time.monotonic()
-        if self._goes_on or self._changed.is_set() or not await self._still_holds():
-            self._holds_until_s = began_s + HOLDS_S_MAX
+        if self._goes_on or self._changed.is_set() or not await self._is_last_round_valid():
+            self._valid_until_s = began_s + VALID_S_MAX
             self._goes_on = await self._round()
         took_s = time.monotonic() - began_s
         rest_s = max(took_s, min(REST_TIMES * took_s, SHORT_REST_S_MAX))
@@ -132,12 +134,12 @@ class Comparing:
                 return
             await asyncio.sleep(wait_s)
 
-    async def _still_holds(self) -> bool:
+    async def _is_last_round_valid(self) -> bool:
         """Tells by two statements whether a round would find nothing new."""
-        word, now_s = self._gossip.status_report, time.monotonic()
+        report, now_s = self._gossip.status_report, time.monotonic()
         if any(peer.failures for peer in self._gossip.status()) or now_s - self._gossip.failed_s < WATCH_S:
-            self._holds_until_s = min(self._holds_until_s, now_s + LOOK_S)
-        if word is None or word.pending or word.parked or now_s >= self._holds_until_s:
+            self._valid_until_s = min(self._valid_until_s, now_s + LOOK_S)
+        if report is None or report.pending or report.parked or now_s >= self._valid_until_s:
             return False
 
         def read() -> bool:
@@ -149,22 +151,23 @@ class Comparing:
     async def _round(self) -> bool:
         """Does some of what is due. Tells whether the next round should follow at once."""
         self._changed.clear()  # before the reading, so that a change during it is noticed
-        found = await self._threads.run(follow_up.read, self._bridge)
-        if found is not None:
-            await self._record(found)
+        results = await self._threads.run(follow_up.read, self._bridge)
+        if results is not None:
+            await self._record(results)
         if listing_cache.is_in_use():
-            compared = [] if found is None else [result.did for result in found.compared]
+            compared = [] if results is None else [result.did for result in results.compared]
             await self._threads.run(self._refresh_listings, compared)
-        word, waiting = await self._threads.run(self._read_word)
-        self._gossip.status_report = word
-        if self._changed.is_set():
-            self.wake()
-        self._is_behind = found is not None and waiting >= COLLECTIONS_MAX
-        return found is not None and waiting > 0
 
-    async def _record(self, found: FollowUp) -> None:
+        report, longest_queue = await self._threads.run(self._read_status_report)
+        self._gossip.status_report = report
+        if self._changed.is_set():  # the new report has replaced the one that `wake` marked as pending
+            self.wake()
+        self._is_behind = results is not None and longest_queue >= COLLECTIONS_MAX
+        return results is not None and longest_queue > 0
+
+    async def _record(self, results: FollowUp) -> None:
         began_s = time.monotonic()
-        worked = await self._working.transact(partial(follow_up.record, self._bridge, found, wall_ms()))
+        worked = await self._working.transact(partial(follow_up.record, self._bridge, results, wall_ms()))
         if worked.published:
             self._pace.charge(time.monotonic() - began_s, time.monotonic())
 
@@ -183,7 +186,7 @@ class Comparing:
         else:
             self._cache_fails = False
 
-    def _read_word(self) -> tuple[PeerStatusReport, int]:
+    def _read_status_report(self) -> tuple[PeerStatusReport, int]:
         """Returns what peers are told, and the length of the longest queue."""
         with reading(self._bridge.engine) as connection:
             self._tally = comparisons.tally(connection)

@@ -40,59 +40,70 @@ class FollowUp(NamedTuple):
         return () if self.recount is None else self.recount.datasets.values()
 
     @property
+    def needs_signature(self) -> bool:
+        """Tells whether hold states or corrected checks must be published with the numbers."""
+        return bool(self.holds) or self.corrects_checks
+
+    @property
     def has_numbers(self) -> bool:
         """Tells whether there are sums or counts to store."""
         return self.recount is not None or any(self.renewed)
 
 
 def read(bridge: Bridge) -> Optional[FollowUp]:
-    """Works on what has waited longest; None if nothing is due. It writes nothing."""
+    """Computes the comparisons, counts and sums that have waited longest. Returns None if nothing
+    is due, or if the results need a signature that cannot be given now. It writes nothing."""
     with bridge.database.reading() as tx:
         query_cache.allow(tx.connection)
         if not bridge.database.is_known(tx):
             return None
         digester = RowDigester(tx)
         sums = Sums(tx, digester)
-        # While the changes of users cannot be published, nobody knows whether a result holds.
+        # While the changes of users cannot be published, nobody knows whether a result is right.
         compared = comparer.read_due(sums, digester) if bridge.publisher.may_sign() else []
-        recount, renewed = counting.read_due(sums), sums.renew_due()
+        recount = counting.read_due(sums)
+        renewed = sums.renew_due()
         public = set() if recount is None else recount.dids
         holds = own_holds.changes(sums, {*public, *renewed.ranges, *renewed.unshared}, public)
-        found = FollowUp(compared, recount, renewed, holds)
-        if found.counted and signed_results.outdated(tx, found.counted, ()):
-            found = found._replace(corrects_checks=True)
-        if (holds or found.corrects_checks) and bridge.publisher.held_back is not None:
+        results = FollowUp(compared, recount, renewed, holds)
+        if results.counted and signed_results.outdated(tx, results.counted, ()):
+            results = results._replace(corrects_checks=True)
+        if results.needs_signature and bridge.publisher.held_back is not None:
             return None  # all stays due until it can be signed
-    return found if found.compared or found.has_numbers else None
+    return results if results.compared or results.has_numbers else None
 
 
-def record(bridge: Bridge, found: FollowUp, now_ms: int) -> WorkReport:
-    """Stores what `read` has found, and publishes the inventories and holds that have changed."""
-    if (found.holds or found.corrects_checks) and bridge.publisher.may_sign():
-        return _record_at_once(bridge, found, now_ms)
+def record(bridge: Bridge, results: FollowUp, now_ms: int) -> WorkReport:
+    """Stores what `read` has computed, and publishes the inventories and hold states that have
+    changed."""
+    if results.needs_signature and bridge.publisher.may_sign():
+        return _record_at_once(bridge, results, now_ms)
     # The sums come first: a change of an RSE finds the results that it voids through them.
-    if found.has_numbers:
-        _record_numbers(bridge, found, now_ms)
-    return bridge.record_compared(found.compared, now_ms)
+    if results.has_numbers:
+        _record_numbers(bridge, results, now_ms)
+    return bridge.record_compared(results.compared, now_ms)
 
 
 @retried
-def _record_at_once(bridge: Bridge, found: FollowUp, now_ms: int) -> WorkReport:
-    """Takes one transaction: once the sums are stored, nothing else would bring the holds up."""
+def _record_at_once(bridge: Bridge, results: FollowUp, now_ms: int) -> WorkReport:
+    """Stores the numbers and publishes in one transaction. Once the sums are stored they are no
+    longer due, so no later round would find the changed hold states again."""
     with bridge.database.writing_known_rucio("nothing is counted") as tx:
-        _save_numbers(tx, found, now_ms)
-        checks = signed_results.ops(tx, signed_results.outdated(tx, found.counted, found.holds))
-        mine = comparer.record(tx, bridge.publisher, found.compared, now_ms, own_holds.ops(tx, found.holds) + checks)
+        _save_numbers(tx, results, now_ms)
+        checks = signed_results.ops(tx, signed_results.outdated(tx, results.counted, results.holds))
+        mine = comparer.record(
+            tx, bridge.publisher, results.compared, now_ms, own_holds.ops(tx, results.holds) + checks
+        )
     return WorkReport(count_ops(mine), tuple(mine), 0.0, audited=True)
 
 
 @retried
-def _record_numbers(bridge: Bridge, found: FollowUp, now_ms: int) -> None:
+def _record_numbers(bridge: Bridge, results: FollowUp, now_ms: int) -> None:
     with bridge.database.writing_known_rucio("nothing is counted", snapshot=False) as tx:
-        _save_numbers(tx, found, now_ms)
+        _save_numbers(tx, results, now_ms)
 
 
-def _save_numbers(tx: RucioTransaction, found: FollowUp, now_ms: int) -> None:
-    dataset_replicas.write(tx, save_renewed(tx, found.renewed, now_ms))
-    if found.recount is not None:
-        counting.record(tx, found.recount, now_ms)
+def _save_numbers(tx: RucioTransaction, results: FollowUp, now_ms: int) -> None:
+    dataset_replicas.write(tx, save_renewed(tx, results.renewed, now_ms))
+    if results.recount is not None:
+        counting.record(tx, results.recount, now_ms)

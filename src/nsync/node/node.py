@@ -65,7 +65,7 @@ class Node:
         engine = self.bridge.engine
 
         self._threads = JobThreads(self.bridge.database.writers.claim)
-        # Requests from outside have threads of their own, so that no flood of them holds up a job.
+        # Requests from outside have threads of their own, so that no flood of them blocks a job.
         self._peer_reader = ThreadPoolExecutor(2, "nsync-peers")
         self._receiver = ThreadPoolExecutor(2, "nsync-receive")
         self._status_reader = ThreadPoolExecutor(1, "nsync-look")
@@ -98,7 +98,7 @@ class Node:
     def _jobs(self) -> list[Job]:
         """Lists the background jobs. `--run-once` does them in this order: mirrors need the counts,
         and all that writes fills Rucio's queues."""
-        listed = [
+        all_jobs = [
             self._working.job(),  # publishes and applies changesets, and does the upkeep
             self._comparing.job(),  # compares public collections, and counts their copies
             self._mirroring.job(),  # makes the rules of mirrors
@@ -110,10 +110,10 @@ class Node:
             self._observing.progress_job(),  # logs how far it has caught up
         ]
         if self.settings.metrics is not None:
-            listed.append(self._observing.metrics_job())  # runs the checks for Prometheus
+            all_jobs.append(self._observing.metrics_job())  # runs the checks for Prometheus
         if is_sidecar():
-            listed.append(queues.job(self.bridge.engine, self._threads))  # empties Rucio's queues
-        return listed
+            all_jobs.append(queues.job(self.bridge.engine, self._threads))  # empties Rucio's queues
+        return all_jobs
 
     def _note_segments(self) -> None:
         self._working.note_segments()
@@ -143,6 +143,8 @@ class Node:
         LOG.info("%s stopped", self.settings.me.name)
 
     async def _serve(self, stop: asyncio.Event) -> None:
+        """Listens for peers, and runs the gossip and all jobs until the first of them ends: because
+        of `stop`, or with an error."""
         listener = await self._listen()
         work: list[Awaitable[object]] = [
             self.gossip.run(),
@@ -215,26 +217,30 @@ class Node:
                 return await self._once()
 
     async def _once(self) -> list[SyncReport]:
+        """Does the steps of `run_once`. Raises ConfigError at the end if an audit is still
+        blocked."""
         reports = await self.gossip.sync_once()  # first: a restored database gets its own log back from the peers
         await self._working.until_idle()
-        held_up = await self._await_audit()
+        blocked_audit = await self._await_audit()
         await self._comparing.catch_up()  # it states the inventories, which the next exchange sends
         reports = await self._drain(reports)
         await jobs.run_once(self._jobs())
         await self.peer_table_writer.write()
-        if held_up:
-            held_up = await self._threads.write(self.bridge.held_up_audit)  # it may have been done since
-        if held_up:
-            raise ConfigError(f"not everything is published and applied; run this again. An audit waits: {held_up}")
+        if blocked_audit:
+            blocked_audit = await self._threads.write(self.bridge.held_up_audit)  # it may have been done since
+        if blocked_audit:
+            raise ConfigError(
+                f"not everything is published and applied; run this again. An audit waits: {blocked_audit}"
+            )
         return reports
 
     async def _await_audit(self) -> Optional[str]:
-        """Waits while open transactions hold up an audit. Describes it if they last too long."""
-        end = time.monotonic() + AUDIT_WAIT_S
-        while (held_up := await self._threads.write(self.bridge.held_up_audit)) and time.monotonic() < end:
+        """Waits while open transactions block an audit. Describes it if they last too long."""
+        end_s = time.monotonic() + AUDIT_WAIT_S
+        while (blocked_audit := await self._threads.write(self.bridge.held_up_audit)) and time.monotonic() < end_s:
             await asyncio.sleep(APPLY_S)
             await self._working.until_idle()
-        return held_up
+        return blocked_audit
 
     async def _drain(self, reports: Sequence[SyncReport]) -> list[SyncReport]:
         """Exchanges until everything that the peers have reported is here, or until a round brings
@@ -270,6 +276,8 @@ class Node:
             await self._threads.run(queues.empty_some, self.bridge.engine)
 
     async def _prepare(self) -> None:
+        """Checks the installation, and brings the database in line with the documents and
+        rucio.cfg. Raises ConfigError."""
         if unknown := options.unknown():  # a mistyped private_metadata would share what should stay here
             LOG.warning("[nsync] has unknown options, which have no effect: %s", ", ".join(unknown))
         await self._threads.write(lambda: check_installed(self.bridge, triggered=self.settings.polling is None))

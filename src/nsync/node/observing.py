@@ -137,6 +137,8 @@ class Observing:
         return Job(self._record, on_error, self._attempts.changed)
 
     async def _record(self) -> Pause:
+        """Writes the record. If that works, the database takes writes again, so an outage may have
+        ended."""
         self._attempts.changed.clear()
         await self._waiting_aloud(self.write_record())
         self._recorded_s = time.monotonic()
@@ -199,6 +201,7 @@ class Observing:
         return Job(step, on_error, begins_after=partial(asyncio.sleep, PROGRESS_S), repeats_in_run_once=True)
 
     async def _log_progress(self) -> None:
+        """Logs how far the node has come, if it was behind at the last look and has moved since."""
         before = self._last_progress
         heads = progress.believed_heads(self._gossip.records(), self._settings.charter)
         if heads == self._last_heads and before is not None and not before.behind:

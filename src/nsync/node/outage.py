@@ -24,7 +24,7 @@ LOG = logging.getLogger(__name__)
 REMIND_S = 300.0
 
 _NO_CONNECTION = ("08", "57P")
-"""Begins the SQLSTATEs of a connection that has failed, and of a server that stops or starts."""
+"""The SQLSTATE prefixes of a connection that has failed, and of a server that stops or starts."""
 _NO_WRITES = ("25006", "53100")
 """The SQLSTATEs read_only_sql_transaction and disk_full."""
 _NO_WRITES_IN_SQLITE = ("attempt to write a readonly database", "database or disk is full", "disk I/O error")
@@ -37,11 +37,11 @@ class Outage(NamedTuple):
 
     kind: str
     reason: str
-    """The driver's words."""
+    """The driver's message."""
 
 
 class OutageLog(logging.Filter):
-    """Takes the place of all warnings and errors whose cause is an outage of the database."""
+    """Replaces all warnings and errors whose cause is an outage of the database."""
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         super().__init__()
@@ -105,7 +105,7 @@ def outage_of(error: Optional[BaseException]) -> Optional[Outage]:
     if error is None:
         return None
     reason = str(error.orig).partition("\n")[0]
-    if not hasattr(error.orig, "sqlstate"):
+    if not hasattr(error.orig, "sqlstate"):  # SQLite
         return Outage(TAKES_NO_WRITES, reason) if reason in _NO_WRITES_IN_SQLITE else None
     state = getattr(error.orig, "sqlstate", None) or _NO_CONNECTION[0]  # a failed attempt to connect has none
     if state in _NO_WRITES:

@@ -71,11 +71,11 @@ class Pace:
 
     # ---- all other changes
 
-    def note_applying(self, others: Collection[bytes], took_s: float = 0.0) -> None:
-        """Notes that changesets of the authors `others` were applied. `took_s` is the duration of a
-        step that did nothing else."""
+    def note_applying(self, authors: Collection[bytes], took_s: float = 0.0) -> None:
+        """Notes that changesets of these other `authors` were applied. `took_s` is the duration of
+        a step that did nothing else."""
         self._applying_s += took_s
-        self._writers.update(others)
+        self._writers.update(authors)
 
     def charge(self, took_s: float, now_s: float) -> None:
         """Notes a step that has just published. Under steady writes the interval grows with the
@@ -108,6 +108,6 @@ class Pace:
 
     def busy_s(self, now_s: float) -> float:
         """Returns how long comparisons and inventories must wait at least. Half of the credit is
-        kept for users, and changesets that wait come first."""
+        reserved for users, and changesets that wait come first."""
         shortest_s = INTERVAL_S_MIN if self.is_behind or self.is_waiting else 0.0
         return max(shortest_s, self._until_s - CREDIT_S / 2 - now_s)

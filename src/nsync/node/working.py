@@ -137,6 +137,8 @@ class Working:
     # ---- one step
 
     async def _step(self) -> Pause:
+        """Publishes and applies once, updates the grants, and does the upkeep if it is due. Then
+        waits until there is more to do."""
         self._woken.clear()  # first, so that a change during the step leads to another one
         self._received.clear()
         worked = await self._publish_and_apply()
@@ -162,16 +164,22 @@ class Working:
         return Pause()
 
     async def _publish_and_apply(self) -> WorkReport:
+        """Runs one transaction of the bridge, and tells the pace what it has cost. While the pace
+        lets the changes of users wait, they stay in the outbox."""
         turn = Turn.PAUSED if self.pace.wait_s(time.monotonic()) else Turn.LONG
         worked = await self.transact(partial(self._bridge.work, wall_ms(), self._publish_only, turn))
-        others = {applied.author for applied in worked.applied} - {self._bridge.me.author}
+
+        other_authors = {applied.author for applied in worked.applied} - {self._bridge.me.author}
         has_drained = worked.found_captured and not worked.left_captured
         took_s = worked.held_ms / 1000
-        self.pace.note_applying(others, 0.0 if has_drained else took_s)
-        if has_drained and not worked.only_replicas:
-            self.pace.charge(took_s, time.monotonic())
-        elif has_drained and worked.published:  # the row of a transfer that has only begun makes no op
-            self.pace.note_replicas(time.monotonic())
+        if not has_drained:
+            self.pace.note_applying(other_authors, took_s)
+        else:
+            self.pace.note_applying(other_authors)  # before `charge`, whose interval counts these authors
+            if not worked.only_replicas:
+                self.pace.charge(took_s, time.monotonic())
+            elif worked.published:  # the row of a transfer that has only begun makes no op
+                self.pace.note_replicas(time.monotonic())
         self.pace.is_waiting = worked.left_captured and not worked.only_replicas
         return worked
 
@@ -196,7 +204,7 @@ class Working:
     def _note_failure(self, error: Exception) -> None:
         database_metrics.FAILED_TRANSACTIONS.inc()
         self._attempts.failed(Activity.WORKING, str(error))
-        # Every other attempt applies nothing, so a changeset that fails holds up no local user.
+        # Every other attempt applies nothing, so a changeset that fails blocks no local user.
         self._publish_only = not self._publish_only
 
     # ---- upkeep
@@ -237,6 +245,7 @@ class Working:
     # ---- the log, the metrics and the gossip
 
     def _record(self, worked: WorkReport) -> None:
+        """Counts and logs what a transaction has done, and tells the gossip."""
         if worked.held_ms:
             database_metrics.WRITE_LOCK_SECONDS.observe(worked.held_ms / 1000)
         database_metrics.PUBLISHED_OPS.inc(worked.published)

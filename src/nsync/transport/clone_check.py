@@ -143,7 +143,8 @@ class CloneCheck:
     # ---- asking
 
     def _check(self, s_max: float) -> None:
-        """Uses an event loop of its own, since it also waits for the database."""
+        """Makes one check, and updates the proof and the time until which it is fresh. It uses an
+        event loop of its own, since it also waits for the database."""
         began_s = time.monotonic()
         try:
             finding = asyncio.run(self._find(s_max))
@@ -161,23 +162,33 @@ class CloneCheck:
         self._fresh_until_s = now_s + min(max(fresh_s, FRESH_TIMES * (now_s - began_s)), FRESH_S_MAX)
 
     async def _find(self, s_max: float) -> CloneFinding:
+        """Finds out within `s_max` whether the URL leads to this database or to another one."""
         if not _can_be_called(self._me):
             return CloneFinding.UNKNOWN
         began_s = time.monotonic()
+        end_s = began_s + s_max
         # Without a mark first. Most checks end here, and so never use the database.
         for _ in range(ASKS):
-            finding = await self._ask_until(secrets.token_bytes(CHALLENGE_BYTES), began_s + s_max)
+            finding = await self._ask_until(secrets.token_bytes(CHALLENGE_BYTES), end_s)
             if finding is not CloneFinding.UNKNOWN or time.monotonic() - began_s > RETRY_S_MAX:
                 break
         if finding is not CloneFinding.CLONE:
             return finding
-        challenge, findings = secrets.token_bytes(CHALLENGE_BYTES), set[CloneFinding]()
+        # Another process has answered. Only a mark shows whether it has the same database.
+        return await self._find_with_mark(end_s)
+
+    async def _find_with_mark(self, end_s: float) -> CloneFinding:
+        """Marks the database, and asks up to ASKS times. One answer that sees the mark decides."""
+        challenge = secrets.token_bytes(CHALLENGE_BYTES)
+        result = CloneFinding.UNKNOWN
         with shared_marks.marked(self._engine, challenge):
             for _ in range(ASKS):
-                findings.add(await self._ask_until(challenge, began_s + s_max))
-                if CloneFinding.ORIGINAL in findings:
-                    return CloneFinding.ORIGINAL
-        return CloneFinding.CLONE if CloneFinding.CLONE in findings else CloneFinding.UNKNOWN
+                finding = await self._ask_until(challenge, end_s)
+                if finding is CloneFinding.ORIGINAL:
+                    return finding
+                if finding is CloneFinding.CLONE:
+                    result = finding
+        return result
 
     async def _ask_until(self, challenge: bytes, end_s: float) -> CloneFinding:
         try:
@@ -187,7 +198,8 @@ class CloneCheck:
             return CloneFinding.UNKNOWN
 
     async def _ask(self, challenge: bytes) -> CloneFinding:
-        """Asks over a new connection, since an old one may lead where the URL once led."""
+        """Sends one challenge, and returns what the signed answer shows. It opens a new connection,
+        since an old one may lead where the URL once led."""
         self._sent.add(challenge)
         try:
             async with open_session(self._source_address) as http:

@@ -124,26 +124,38 @@ class Exchange:
         Raises TransportError, ProtocolError, NotAuthorised, or RejectedSegment when either side
         refused a segment.
         """
-        mine, self.delivered = await self._log.heads(), None
+        mine = await self._log.heads()
+        self.delivered = None
+        if await self._greet(mine):
+            self.delivered = _of(own, mine)
+            return
+
+        # The pull comes first: only a log whose heads at the peer are all known here can be pushed.
+        theirs = self.peer_heads or ()
+        unknown = await self._unknown(theirs)
+        if unknown:
+            await self._pull(unknown)
+            mine = await self._log.heads()
+            unknown = await self._log.unknown(unknown)
+        has_stored_all = await self._send_missing(mine, sync_plan.logs_to_push(mine, theirs, unknown), theirs)
+        self._raise_failure()
+
+        own_heads = _of(own, mine)
+        if (has_stored_all and not unknown) or set(own_heads) <= set(theirs):
+            self.delivered = own_heads
+
+    async def _greet(self, mine: Sequence[Head]) -> bool:
+        """Compares the heads, and exchanges the documents if they differ. Tells whether the peer
+        has the same heads."""
         try:
             is_same = await self._hello(mine)
         except NotAuthorised:  # our key may be newer than the documents of the peer
             await self._exchange_documents()
             is_same = await self._hello(mine)
-        if self._client.documents not in (None, (await self._log.documents_digest()).hex().encode()):
+        my_documents = (await self._log.documents_digest()).hex().encode()
+        if self._client.documents not in (None, my_documents):
             await self._exchange_documents()
-        if is_same:
-            self.delivered = _of(own, mine)
-            return
-        theirs = self.peer_heads or ()
-        unknown = await self._unknown(theirs)
-        if unknown:
-            await self._pull(unknown)
-            mine, unknown = await self._log.heads(), await self._log.unknown(unknown)
-        is_whole = await self._send_missing(mine, sync_plan.logs_to_push(mine, theirs, unknown), theirs)
-        self._raise_failure()
-        has_own = (is_whole and not unknown) or set(_of(own, mine)) <= set(theirs)
-        self.delivered = _of(own, mine) if has_own else None
+        return is_same
 
     async def fetch(self, heads: Sequence[Head]) -> None:
         """Pulls only what leads to `heads`, which the peer has announced. Raises the same errors as
@@ -162,16 +174,18 @@ class Exchange:
             await self._client.exchange_documents(mine.keys(), texts)
 
     async def _hello(self, mine: Sequence[Head]) -> bool:
-        """Tells whether the peer has the same heads."""
+        """Asks for the peer's heads, and sets `peer_heads`. Tells whether they equal `mine`."""
         since = None if self._last_heads is None else sync_plan.digest(self._last_heads)
         reply = await self._client.hello(sync_plan.digest(mine), since)
         self.answered = True
         if reply.heads is None:
             theirs: Sequence[Head] = mine
-        elif reply.changed and self._last_heads is None:
+        elif not reply.changed:
+            theirs = reply.heads
+        elif self._last_heads is None:
             raise ProtocolError(f"{self._client.name} reports only changes of its heads, but was asked for all heads")
         else:
-            theirs = sync_plan.merge_heads(self._last_heads or (), reply.heads) if reply.changed else reply.heads
+            theirs = sync_plan.merge_heads(self._last_heads, reply.heads)
         self.peer_heads = self._last_heads = theirs
         return reply.heads is None
 
@@ -203,19 +217,20 @@ class Exchange:
 
     async def _pull_claimed(self, claimed: Collection[bytes], heads: Sequence[Head]) -> bool:
         """Pulls once what leads to `heads`, and tells whether to continue with other authors."""
-        wanted = await self._log.unknown(heads)  # another peer may have brought them before they were claimed
-        if not wanted:
+        missing = await self._log.unknown(heads)  # another peer may have brought them before they were claimed
+        if not missing:
             return True
         self._pulled_before = self.pulled
         self._claimed, self._is_stopped = claimed, False
-        for have in sync_plan.split_pull(await self._log.locators({head.author for head in wanted})):
+        for have in sync_plan.split_pull(await self._log.locators({head.author for head in missing})):
             if not self._is_stopped:
                 self._waited_ms = 0
                 await self._client.pull(have, self._store)
         self.answered = True
-        left = await self._log.unknown(wanted)
-        if len(left) == len(wanted) and self.pulled == self._pulled_before and not self._is_stopped:
-            author = left[0].author.hex()
+        still_missing = await self._log.unknown(missing)
+        brought_nothing = len(still_missing) == len(missing) and self.pulled == self._pulled_before
+        if brought_nothing and not self._is_stopped:  # without a failure, `_pull` would ask for ever
+            author = still_missing[0].author.hex()
             self._fail(ProtocolError(f"{self._client.name} announced segments of author {author} that did not come"))
             return False
         return not self._is_stopped
@@ -230,14 +245,18 @@ class Exchange:
             self._fail(RejectedSegment(f"{self._client.name} sent a segment that is refused here: {reason}"))
         if receipt.lacks_room:
             self._claims.pause(self._claimed, monotonic_ms())
+
         moved = await self._moved() if receipt.stored else ()
-        continues = self._claims.renew(self._client.name, self._claimed, moved, monotonic_ms())
-        self._is_stopped = (
-            self._is_stopped or receipt.lacks_room or not continues or self._invalid > INVALID_SEGMENTS_MAX
-        )
-        is_known = not receipt.stored and not receipt.refusals
-        filled_a_hole = is_known and self.pulled > self._pulled_before  # then the next pull skips the rest
-        return not self._is_stopped and not filled_a_hole
+        has_claim = self._claims.renew(self._client.name, self._claimed, moved, monotonic_ms())
+        if receipt.lacks_room or not has_claim or self._invalid > INVALID_SEGMENTS_MAX:
+            self._is_stopped = True
+        if self._is_stopped:
+            return False
+
+        # If known segments follow new ones, these have filled a hole. The next pull skips the rest.
+        is_all_known = not receipt.stored and not receipt.refusals
+        has_filled_hole = is_all_known and self.pulled > self._pulled_before
+        return not has_filled_hole
 
     async def _receive(self, frames: Sequence[bytes]) -> Receipt:
         """Stores a batch. If there is no room for all of it, waits for room and stores the rest, so
@@ -286,46 +305,49 @@ class Exchange:
         if few_segments is None:
             will_pull = await self._client.tell(lacking)
             if not will_pull:
-                await self._push(have, theirs, lacking, ())
+                await self._push_batches(have, theirs, lacking)
             return False
         pushed_before = self.pushed
-        await self._push(have, theirs, lacking, few_segments)
+        if few_segments:
+            await self._push(few_segments, theirs)
         return self.pushed - pushed_before == len(few_segments)
 
     async def _if_little(
         self, have: sync_plan.Have, lacking: Collection[Head], theirs: Sequence[Head]
     ) -> Optional[Sequence[StoredSegment]]:
-        """Returns all that the peer lacks, if it fits into one push."""
+        """Returns all that the peer lacks, if it fits into one push; None otherwise."""
         if sum(sync_plan.count_missing_ops(theirs, lacking).values()) > PUSH_OPS_MAX:
             return None
         batch = await self._log.segments_after(have, PUSH_BYTES_MAX) if have else []
-        ends = {Head(segment.author, segment.last, segment.hash) for segment in batch}
-        fits = ends.issuperset(lacking) and sum(len(segment.frame) for segment in batch) <= PUSH_BYTES_MAX
-        return batch if fits else None
+        is_complete = _ends_of(batch).issuperset(lacking)
+        batch_bytes = sum(len(segment.frame) for segment in batch)  # a single segment may be too large
+        return batch if is_complete and batch_bytes <= PUSH_BYTES_MAX else None
 
-    async def _push(
-        self, have: sync_plan.Have, theirs: Sequence[Head], lacking: Collection[Head], whole: Sequence[StoredSegment]
-    ) -> None:
-        """Pushes batches until the peer has everything, or says that it will ask for the rest.
-        Stops if the peer stores nothing of a batch. `whole` has everything, if that was read."""
-        left = set(lacking)
+    async def _push_batches(self, have: sync_plan.Have, theirs: Sequence[Head], lacking: Collection[Head]) -> None:
+        """Pushes batches until the peer has the heads `lacking`, or says that it will ask for the
+        rest. Stops if the peer stores nothing of a batch."""
+        unsent = set(lacking)
         while have:
-            batch = whole or await self._log.segments_after(have, PUSH_BYTES_MAX)
-            if not batch:
+            batch = await self._log.segments_after(have, PUSH_BYTES_MAX)
+            if not batch or not await self._push(batch, theirs):
                 return
             have = sync_plan.advance(have, batch)
-            left -= {Head(segment.author, segment.last, segment.hash) for segment in batch}
-            receipt = await self._client.push([segment.frame for segment in batch])
-            self.pushed += receipt.stored
-            if receipt.invalid:
-                reason = receipt.invalid[0].text
-                self._fail(RejectedSegment(f"{self._client.name} refuses a segment that is stored here: {reason}"))
-            if not receipt.stored:
-                if not receipt.refusals:
-                    await self._check_heads_changed(theirs)
+            unsent -= _ends_of(batch)
+            # The peer may have become able to pull, and then can ask several peers at once.
+            if unsent and await self._client.tell(sorted(unsent)):
                 return
-            if whole or (left and await self._client.tell(sorted(left))):
-                return
+
+    async def _push(self, batch: Sequence[StoredSegment], theirs: Sequence[Head]) -> bool:
+        """Pushes one batch to a peer that has reported the heads `theirs`. Tells whether it has
+        stored any of it."""
+        receipt = await self._client.push([segment.frame for segment in batch])
+        self.pushed += receipt.stored
+        if receipt.invalid:
+            reason = receipt.invalid[0].text
+            self._fail(RejectedSegment(f"{self._client.name} refuses a segment that is stored here: {reason}"))
+        if not receipt.stored and not receipt.refusals:
+            await self._check_heads_changed(theirs)
+        return receipt.stored > 0
 
     async def _check_heads_changed(self, before: Sequence[Head]) -> None:
         """Lets the exchange fail if the peer reports older heads than it has. The peer may also
@@ -340,13 +362,17 @@ class Exchange:
             )
 
     def _fail(self, failure: NsyncError) -> None:
-        """Lets the exchange fail at its end. Only the first reason is kept, because others usually
-        follow from it."""
+        """Lets the exchange fail at its end. Only the first reason is reported, because others
+        usually follow from it."""
         self._failure = self._failure or failure
 
     def _raise_failure(self) -> None:
         if self._failure is not None:
             raise self._failure
+
+
+def _ends_of(segments: Sequence[StoredSegment]) -> set[Head]:
+    return {Head(segment.author, segment.last, segment.hash) for segment in segments}
 
 
 def _of(author: Optional[bytes], heads: Sequence[Head]) -> list[Head]:

@@ -107,10 +107,11 @@ class Gossip:
         self._rng = rng
         self._interval_s = interval_s
         self._authors = frozenset(Roster(charter).authors)
-        self._links = {i.name: PeerLink(i) for i in charter.instances if i.name != me.name and not i.is_closed}
+        peers = [instance for instance in charter.instances if instance.name != me.name and not instance.is_closed]
+        self._links = {peer.name: PeerLink(peer) for peer in peers}
         self.meters = {name: link.meter for name, link in self._links.items()}
         self._is_running = False
-        self._claims = PullClaims(lambda: sum(link.is_healthy for link in self._links.values()), self._on_release)
+        self._claims = PullClaims(self._count_healthy_peers, self._on_release)
         self._releases = 0
         """How often claims were released."""
         self._relay_timer: Optional[asyncio.TimerHandle] = None
@@ -163,7 +164,8 @@ class Gossip:
         """Notifies the peers that this instance has published new segments."""
         for link in self._links.values():
             link.has_published = True
-            link.is_whole_due |= not self._others_write_steadily()
+            if not self._others_write_steadily():
+                link.is_whole_due = True
             link.woken.set()
 
     def received(self) -> None:
@@ -221,6 +223,9 @@ class Gossip:
         """Returns the state of each peer, with times of the event loop's clock."""
         return [link.state for link in self._links.values()]
 
+    def _count_healthy_peers(self) -> int:
+        return len([link for link in self._links.values() if link.is_healthy])
+
     def announced(self) -> list[Head]:
         """Returns the heads that peers have announced by `tell`, which `records` may lack."""
         return [head for link in self._links.values() for head in link.announced if head.author in self._authors]
@@ -265,6 +270,7 @@ class Gossip:
         return asyncio.get_running_loop().time() - self._relayed_s < 2 * self._relay_pause_s
 
     def _relay(self) -> None:
+        """Starts exchanges with some random peers, to pass on the segments of others."""
         is_left_out = self._others_write_steadily() and self._interval_s <= RELAY_PAUSE_S_MAX
         self._relay_timer, self._relayed_s = None, asyncio.get_running_loop().time()
         if is_left_out:  # anti-entropy comes as often
@@ -273,6 +279,8 @@ class Gossip:
             self._links[name].want_exchange()
 
     async def _run_anti_entropy(self) -> None:
+        """Starts an exchange with the next few peers in each round. All have their turn before the
+        list is shuffled again."""
         shuffled: list[str] = []
         while self._links:
             await asyncio.sleep(self._interval_s * self._rng.uniform(0.5, 1.5))
@@ -281,6 +289,8 @@ class Gossip:
                 self._links[shuffled.pop()].want_exchange()
 
     async def _keep_in_sync(self, link: PeerLink, client: Peer) -> None:
+        """Runs the task of one peer: a whole exchange at once, and then another one whenever it is
+        due."""
         link.is_whole_due = True
         while True:
             await self._exchange(link, client)
@@ -309,36 +319,45 @@ class Gossip:
     # ---- one exchange
 
     async def _exchange(self, link: PeerLink, client: Peer) -> SyncReport:
-        """Runs the exchange that is due: a whole one, or only a push of what was published and a
-        pull of the heads that the peer has announced."""
+        """Runs the exchange that is due with one peer, and notes how it went. Raises no error: a
+        failure is in the report, and begins a back-off."""
         async with link.busy:
-            link.woken.clear()
-            link.reset.clear()
-            heads, link.told, link.postponed = [*link.told, *link.postponed], (), ()
-            is_whole, link.is_whole_due = link.is_whole_due, False
-            has_published, link.has_published = link.has_published, False
-            releases = self._releases
-            exchange = link.exchange = Exchange(
-                client, self.log, self._authors, self._claims, self._wait_for_room, link.meter.heads
-            )
-            error, own = "", self.me.author
+            due = link.take_due()  # first, so that an event during the exchange causes another one
+            releases_before = self._releases
+            exchange = Exchange(client, self.log, self._authors, self._claims, self._wait_for_room, link.meter.heads)
+
+            link.exchange = exchange
+            error = ""
             try:
-                if has_published and (link.delivered is None or not await exchange.deliver(own, link.delivered)):
-                    is_whole = True
-                await (exchange.run(own) if is_whole else exchange.fetch(heads))
+                await self._do_what_is_due(exchange, due, link.delivered)
             except NsyncError as failure:
                 error = str(failure)
             except Exception as failure:  # whatever the store raises must not end the gossip
                 logger.exception("exchange with %s failed here", client.name)
                 error = f"a failure here, not at the peer: {type(failure).__name__}: {failure}".partition("\n")[0]
             link.exchange = None
-            link.delivered = exchange.delivered if is_whole or has_published or error else link.delivered
-            if error or not link.is_healthy:
+
+            # A successful pull alone says nothing new about what the peer has of the own log.
+            if due.is_whole or due.has_published or error:
+                link.delivered = exchange.delivered
+            if error or not link.is_healthy:  # before `note`, which forgets earlier failures
                 self.failed_s = time.monotonic()
             link.note(exchange, error, self._rng)
             if exchange.postponed:
-                self._postpone(link, exchange.postponed, is_released=self._releases != releases)
+                self._postpone(link, exchange.postponed, is_released=self._releases != releases_before)
             return SyncReport(link.peer.name, exchange.pulled, exchange.pushed, error)
+
+    async def _do_what_is_due(self, exchange: Exchange, due: DueWork, delivered: Optional[Sequence[Head]]) -> None:
+        """Pushes what was published. Then runs a whole exchange if one is due, or if that push was
+        not enough. Otherwise only pulls the heads that the peer has announced."""
+        own = self.me.author
+        is_delivered = True
+        if due.has_published:
+            is_delivered = delivered is not None and await exchange.deliver(own, delivered)
+        if due.is_whole or not is_delivered:
+            await exchange.run(own)
+        else:
+            await exchange.fetch(due.heads)
 
     def _postpone(self, link: PeerLink, heads: Sequence[Head], is_released: bool) -> None:
         """Leaves `heads` to the peers that have claimed them. This peer is asked for them when a
@@ -358,12 +377,21 @@ class Gossip:
                 self.told(name, heads)
 
 
-# ---- Keeps what the gossip knows of one peer and wants from it, and logs when the peer fails.
+# ---- one peer
 
 
 FAILURES_UNLOGGED = 1
 """How many failures in a row are not logged. A node is silent for a moment whenever documents
 of the federation change."""
+
+
+class DueWork(NamedTuple):
+    """Says what the next exchange with a peer has to do."""
+
+    is_whole: bool
+    has_published: bool
+    heads: Sequence[Head]
+    """The heads to pull, unless the exchange is a whole one."""
 
 
 class PeerLink:
@@ -403,6 +431,15 @@ class PeerLink:
         """Wakes the peer's task for a whole exchange."""
         self.is_whole_due = True
         self.woken.set()
+
+    def take_due(self) -> DueWork:
+        """Returns what the events since the last exchange ask for, and forgets them."""
+        due = DueWork(self.is_whole_due, self.has_published, [*self.told, *self.postponed])
+        self.is_whole_due = self.has_published = False
+        self.told = self.postponed = ()
+        self.woken.clear()
+        self.reset.clear()
+        return due
 
     def note(self, exchange: Exchange, error: str, rng: random.Random) -> None:
         """Notes how an exchange went. Logs when the peer begins to fail, and when it works

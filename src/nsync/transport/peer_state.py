@@ -8,8 +8,8 @@ down do not all come back at the same moment. A success ends the pause at once.
     event         failures   since        next try       reason
     answered      –          –            –              –          (last contact is noted)
     succeeded     0          none         now            ""
-    failed        + 1        kept or now  now + pause    as given
-    called        kept       kept         now            kept
+    failed        + 1        now if none  now + pause    as given
+    called        –          –            now            –
 
 A peer has *called* when it sends a request to this instance. If it was silent before, its back-off
 ends, but at most once in CALLED_MS_MIN: perhaps the peer can reach this instance, but this instance
@@ -95,11 +95,15 @@ class PeerState:
         return PeerState(self.name, last_contact_ms=self.last_contact_ms, next_try_ms=now_ms)
 
     def called(self, now_ms: int) -> PeerState:
+        """Returns the state after a request of the peer; the same object unless that ends its
+        back-off."""
         if not self.silent or (self.called_ms is not None and now_ms - self.called_ms < CALLED_MS_MIN):
             return self
         return replace(self, next_try_ms=now_ms, called_ms=now_ms)
 
     def failed(self, now_ms: int, reason: str, rng: random.Random, silent: bool = False) -> PeerState:
+        """Returns the state after one more failure, with a random pause before the next try.
+        `silent` says that the peer gave no answer at all."""
         ceiling_ms = min(BACKOFF_MS_MAX, BACKOFF_MS_FIRST << min(self.failures, 16))
         return replace(
             self,
@@ -239,5 +243,5 @@ def median_ahead_ms(offsets_ms: Iterable[Optional[int]]) -> Optional[int]:
     has two medians; the one nearer to the clock here is taken. So if there are two peers, one of
     them cannot stop this instance from signing by reporting a wrong time.
     """
-    known = [offset for offset in offsets_ms if offset is not None]
-    return -median_high(known) if known else None
+    measured = [offset for offset in offsets_ms if offset is not None]
+    return -median_high(measured) if measured else None

@@ -84,7 +84,7 @@ class AsyncLog:
         self, log: SegmentLog, executor: Optional[Executor], *listeners: OnReceived, storing: Optional[Executor] = None
     ) -> None:
         """Wraps `log`. `executor` runs the calls; None means the default executor of the event
-        loop. `storing` runs `receive` in its place, so that no question of a peer waits for the
+        loop. `storing` runs `receive` instead, so that no question of a peer waits for the
         write lock."""
         self._log = log
         self._executor = MeteredExecutor(executor) if executor is not None else None

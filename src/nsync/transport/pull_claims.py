@@ -61,18 +61,20 @@ class PullClaims:
         """Claims authors for `peer` and returns them. `missing` says how many ops are missing of
         each author."""
         self._paused = {author: until_ms for author, until_ms in self._paused.items() if until_ms > now_ms}
-        free = sorted(
-            (author for author in missing if self._is_free(author, peer, now_ms)),
-            key=lambda author: (self._last_claimed.get(author, 0), author),
-        )
-        share = max(SHARE_OPS_MIN, -(-sum(missing.values()) // max(1, self._healthy_peers())))
+        free = [author for author in missing if self._is_free(author, peer, now_ms)]
+        free.sort(key=lambda author: (self._last_claimed.get(author, 0), author))  # claimed longest ago first
+
+        peers = max(1, self._healthy_peers())
+        ops_per_peer = (sum(missing.values()) + peers - 1) // peers  # rounded up
+        share = max(SHARE_OPS_MIN, ops_per_peer)
         claimed: set[bytes] = set()
-        ops = 0
+        claimed_ops = 0
         for author in free:
-            if ops >= share:
+            if claimed_ops >= share:
                 break
             claimed.add(author)
-            ops += missing[author]
+            claimed_ops += missing[author]
+
         self._count += 1
         self._last_claimed.update(dict.fromkeys(claimed, self._count))
         self._claims.update(dict.fromkeys(claimed, _Claim(peer, now_ms + CLAIM_MS)))
@@ -85,10 +87,10 @@ class PullClaims:
         `authors` are all that the peer is asked for. The pull continues if it brought something of
         an author that is still claimed for this peer, or if no author was taken over.
         """
-        held = [author for author in moved if self._is_held(author, peer)]
-        for author in held:
+        renewed = [author for author in moved if self._is_claimed_for(author, peer)]
+        for author in renewed:
             self._claims[author] = _Claim(peer, now_ms + CLAIM_MS)
-        return bool(held) or all(self._is_held(author, peer) for author in authors)
+        return bool(renewed) or all(self._is_claimed_for(author, peer) for author in authors)
 
     def pause(self, authors: Collection[bytes], now_ms: int) -> None:
         """Pauses `authors`: too many of their segments wait here to be applied."""
@@ -100,16 +102,16 @@ class PullClaims:
 
     def release(self, peer: str, authors: Collection[bytes]) -> None:
         """Ends the claims of `peer` on `authors`, whatever the pull brought."""
-        held = [author for author in authors if self._is_held(author, peer)]
-        for author in held:
+        released = [author for author in authors if self._is_claimed_for(author, peer)]
+        for author in released:
             del self._claims[author]
-        if held:
+        if released:
             self._on_release()
 
     def _is_free(self, author: bytes, peer: str, now_ms: int) -> bool:
         claim = self._claims.get(author)
         return author not in self._paused and (claim is None or (claim.peer != peer and claim.until_ms <= now_ms))
 
-    def _is_held(self, author: bytes, peer: str) -> bool:
+    def _is_claimed_for(self, author: bytes, peer: str) -> bool:
         claim = self._claims.get(author)
         return claim is not None and claim.peer == peer

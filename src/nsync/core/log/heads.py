@@ -108,7 +108,7 @@ class WithdrawnHoldings(NamedTuple):
 
 class PeerStatusReport(NamedTuple):
     """Holds what an instance reports of its comparisons of public collections. It is sent in the
-    exchange, and is in no log."""
+    exchange, and is in no log. The names of the fields are the keys on the wire."""
 
     applied: bytes
     """The `heads_digest` of the heads that it has applied, 16 bytes."""

@@ -119,7 +119,7 @@ def corrected_logs(subject: Subject) -> Iterator[Fault]:
 
 def conflicts(subject: Subject) -> Iterator[Fault]:
     """Counts the statements that lost against others."""
-    if count := subject.report.found.conflicts:
+    if count := subject.report.counts.conflicts:
         yield Fault(f"statements that a merge rule overruled: {count}", things=count)
 
 

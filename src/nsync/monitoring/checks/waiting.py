@@ -39,7 +39,7 @@ def who_can_unpark(batch: str, code: ReasonCode, instance: str) -> tuple[str, ..
 
 def parked_facts(subject: Subject) -> Iterator[Fault]:
     """Counts the facts that do not fit into this Rucio, and gives the newest reason."""
-    total = subject.report.found.parked
+    total = subject.report.counts.parked
     if total and (count := total - parked.count_kept(subject.connection)) > 0:
         cause = parked.newest_cause(subject.connection)
         why = "" if cause is None else f". Last parked: {cause.changeset}: {cause.reason}"
@@ -61,7 +61,7 @@ def kept_rows(subject: Subject) -> Iterator[Fault]:
     """Finds the rows that stay because something here needs them, with one line for each withdrawal
     or other changeset. One that has a line about its kept files gets no second one."""
     events: dict[str, list[tuple[Batch, Reason, int]]] = {}
-    for batch, reason, rows in parked.kept_batches(subject.connection) if subject.report.found.parked else ():
+    for batch, reason, rows in parked.kept_batches(subject.connection) if subject.report.counts.parked else ():
         events.setdefault(parked.withdrawal_in(reason) or batch.changeset, []).append((batch, reason, rows))
     with_files = set[str]()
     if events and subject.has(Needs.KNOWN_RUCIO):

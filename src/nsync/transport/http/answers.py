@@ -80,6 +80,7 @@ async def _chunk(response: aiohttp.ClientResponse) -> bytes:
 
 
 async def read_frames(response: aiohttp.ClientResponse, batch: FrameBatch) -> None:
+    """Passes the frames of a stream to `batch`, until the stream ends or no more are wanted."""
     async with _arriving(response) as next_frames:
         while (frames := await next_frames()) is not None:
             if not await batch.add(frames):

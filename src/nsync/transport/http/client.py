@@ -88,7 +88,7 @@ def connection_problem(error: Exception) -> str:
         return str(error) or type(error).__name__
     if error.errno and type(error) is aiohttp.ClientConnectorError:  # the others have no number of the system
         return os.strerror(error.errno)
-    # asyncio has no words for a connection that ends within the handshake.
+    # asyncio has no message for a connection that ends within the handshake.
     return error.strerror or str(error.os_error) or "the connection was closed during the TLS handshake"
 
 
@@ -226,41 +226,26 @@ class PeerClient:
 
     @asynccontextmanager
     async def _post(self, verb: str, body: bytes, total_s_max: float) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Sends a signed request, and gives its answer if the status is 200. A failure, also while
+        the caller reads the answer, becomes one of the errors at the top of this file."""
         if self._why_not_called is not None:
             raise TransportError(f"{self.name} is not called: {self._why_not_called}")
         path = messages.PATH + verb
         url = self._peer.url + path
-        header = await offload(
-            len(body),
-            partial(
-                authorization,
-                self._signer,
-                self._federation,
-                self._me.author,
-                self._peer.author,
-                "POST",
-                path,
-                body,
-                wall_ms(),
-                secrets.token_bytes(NONCE_BYTES),
-            ),
-        )
+        signature = await self._authorization(path, body)
         asked_ms = monotonic_ms()
         try:
             async with self._http.post(
                 url,
                 data=io.BytesIO(body),  # aiohttp sends it in pieces
-                headers={"Authorization": header},
+                headers={"Authorization": signature},
                 allow_redirects=False,
                 ssl=self._tls,
                 proxy=self._proxy,
                 timeout=aiohttp.ClientTimeout(total=total_s_max, sock_connect=CONNECT_S_MAX, sock_read=IDLE_S_MAX),
             ) as response:
-                if verb == "hello":
-                    self._meter.note_answer(asked_ms, monotonic_ms(), response.headers.get(CLOCK_HEADER, ""))
-                    documents = response.headers.get(messages.DOCUMENTS_HEADER, "")
-                    self.documents = documents.encode("ascii", "replace") or None
-                    self._meter.unreached = messages.printable(response.headers.get(messages.UNREACHED_HEADER, ""))
+                if verb == "hello":  # before the status is checked: a refusal has the peer's time too
+                    self._note_hello_headers(response, asked_ms)
                 try:
                     await self._check(response)
                     yield response
@@ -277,6 +262,29 @@ class PeerClient:
             ) from error
         except ProtocolError as error:
             raise ProtocolError(f"{self.name} ({url}): {error}") from error
+
+    async def _authorization(self, path: str, body: bytes) -> str:
+        """Returns the Authorization header for one request. A large body is hashed in a thread."""
+        sign = partial(
+            authorization,
+            signer=self._signer,
+            federation=self._federation,
+            author=self._me.author,
+            audience=self._peer.author,
+            method="POST",
+            path=path,
+            body=body,
+            now_ms=wall_ms(),
+            nonce=secrets.token_bytes(NONCE_BYTES),
+        )
+        return await offload(len(body), sign)
+
+    def _note_hello_headers(self, response: aiohttp.ClientResponse, asked_ms: int) -> None:
+        """Notes the peer's time, the digest of its documents, and why it cannot reach this node."""
+        self._meter.note_answer(asked_ms, monotonic_ms(), response.headers.get(CLOCK_HEADER, ""))
+        documents = response.headers.get(messages.DOCUMENTS_HEADER, "")
+        self.documents = documents.encode("ascii", "replace") or None
+        self._meter.unreached = messages.printable(response.headers.get(messages.UNREACHED_HEADER, ""))
 
     async def _check(self, response: aiohttp.ClientResponse) -> None:
         """Raises the error that the status means, unless it is 200."""

@@ -28,8 +28,7 @@ CHECK_S_MAX = 5.0
 """How long the checks may take, with the time that they wait for the database."""
 
 Reasons = dict[str, str]
-"""Stands for the problems of a node by name, each with what to do about it. Empty if there are
-none."""
+"""The problems of a node by name, each with what to do about it. Empty if there are none."""
 
 NO_DATABASE = {"database": "the database does not answer; see the node's log"}
 

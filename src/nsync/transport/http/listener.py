@@ -132,9 +132,8 @@ class _Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.handler.data_received(data)
-        if (
-            len(getattr(self.handler, _WAITING_REQUESTS, ())) > AHEAD_MAX
-        ):  # before 3.14 aiohttp takes any number of them into memory
+        waiting_requests = getattr(self.handler, _WAITING_REQUESTS, ())
+        if len(waiting_requests) > AHEAD_MAX:  # before 3.14 aiohttp takes any number of them into memory
             self.end("requests_ahead")
 
     def eof_received(self) -> Optional[bool]:
@@ -230,11 +229,13 @@ class Listener:
             )
         self._tls = tls
         loop = asyncio.get_running_loop()
-        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        if found[0][4][0] in _WILDCARDS.values():
+        resolved = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        addresses = [(family, address) for family, _, _, _, address in resolved]
+        _, first_address = addresses[0]
+        if first_address[0] in _WILDCARDS.values():
             self._listen_on_wildcards(port)
         else:
-            for family, _, _, _, address in found:
+            for family, address in addresses:
                 self._sockets.append(_listening(family, address))
         bound: int = self._sockets[0].getsockname()[1]
         self._accepting = [loop.create_task(self._accept(listening)) for listening in self._sockets]
@@ -325,6 +326,8 @@ class Listener:
         return True
 
     def _open(self, connected: socket.socket, source: str) -> None:
+        """Begins to serve an accepted socket, and counts it as unauthenticated. `_ended` undoes
+        this."""
         server = self._runner.server
         assert server is not None, "accepts only between start and stop"
         connection = _Connection(self, source, server())
@@ -348,6 +351,8 @@ class Listener:
                 return
 
     def _ended(self, connection: _Connection, connected: socket.socket, task: asyncio.Task[None]) -> None:
+        """Closes the socket of a connection whose task has ended, however that was, and frees its
+        slots."""
         if not task.cancelled():
             task.exception()  # a failed handshake or a broken connection need not be logged
         if connection.transport is not None and not connection.closed.done():  # a lost one cannot be aborted
@@ -405,6 +410,8 @@ def _listening(family: int, address: Any) -> socket.socket:
 
 
 def _source(address: Any) -> str:
+    """Returns the source of a caller: its IPv4 address, or the first 64 bits of its IPv6
+    address."""
     host: str = address[0]
     return host if ":" not in host else socket.inet_pton(socket.AF_INET6, host.partition("%")[0])[:8].hex()
 

@@ -98,7 +98,7 @@ class RequestChecks:
         now_ms: Callable[[], int] = wall_ms,
         body_s_max: float = messages.BODY_S_MAX,
     ) -> None:
-        names = [i.name for i in charter.instances]
+        names = [instance.name for instance in charter.instances]
         self._verifier = RequestVerifier(charter, me)
         self._now_ms = now_ms
         self._body_s_max = body_s_max
@@ -193,8 +193,8 @@ class RequestChecks:
             self._not_logged[name] += 1
             return
         bucket.charge(1, now_ms)
-        others = self._not_logged.pop(name, 0)
-        logger.log(level, "%s%s", text, f" ({others} refusals before it were not logged)" if others else "")
+        unlogged = self._not_logged.pop(name, 0)
+        logger.log(level, "%s%s", text, f" ({unlogged} refusals before it were not logged)" if unlogged else "")
 
     def _charge(self, name: str, budget: str, amount: float) -> None:
         self._quotas.charge(name, budget, amount, self._now_ms())
@@ -218,7 +218,7 @@ class RequestChecks:
 def _slot(slots: Counter[str], name: str) -> Iterator[None]:
     """Takes one of `slots` for the peer `name`. Raises TransportError if none is free."""
     if slots[name] >= PEER_REQUESTS_MAX or sum(slots.values()) >= REQUESTS_MAX:
-        metrics.LIMIT_HITS.labels("places").inc()
+        metrics.LIMIT_HITS.labels("places").inc()  # the published label for slots
         raise TransportError(f"busy with {slots[name]} requests of {name} and {sum(slots.values())} in all")
     slots[name] += 1
     try:

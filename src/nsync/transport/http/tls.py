@@ -153,7 +153,7 @@ def listener_context(me: Instance, certificate: Optional[Path], key: Optional[Pa
     if me.tls and pin(certificate) not in me.tls:
         raise ConfigError(
             f"[nsync] tls_cert = {certificate} has the pin {pin(certificate).hex()}, which its manifest does not have"
-            f" for {me.name}: no peer would trust it; it has {', '.join(known.hex() for known in me.tls)}. If"
+            f" for {me.name}: no peer would trust it; it has {', '.join(listed.hex() for listed in me.tls)}. If"
             " the certificate is new, run 'nsync init' to add its pin, and then reload the node"
         )
     return server_context(certificate, key)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from typing import Any, Optional
 
 from nsync.core.log.heads import EXAMPLES_MAX, PeerStatusReport, WithdrawnHoldings
@@ -39,104 +40,119 @@ def decode_version(text: str) -> str:
     return text if _VERSION.fullmatch(text) else ""
 
 
-def encode_status_report(word: PeerStatusReport) -> str:
-    """Returns the header for `word`, in printable ASCII. An example that does not fit is left out;
-    the numbers still count it."""
-    said = word._replace(examples=(), parked=(), parked_codes=(), withdrawn=None)
-    for batch, _ in word.parked:  # first all names, then the reasons that there is room for
-        said = _if_it_fits(said._replace(parked=(*said.parked, (batch, ""))), said)
-    for place, parked_batch in enumerate(word.parked[: len(said.parked)]):
-        said = _if_it_fits(said._replace(parked=(*said.parked[:place], parked_batch, *said.parked[place + 1 :])), said)
-    for example in (given for given in word.examples[:EXAMPLES_MAX] if _is_example(list(given))):
-        said = _if_it_fits(said._replace(examples=(*said.examples, example)), said)
-    for code in word.parked_codes:  # last, so that they take no room from what older nodes read
-        said = _if_it_fits(said._replace(parked_codes=(*said.parked_codes, code)), said)
-    return _json(said if word.withdrawn is None else _with_holdings(said, word.withdrawn))
+def encode_status_report(report: PeerStatusReport) -> str:
+    """Returns the header for `report`, in printable ASCII. The numbers always fit. Details are
+    added one by one, and one for which there is no room is left out."""
+    sent = report._replace(examples=(), parked=(), parked_codes=(), withdrawn=None)
+    for batch, _ in report.parked:  # first all names, then the reasons that there is room for
+        sent = _if_it_fits(sent._replace(parked=(*sent.parked, (batch, ""))), sent)
+    for index in range(len(sent.parked)):
+        with_reason = list(sent.parked)
+        with_reason[index] = report.parked[index]
+        sent = _if_it_fits(sent._replace(parked=tuple(with_reason)), sent)
+    for example in report.examples[:EXAMPLES_MAX]:
+        if _is_text_with_code(list(example)):  # the receiver would drop the whole report for it
+            sent = _if_it_fits(sent._replace(examples=(*sent.examples, example)), sent)
+
+    # These come last, so that they take no room from what older nodes read.
+    for code in report.parked_codes:
+        sent = _if_it_fits(sent._replace(parked_codes=(*sent.parked_codes, code)), sent)
+    if report.withdrawn is not None:
+        sent = _with_holdings(sent, report.withdrawn)
+    return _json(sent)
 
 
-def _with_holdings(word: PeerStatusReport, holdings: WithdrawnHoldings) -> PeerStatusReport:
+def _with_holdings(report: PeerStatusReport, holdings: WithdrawnHoldings) -> PeerStatusReport:
+    """Returns `report` with the counts of as many withdrawals as fit."""
     for count in range(len(holdings.counts) + 1):
-        longer = word._replace(withdrawn=holdings._replace(counts=holdings.counts[:count]))
+        longer = report._replace(withdrawn=holdings._replace(counts=holdings.counts[:count]))
         if len(_json(longer)) > STATUS_REPORT_BYTES_MAX:
             break
-        word = longer
-    return word
+        report = longer
+    return report
 
 
-def _if_it_fits(word: PeerStatusReport, otherwise: PeerStatusReport) -> PeerStatusReport:
-    return word if len(_json(word)) <= STATUS_REPORT_BYTES_MAX else otherwise
+def _if_it_fits(report: PeerStatusReport, otherwise: PeerStatusReport) -> PeerStatusReport:
+    return report if len(_json(report)) <= STATUS_REPORT_BYTES_MAX else otherwise
 
 
 def decode_status_report(text: str) -> Optional[PeerStatusReport]:
-    """Returns the word in a header; None if it is malformed. The keys of a newer peer are
+    """Returns the status report in a header; None if it is malformed. The keys of a newer peer are
     ignored."""
     if len(text) > STATUS_REPORT_BYTES_MAX or not text.isascii():
         return None
     try:
-        found = json.loads(text)
+        fields = json.loads(text)
     except (ValueError, RecursionError):
         return None
-    if not _is_word(found):
+    if not _is_status_report(fields):
         return None
-    examples = tuple((_printable(did), cause) for did, cause in found["examples"])
-    parked = tuple((_printable(batch), _printable(reason)) for batch, reason in found.get("parked", ()))
-    codes = tuple((_printable(batch), code) for batch, code in found.get("parked_codes", ()))
-    pending, uncompared, incomplete = (found[name] for name in _COUNTS)
-    applied, holdings = bytes.fromhex(found["applied"]), _holdings_in(found.get("withdrawn"))
-    return PeerStatusReport(applied, pending, uncompared, incomplete, examples, parked, codes, holdings)
-
-
-def _holdings_in(found: Any) -> Optional[WithdrawnHoldings]:
-    if not isinstance(found, list) or len(found) != 3:
-        return None
-    known, total, held = found
-    if not (_matches(_DIGEST, known) and _is_count(total) and isinstance(held, list) and all(map(_is_held, held))):
-        return None
-    return WithdrawnHoldings(known, total, tuple(map(tuple, held)))
-
-
-def _is_held(found: Any) -> bool:
-    if not isinstance(found, list) or len(found) != 3:
-        return False
-    name, dids, files = found
-    return _matches(_SHORT_DIGEST, name) and _is_count(dids) and _is_count(files)
-
-
-def _is_count(found: Any) -> bool:
-    return type(found) is int and 0 <= found <= COUNT_MAX
-
-
-def _json(word: PeerStatusReport) -> str:
-    said = {name: value for name, value in word._asdict().items() if name not in _OPTIONAL or value}
-    return json.dumps({**said, "applied": word.applied.hex()}, separators=(",", ":"))
-
-
-def _is_word(found: Any) -> bool:
-    return (
-        isinstance(found, dict)
-        and _matches(_DIGEST, found.get("applied"))
-        and all(_is_count(found.get(name)) for name in _COUNTS)
-        and isinstance(found.get("examples"), list)
-        and len(found["examples"]) <= EXAMPLES_MAX
-        and all(map(_is_example, found["examples"]))
-        and isinstance(found.get("parked", []), list)
-        and all(map(_is_pair, found.get("parked", ())))
-        and isinstance(found.get("parked_codes", []), list)
-        and all(map(_is_example, found.get("parked_codes", ())))
+    return PeerStatusReport(
+        applied=bytes.fromhex(fields["applied"]),
+        pending=fields["pending"],
+        uncompared=fields["uncompared"],
+        incomplete=fields["incomplete"],
+        examples=tuple((_printable(did), cause) for did, cause in fields["examples"]),
+        parked=tuple((_printable(batch), _printable(reason)) for batch, reason in fields.get("parked", ())),
+        parked_codes=tuple((_printable(batch), code) for batch, code in fields.get("parked_codes", ())),
+        withdrawn=_holdings_in(fields.get("withdrawn")),
     )
 
 
-def _is_pair(found: Any) -> bool:
-    return isinstance(found, list) and len(found) == 2 and all(isinstance(part, str) for part in found)
+def _holdings_in(value: Any) -> Optional[WithdrawnHoldings]:
+    """Reads the key `withdrawn`; None if it is missing or malformed. The rest of the report still
+    counts then."""
+    if not isinstance(value, list) or len(value) != 3:
+        return None
+    digest, total, counts = value
+    if not (_matches(_DIGEST, digest) and _is_count(total) and _is_list_of(_is_withdrawal_count, counts)):
+        return None
+    return WithdrawnHoldings(digest, total, tuple(map(tuple, counts)))
 
 
-def _is_example(found: Any) -> bool:
-    return _is_pair(found) and _matches(_CAUSE, found[1])
+def _is_withdrawal_count(value: Any) -> bool:
+    if not isinstance(value, list) or len(value) != 3:
+        return False
+    name, dids, files = value
+    return _matches(_SHORT_DIGEST, name) and _is_count(dids) and _is_count(files)
 
 
-def _matches(pattern: re.Pattern[str], found: Any) -> bool:
-    return isinstance(found, str) and pattern.fullmatch(found) is not None
+def _is_count(value: Any) -> bool:
+    return type(value) is int and 0 <= value <= COUNT_MAX
 
 
-def _printable(did: str) -> str:
-    return "".join(c if c.isprintable() else "?" for c in did)
+def _json(report: PeerStatusReport) -> str:
+    fields = {name: value for name, value in report._asdict().items() if name not in _OPTIONAL or value}
+    return json.dumps({**fields, "applied": report.applied.hex()}, separators=(",", ":"))
+
+
+def _is_status_report(value: Any) -> bool:
+    return (
+        isinstance(value, dict)
+        and _matches(_DIGEST, value.get("applied"))
+        and all(_is_count(value.get(name)) for name in _COUNTS)
+        and _is_list_of(_is_text_with_code, value.get("examples"))
+        and len(value["examples"]) <= EXAMPLES_MAX
+        and _is_list_of(_is_pair, value.get("parked", []))
+        and _is_list_of(_is_text_with_code, value.get("parked_codes", []))
+    )
+
+
+def _is_list_of(is_item: Callable[[Any], bool], value: Any) -> bool:
+    return isinstance(value, list) and all(map(is_item, value))
+
+
+def _is_pair(value: Any) -> bool:
+    return isinstance(value, list) and len(value) == 2 and all(isinstance(part, str) for part in value)
+
+
+def _is_text_with_code(value: Any) -> bool:
+    return _is_pair(value) and _matches(_CAUSE, value[1])
+
+
+def _matches(pattern: re.Pattern[str], value: Any) -> bool:
+    return isinstance(value, str) and pattern.fullmatch(value) is not None
+
+
+def _printable(text: str) -> str:
+    return "".join(character if character.isprintable() else "?" for character in text)

@@ -194,9 +194,8 @@ def decode_hello(data: bytes) -> Hello:
     fields = _list(_unpack(data, "hello", HELLO_BYTES_MAX), HELLO_BYTES_MAX, "hello")
     theirs = Versions(*(_number(field, "version") for field in _fields(fields[:2], 2, "hello")))
     choose_version(theirs)
-    digest, roster, since = _fields(
-        fields[2:5] if theirs.newest > VERSION else fields[2:], 3, "hello beyond its versions"
-    )
+    after_versions = fields[2:5] if theirs.newest > VERSION else fields[2:]
+    digest, roster, since = _fields(after_versions, 3, "hello beyond its versions")
     return Hello(*theirs, _id(digest, "digest"), _id(roster, "roster"), None if since is None else _id(since, "since"))
 
 
@@ -236,16 +235,21 @@ def decode_tell_reply(data: bytes) -> bool:
 
 
 def encode_have(have: Mapping[bytes, Sequence[Place]]) -> bytes:
-    return _pack([VERSION, [[author, sorted(places)] for author, places in sorted(have.items())]])
+    return _pack([VERSION, [[author, sorted(positions)] for author, positions in sorted(have.items())]])
 
 
 def decode_have(data: bytes) -> dict[bytes, list[Place]]:
+    """Decodes the body of a pull: for each author the positions that the caller has, the newest
+    first. The errors that go back to the caller call them places, as in all releases."""
     version, have = _fields(_unpack(data, "have", HAVE_BYTES_MAX), 2, "have")
     _check_version(version, "have")
     entries = [_fields(entry, 2, "have") for entry in _list(have, HEADS_MAX, "have")]
     authors = _ascending([_id(author, "author") for author, _ in entries], "have")
-    places = ([_place(place) for place in _list(found, POSITIONS_MAX, "places")] for _, found in entries)
-    return {author: _ascending(found, "places")[::-1] for author, found in zip(authors, places)}
+    decoded = {}
+    for author, (_, encoded_positions) in zip(authors, entries):
+        positions = [_position(value) for value in _list(encoded_positions, POSITIONS_MAX, "places")]
+        decoded[author] = _ascending(positions, "places")[::-1]
+    return decoded
 
 
 class Documents(NamedTuple):
@@ -289,10 +293,12 @@ def decode_documents(data: bytes) -> Documents:
 def encode_receipt(receipt: Receipt) -> bytes:
     """Encodes a receipt. Of more than REFUSALS_MAX refusals, the last ones become one, which has
     the most serious code of theirs."""
-    first, others = receipt.refusals[:REFUSALS_MAX], receipt.refusals[REFUSALS_MAX - 1 :]
-    if len(others) > 1:
-        first = (*first[:-1], Refusal(min(refusal.code for refusal in others), f"and {len(others)} more"))
-    return _pack([receipt.stored, [[code, printable(text)] for code, text in first]])
+    refusals = receipt.refusals
+    if len(refusals) > REFUSALS_MAX:
+        named, rest = refusals[: REFUSALS_MAX - 1], refusals[REFUSALS_MAX - 1 :]
+        most_serious = min(refusal.code for refusal in rest)
+        refusals = (*named, Refusal(most_serious, f"and {len(rest)} more"))
+    return _pack([receipt.stored, [[code, printable(text)] for code, text in refusals]])
 
 
 def decode_receipt(data: bytes) -> Receipt:
@@ -394,7 +400,7 @@ def _range(versions: Versions) -> str:
     return f"{versions.oldest} to {versions.newest}"
 
 
-def _place(value: Any) -> Place:
+def _position(value: Any) -> Place:
     seq, hash_ = _fields(value, 2, "place")
     return Place(_number(seq, "seq"), _id(hash_, "hash"))
 

@@ -144,10 +144,10 @@ class RequestVerifier:
 
 
 def _parse(header: str) -> tuple[_Fields, bytes]:
-    found = _HEADER.fullmatch(header) if len(header) <= HEADER_LENGTH_MAX else None
-    if found is None:
+    match = _HEADER.fullmatch(header) if len(header) <= HEADER_LENGTH_MAX else None
+    if match is None:
         raise NotAuthorised("no nsync Authorization header")
-    author, audience, created, nonce, body, signature = found.groups()
+    author, audience, created, nonce, body, signature = match.groups()
     fields = _Fields(
         bytes.fromhex(author), bytes.fromhex(audience), int(created), bytes.fromhex(nonce), bytes.fromhex(body)
     )

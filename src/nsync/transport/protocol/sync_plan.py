@@ -16,7 +16,7 @@ verified by the log.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from nsync.core.charter.charter import Place
 from nsync.core.log.heads import Head, StoredSegment, heads_digest
@@ -48,10 +48,15 @@ def merge_heads(before: Iterable[Head], changes: Iterable[Head]) -> list[Head]:
 
 
 def _by_author(heads: Iterable[Head]) -> dict[bytes, set[Head]]:
-    found: dict[bytes, set[Head]] = {}
+    grouped: dict[bytes, set[Head]] = {}
     for head in heads:
-        found.setdefault(head.author, set()).add(head)
-    return found
+        grouped.setdefault(head.author, set()).add(head)
+    return grouped
+
+
+class _SentHeads(NamedTuple):
+    digest: bytes
+    heads: Sequence[Head]
 
 
 class HelloResponder:
@@ -63,41 +68,51 @@ class HelloResponder:
     """
 
     def __init__(self) -> None:
-        self._last_sent: dict[str, tuple[bytes, Sequence[Head]]] = {}
+        self._last_sent: dict[str, _SentHeads] = {}
 
     def answer(self, peer: str, hello: messages.Hello, heads: Sequence[Head]) -> messages.HelloReply:
         """Returns the answer to the member `peer`. `heads` are the heads here."""
         version = messages.choose_version(messages.Versions(hello.version_min, hello.version_max))
-        now, before = digest(heads), self._last_sent.get(peer)
-        self._last_sent[peer] = (now, heads)
-        if hello.digest == now:
+        last_sent = self._last_sent.get(peer)
+        current = _SentHeads(digest(heads), heads)
+        self._last_sent[peer] = current
+        if hello.digest == current.digest:
             return messages.HelloReply(version, None)
-        changes = changed_heads(before[1], heads) if before is not None and before[0] == hello.since else None
-        return messages.HelloReply(version, list(heads) if changes is None else changes, changes is not None)
+        if last_sent is not None and last_sent.digest == hello.since:
+            changes = changed_heads(last_sent.heads, heads)
+            if changes is not None:
+                return messages.HelloReply(version, changes, changed=True)
+        return messages.HelloReply(version, list(heads), changed=False)
 
 
 def documents_to_send(mine: Mapping[bytes, str], theirs: Collection[bytes]) -> list[str]:
     """Returns documents that a peer with the digests `theirs` lacks, as many as fit into one
     message. `mine` are the documents here, by digest; those without a text are not sent."""
-    found: list[str] = []
+    texts: list[str] = []
     size = 0
-    for text in (mine[digest] for digest in sorted(mine.keys() - set(theirs)) if mine[digest]):
-        size += len(text) + 5
+    for lacking in sorted(mine.keys() - set(theirs)):
+        text = mine[lacking]
+        if not text:
+            continue
+        size += len(text) + 5  # msgpack puts up to 5 bytes before a text
         if size > messages.DOCUMENTS_TEXTS_BYTES_MAX:
             break
-        found.append(text)
-    return found
+        texts.append(text)
+    return texts
 
 
 def count_missing_ops(mine: Iterable[Head], theirs: Iterable[Head]) -> dict[bytes, int]:
-    """Returns, for each author in `theirs`, about how many ops `mine` lacks, at least 1."""
-    here: dict[bytes, int] = {}
-    for head in mine:
-        here[head.author] = max(head.seq, here.get(head.author, 0))
-    ends: dict[bytes, int] = {}
-    for head in theirs:
-        ends[head.author] = max(head.seq, ends.get(head.author, 0))
-    return {author: max(1, seq - here.get(author, 0)) for author, seq in ends.items()}
+    """Returns, for each author in `theirs`, about how many ops `mine` lacks. That is at least 1,
+    since a missing branch may be shorter than the one here."""
+    my_ends, their_ends = _greatest_seqs(mine), _greatest_seqs(theirs)
+    return {author: max(1, seq - my_ends.get(author, 0)) for author, seq in their_ends.items()}
+
+
+def _greatest_seqs(heads: Iterable[Head]) -> dict[bytes, int]:
+    seqs: dict[bytes, int] = {}
+    for head in heads:
+        seqs[head.author] = max(head.seq, seqs.get(head.author, 0))
+    return seqs
 
 
 def logs_to_push(mine: Iterable[Head], theirs: Iterable[Head], unknown: Iterable[Head]) -> dict[bytes, list[Place]]:
@@ -114,15 +129,15 @@ def split_pull(have: Have, bytes_max: int = messages.HAVE_BYTES_MAX) -> Iterator
     """Splits `have` into as few pulls as their limits allow."""
     part: dict[bytes, Sequence[Place]] = {}
     size = messages.LIST_BYTES_MAX
-    for author, places in sorted(have.items()):
-        if len(places) > messages.POSITIONS_MAX:
-            places = [*places[: messages.POSITIONS_MAX - 1], places[-1]]
-        entry = messages.AUTHOR_BYTES_MAX + len(places) * messages.POSITION_BYTES_MAX
-        if part and (size + entry > bytes_max or len(part) == messages.HEADS_MAX):
+    for author, positions in sorted(have.items()):
+        if len(positions) > messages.POSITIONS_MAX:  # the newest ones stay, and the oldest
+            positions = [*positions[: messages.POSITIONS_MAX - 1], positions[-1]]
+        entry_bytes = messages.AUTHOR_BYTES_MAX + len(positions) * messages.POSITION_BYTES_MAX
+        if part and (size + entry_bytes > bytes_max or len(part) == messages.HEADS_MAX):
             yield part
             part, size = {}, messages.LIST_BYTES_MAX
-        part[author] = places
-        size += entry
+        part[author] = positions
+        size += entry_bytes
     if part:
         yield part
 
@@ -130,9 +145,9 @@ def split_pull(have: Have, bytes_max: int = messages.HAVE_BYTES_MAX) -> Iterator
 def advance(have: Have, sent: Iterable[StoredSegment]) -> dict[bytes, list[Place]]:
     """Returns what a peer with `have` has after it got `sent`. The end of each segment replaces the
     position that the segment continues."""
-    after = {author: list(places) for author, places in have.items()}
+    after = {author: list(positions) for author, positions in have.items()}
     for segment in sent:
         continued = Place(segment.first - 1, segment.prev)
-        places = [place for place in after.get(segment.author, ()) if place != continued]
-        after[segment.author] = [Place(segment.last, segment.hash), *places]
+        positions = [position for position in after.get(segment.author, ()) if position != continued]
+        after[segment.author] = [Place(segment.last, segment.hash), *positions]
     return after
