@@ -73,7 +73,7 @@ def files_of(config: Path, key: Optional[Path] = None) -> InstanceFiles:
         instance_files.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigError(
-            f"{instance_files.directory} cannot be made: {error.strerror}; choose another place with --dir"
+            f"{instance_files.directory} cannot be made: {error.strerror}; choose another directory with --dir"
         ) from error
     return instance_files
 

@@ -194,7 +194,7 @@ def _after_proposal(settings: Settings, organisation: str, signing: Signing, hei
             f" {organisation}-heir --root {signing.roots[0]} --mirrors all --serve"
         )
     if organisation != settings.me.organisation:
-        return f"The holder of the new key now runs the same command, with the key's file as --root. {vote}"
+        return f"The owner of the new key now runs the same command, with the key's file as --root. {vote}"
     return f"{vote} Then run this command again to finish."
 
 

@@ -97,7 +97,7 @@ def keys_in(entry: ListedEntry) -> set[bytes]:
 
 def warning(organisation: str) -> str:
     """Tells a voter what to do about one of the `replacements`."""
-    return f"this CHANGES THE ROOT KEYS of {organisation}. Compare them with their holder by another channel"
+    return f"this CHANGES THE ROOT KEYS of {organisation}. Compare them with their owner by another channel"
 
 
 def remarks(known: KnownDocuments, before: ListedEntry, after: ListedEntry, signatures: set[bytes]) -> list[str]:
@@ -121,7 +121,7 @@ def require_usable(known: KnownDocuments, charter: Document, after: Organisation
     mistyped key the member would lose its vote."""
     if len(after.roots & _used_keys([charter, *known])) < after.threshold:
         raise ConfigError(
-            f"nothing is signed: no new root key of {after.name} has signed yet, so it may be mistyped. Its holder"
+            f"nothing is signed: no new root key of {after.name} has signed yet, so it may be mistyped. Its owner"
             f" first runs 'nsync charter roots {after.name}' with the same keys, and with the key's file as --root"
         )
 

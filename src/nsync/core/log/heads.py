@@ -96,7 +96,8 @@ class Receipt(NamedTuple):
 
 
 class WithdrawnHoldings(NamedTuple):
-    """Holds what an instance reports of the withdrawn data in its Rucio (R7.10)."""
+    """Holds what an instance reports of the withdrawn data in its Rucio (R7.10). On the wire it is
+    the list that docs/developer/protocol.md calls `[known, total, held]`."""
 
     digest: str
     """The digest of the finished withdrawals that it has applied."""

@@ -188,7 +188,7 @@ def _write(path: Path, text: str) -> None:
         files.write_atomically(files.behind_links(path), text, 0o600)
     except OSError as error:
         raise ConfigError(
-            f"{path} cannot be written: {error.strerror}; set RUCIO_CONFIG to a new file in another place"
+            f"{path} cannot be written: {error.strerror}; set RUCIO_CONFIG to a new file in another directory"
         ) from error
 
 
