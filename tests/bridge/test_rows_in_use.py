@@ -344,7 +344,7 @@ def test_a_change_that_cannot_be_signed_yet_is_not_overwritten(members):
     for member in (atlas, cms):
         set_meta(member, FILES[0], {"project": member.name})
     send(atlas, cms)
-    cms.bridge.publisher.held_back = "the clock is wrong"
+    cms.bridge.publisher.why_blocked = "the clock is wrong"
     with pytest.raises(RowsInUse, match=r"d\.f0"):
         cms.work()
     assert value(cms, FILES[0], "project") == "cms"

@@ -595,7 +595,7 @@ FAULTS = (
     ),
     Fault(
         "the replicas of packed files are not compared",
-        method(packed_rows._FileRows, "_doubtful_at", lambda *_: []),
+        method(packed_rows._FileRows, "_suspect_at", lambda *_: []),
         "bridge.drift.test_packed_rows::test_random_drift_is_found_as_fact_by_fact",
     ),
     Fault(
@@ -629,7 +629,7 @@ FAULTS = (
     ),
     Fault(
         "a repair removes what local users need or have made",
-        method(Repair, "_held", lambda self, rows, extra: ()),
+        method(Repair, "_needed_here", lambda self, extra: ()),
         f"{DRIFTS}::test_what_a_local_rule_holds_and_what_a_user_made_is_not_removed",
     ),
 )

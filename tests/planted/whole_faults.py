@@ -61,7 +61,7 @@ WHOLE_FAULTS = [
     ),
     Fault(
         "a file outside the prefixes is left out in silence",
-        method(StatementMaker, "_left_out", lambda *_: {}),
+        method(StatementMaker, "_withheld_links", lambda *_: {}),
         f"{KNOWN}[a file outside]",
     ),
     Fault(

@@ -113,7 +113,7 @@ def allow(what: str) -> bool:
 def rebuild() -> int:
     """Derives the catalogue again from the logs. Returns how many entries have changed."""
     bridge = bridge_of(config.read())
-    if (clock := bridge.publisher.held_back) is not None:
+    if (clock := bridge.publisher.why_blocked) is not None:
         raise ConfigError(f"nothing is rebuilt: {clock}")  # local changes are published first, and need the right time
     return bridge.rebuild(wall_ms())
 
@@ -121,8 +121,8 @@ def rebuild() -> int:
 def rehearse(settings: Settings, dialogue: Dialogue) -> DryRun:
     """Returns what a node would publish and apply now. It changes nothing, and contacts nobody."""
     bridge = bridge_of(settings)
-    if bridge.publisher.held_back is not None:
-        dialogue.note(f"nothing would be published: {bridge.publisher.held_back}")
+    if bridge.publisher.why_blocked is not None:
+        dialogue.note(f"nothing would be published: {bridge.publisher.why_blocked}")
     return dry_run(bridge, settings.shared_scopes, settings.scope_map, wall_ms())
 
 

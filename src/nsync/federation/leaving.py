@@ -219,7 +219,7 @@ def _require_retraction(bridge: Bridge) -> None:
     """Raises ConfigError if the bridge would refuse to retract. The triggers are removed before it
     is asked, and an instance that stays must keep them."""
     with bridge.engine.connect() as connection:
-        reason = bridge.publisher.held_back or unknown_schema(connection)
+        reason = bridge.publisher.why_blocked or unknown_schema(connection)
     if bridge.me.is_closed:
         reason = "the key on this host is revoked; run this where the newest key of the instance is"
     if reason is not None:

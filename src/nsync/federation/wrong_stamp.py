@@ -62,8 +62,8 @@ def go_back(
     """Lets the `signed` manifest take effect, and signs the void changesets with `key`. Returns
     their number. Raises ConfigError, and then has changed nothing. `is_new` is that of `Bridge`."""
     writer = RowWriter(is_new)
-    if bridge.publisher.held_back is not None:
-        raise ConfigError(f"the key was not rotated: {bridge.publisher.held_back}")
+    if bridge.publisher.why_blocked is not None:
+        raise ConfigError(f"the key was not rotated: {bridge.publisher.why_blocked}")
     bridge.adopt(stored.known(bridge.engine).text(), now_ms)  # so that only the manifest is new
 
     def restate(tx: RucioTransaction) -> int:

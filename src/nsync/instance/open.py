@@ -78,7 +78,7 @@ def bridge_of(settings: Settings, clone_check: Optional[CloneCheck] = None) -> B
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)
         bridge.publisher.why_clone = (clone_check or clone_check_of(settings)).recall(connection).reason
-    bridge.publisher.held_back = clock_problem_here(bridge.engine, settings)
+    bridge.publisher.why_blocked = clock_problem_here(bridge.engine, settings)
     return bridge
 
 

@@ -68,7 +68,7 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
         results = FollowUp(compared, recount, renewed, holds)
         if results.counted and signed_results.outdated(tx, results.counted, ()):
             results = results._replace(corrects_checks=True)
-        if results.needs_signature and bridge.publisher.held_back is not None:
+        if results.needs_signature and bridge.publisher.why_blocked is not None:
             return None  # all stays due until it can be signed
     return results if results.compared or results.has_numbers else None
 

@@ -110,7 +110,7 @@ class Working:
 
     async def transact(self, transaction: Callable[[], WorkReport]) -> WorkReport:
         """Runs a transaction of the bridge that may sign or apply changesets."""
-        self._bridge.publisher.held_back = clock_problem(self._gossip.clock_ahead_ms())
+        self._bridge.publisher.why_blocked = clock_problem(self._gossip.clock_ahead_ms())
         heads = progress.believed_heads(self._gossip.records(), self._bridge.charter)
         self._bridge.note_announced([*heads, *self._gossip.announced()])
         self._bridge.publisher.gathers_replicas = self.gathers_replicas()

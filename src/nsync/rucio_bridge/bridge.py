@@ -228,7 +228,7 @@ class Bridge:
     def held_up_audit(self) -> Optional[str]:
         """Describes an audit that waits for open transactions; None if none does."""
         with self.database.quick_read() as tx:
-            return audit.held_up(tx.connection)
+            return audit.describe_blocked(tx.connection)
 
     # ---- whether public collections are complete
 

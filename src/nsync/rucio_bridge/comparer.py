@@ -15,7 +15,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.capture import gathering
+from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.completeness.inspection import Inspected, Inspector
 from nsync.rucio_bridge.publisher import Publisher
@@ -63,7 +63,7 @@ def record(
     """Stores results, and publishes the inventories that have changed, with `further_ops`. What
     users have changed is published first, which marks its collections. Replicas that the node
     gathers mark them later: each of their changesets would otherwise force out the next one."""
-    is_gathering = publisher.gathers_replicas and gathering.has_only_replicas(tx.connection)
+    is_gathering = publisher.gathers_replicas and outbox.has_only_replicas(tx.connection)
     published = [] if is_gathering else publisher.publish(tx, now_ms)
     ops = list(further_ops)
     before = comparisons.last_causes(tx.connection, [compared.did for compared in results])

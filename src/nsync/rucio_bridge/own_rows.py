@@ -5,7 +5,7 @@ the same writers. It also obeys the publish limit, and withdraws the files that 
 """
 
 from nsync.rucio_bridge.capture.corrections import still_in_use, undo_corrections, withdraw_corrected
-from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_held_back
+from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_paused
 from nsync.rucio_bridge.keeping.keeper import Keeper
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
@@ -17,7 +17,7 @@ __all__ = [
     "Keeper",
     "PublishLimit",
     "Removal",
-    "as_held_back",
+    "as_paused",
     "still_in_use",
     "undo_corrections",
     "withdraw_corrected",

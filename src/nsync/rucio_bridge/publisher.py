@@ -20,7 +20,7 @@ from nsync.rucio_access.database import Merging, RucioDatabase, RucioTransaction
 from nsync.rucio_access.failures import UnpublishedChanges
 from nsync.rucio_access.tables import private_values
 from nsync.rucio_bridge import stale
-from nsync.rucio_bridge.capture import audit, polling, shared_rses, withdrawal_parts
+from nsync.rucio_bridge.capture import audit, outbox, shared_rses, withdrawal_parts
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan, WithdrawalPart
 from nsync.rucio_bridge.completeness import losses
@@ -85,7 +85,7 @@ class Publisher:
         self.poll = None if polling is None else Poller(polling)
         """Finds changed rows where there are no triggers."""
         self.audit_interval_ms = int(audit_interval_s * 1000)
-        self._held_back: Optional[str] = None
+        self._why_blocked: Optional[str] = None
         self.why_clone: Callable[[], Optional[str]] = lambda: None
         """Says why this database is a clone, if it is one (R4.5). It may ask the network."""
         self.gathers_replicas = False
@@ -98,18 +98,19 @@ class Publisher:
     # ---- what may be signed
 
     @property
-    def held_back(self) -> Optional[str]:
+    def why_blocked(self) -> Optional[str]:
         """Says why nothing may be signed for now: this is a clone, or its clock is wrong. The node
         sets the second reason (R3.7)."""
-        return self.why_clone() or self._held_back
+        return self.why_clone() or self._why_blocked
 
-    @held_back.setter
-    def held_back(self, reason: Optional[str]) -> None:
-        self._held_back = reason
+    @why_blocked.setter
+    def why_blocked(self, reason: Optional[str]) -> None:
+        self._why_blocked = reason
 
     def may_sign(self) -> bool:
-        """Tells whether this instance may sign: its key is valid, and nothing holds it back."""
-        reason, me = self.held_back, self._database.me
+        """Tells whether this instance may sign: its key is valid, and nothing blocks it. Logs
+        when that changes."""
+        reason, me = self.why_blocked, self._database.me
         if me.is_closed or self._database.charter.key_of(me.author) is None:
             reason = "the key of this instance is revoked, or no manifest lists it ('nsync charter show')"
         if reason is not None and reason != self._why_not_signing:
@@ -178,14 +179,11 @@ class Publisher:
         """
         if (outbox_is_empty(tx.session) and not plan.hidden_links) or not self.may_sign():
             return []
-        # The settings come before the drain, since they decide what it shares.
-        self.keep_private(tx)
-        if shared_rses.is_renewal_requested(tx.connection):
-            self.renew_shared_rses(tx)
-            self._close_foreign_rses(tx, now_ms)
-        files_max = 0 if plan.returns_content else self.publish_max  # the operator has asked for an undo
-        limit = PublishLimit(tx, files_max, sees_whole_changes=self.poll is None and named_by is NamedBy.CAPTURE)
+        # The settings and the limit come before the drain, since they decide what it shares.
+        self._apply_settings(tx, now_ms)
+        limit = self._limit_for(tx, named_by, plan)
         limit.review()
+
         drain = Drain(tx, plan, limit)
         drained = drain.drain(named_by)
         failpoint("publish-drained")
@@ -196,14 +194,31 @@ class Publisher:
         if drained.has_ops or named_by is not NamedBy.FULL_AUDIT:
             stale.mark_drained(tx, drained.names)
         has_misfits = offers.note_misfits(tx.rows)
+
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         drain.forget(drained.until)
         losses.note_erased(tx.connection, drain.erased, now_ms)
         if has_misfits:  # after `forget`: this request is for the next drain
             shared_rses.request_renewal(tx.connection)
+        # Only triggers on PostgreSQL can miss what other transactions change meanwhile in the DIDs
+        # that this one shares for the first time.
         if published and self.poll is None and tx.connection.dialect.name == "postgresql":
             audit.request_for_dids(tx.connection, drain.sharing.opened_unseen)
         return published
+
+    def _apply_settings(self, tx: RucioTransaction, now_ms: int) -> None:
+        """Applies the private metadata keys, and selects the shared RSEs anew if any changed."""
+        self.keep_private(tx)
+        if shared_rses.is_renewal_requested(tx.connection):
+            self.renew_shared_rses(tx)
+            self._close_foreign_rses(tx, now_ms)
+
+    def _limit_for(self, tx: RucioTransaction, named_by: NamedBy, plan: PartPlan) -> PublishLimit:
+        """Returns the limit for one drain. The undo of a withdrawal has none, since the operator
+        has asked for it."""
+        files_max = 0 if plan.returns_content else self.publish_max
+        is_by_triggers = self.poll is None and named_by is NamedBy.CAPTURE
+        return PublishLimit(tx, files_max, sees_whole_changes=is_by_triggers)
 
     def merge(
         self, write: Callable[[RucioTransaction], T], now_ms: int, mine: list[Applied], changes_charter: bool = False
@@ -219,10 +234,10 @@ class Publisher:
                 with self._database.writing_rucio(changes_charter, snapshot=False) as tx:
                     tx.merging = Merging(self.poll is None, examined)
                     return write(tx)
-            except UnpublishedChanges as found:
-                if not tries_left or self.held_back is not None:
+            except UnpublishedChanges as unpublished:
+                if not tries_left or self.why_blocked is not None:
                     raise
-                facts = {*found.facts, *examined}
+                facts = {*unpublished.facts, *examined}
             # Only now that the transaction is rolled back, since a drain needs a snapshot.
             published, examined = self._examine(facts, now_ms)
             mine += published
@@ -233,7 +248,7 @@ class Publisher:
         """Publishes what was captured, and what the rows of `facts` say. Returns the changesets,
         and these rows."""
         with self._database.writing_rucio() as tx:
-            polling.capture_again(tx.connection, facts, tx.me.name)
+            outbox.capture_again(tx.connection, facts, tx.me.name)
             published = self.publish(tx, now_ms)
             rows = tx.rows.read(facts)
         return published, {fact: rows.get(fact) for fact in facts}
@@ -245,10 +260,10 @@ class Publisher:
             settings.store(tx.connection, self._storage)
         transfers.connect(tx.session)
         tx.rows.forget_rses()
-        wrong = shared_rses.renew(tx.rows, self._rse_expression)
-        if wrong is not None and wrong != self._expression_problem:
-            LOG.warning("%s", wrong)
-        self._expression_problem = wrong
+        problem = shared_rses.renew(tx.rows, self._rse_expression)
+        if problem is not None and problem != self._expression_problem:
+            LOG.warning("%s", problem)
+        self._expression_problem = problem
         tx.rows.forget_rses()
         stale.note_rses(tx)
 
@@ -266,35 +281,33 @@ class Publisher:
 
     def audit(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> bool:
         """Publishes the next part of an audit if one is due, and adds its changesets to `mine`.
-        Tells whether a part was done."""
+        Tells whether a part was done. The parts of a withdrawal come before all audits."""
         audit.request_if_old(tx.connection, now_ms, self.audit_interval_ms)
         if audit.reason_to_run(tx.connection, now_ms) is None or not self.may_sign():
             return False
         if self.rest_s() and withdrawal_parts.remaining(tx.connection):
-            return False
+            return False  # the process rests between two parts of a withdrawal (REST_TIMES)
         if self.continue_withdrawal(tx, now_ms, mine):
             return True
+
+        # Both are read first, since the last part of an audit deletes its mark and notes the time.
         named_by = NamedBy.FULL_AUDIT if audit.is_next_full(tx.connection, now_ms) else NamedBy.AUDIT
-        ended = audit.ended_ms(tx.connection)
-        done = audit.fill_outbox(
-            tx.catalogue,
-            tx.me.name,
-            cache(tx.may_write_in),
-            now_ms,
-            self._audit_rows,
-            offers.stored(tx.connection).keys() - tx.rows.shared_rse_ids(),
+        ended_before = audit.ended_ms(tx.connection)
+        once_shared = offers.stored(tx.connection).keys() - tx.rows.shared_rse_ids()
+        has_filled = audit.fill_outbox(
+            tx.catalogue, tx.me.name, cache(tx.may_write_in), now_ms, self._audit_rows, once_shared
         )
-        if audit.ended_ms(tx.connection) != ended:
-            self._after_full_audit(tx)
-        if done:
+        if audit.ended_ms(tx.connection) != ended_before:
+            self._after_full_audit(tx)  # before publishing, since it adds names to the outbox
+        if has_filled:
             mine += self.publish(tx, now_ms, named_by=named_by)
-        return done
+        return has_filled
 
     def _after_full_audit(self, tx: RucioTransaction) -> None:
         """Captures again what an audit does not name: what is withheld, and foreign rows."""
-        listed = withheld.listing(tx.connection)
-        while part := {row.fact for row in islice(listed, self._audit_rows)}:
-            polling.capture_again(tx.connection, part, tx.me.name)
+        withheld_rows = withheld.listing(tx.connection)
+        while part := {row.fact for row in islice(withheld_rows, self._audit_rows)}:
+            outbox.capture_again(tx.connection, part, tx.me.name)
         stale.renew_all(tx)
 
     # ---- large withdrawals
@@ -314,14 +327,14 @@ class Publisher:
         if part.reason == withdrawal_parts.LEAVES:
             mine += self._publish_leaving(tx, part, now_ms)
         elif part.reason == withdrawal_parts.EMPTIED:
-            polling.capture_again(tx.connection, part.collections, tx.me.name)
+            outbox.capture_again(tx.connection, part.collections, tx.me.name)
             mine += self.publish(tx, now_ms, plan=PartPlan(emptied=part.collections))
             # Users may have put it into other open data meanwhile. Then the next drain shares it.
-            polling.capture_again(tx.connection, {*part.collections, *tx.rows.links_of(part.collections)}, tx.me.name)
+            outbox.capture_again(tx.connection, {*part.collections, *tx.rows.links_of(part.collections)}, tx.me.name)
         elif part.reason == withdrawal_parts.RETURNS:
             mine += self._publish_returning(tx, part, now_ms)
         else:
-            polling.capture_again(tx.connection, part.collections, tx.me.name)
+            outbox.capture_again(tx.connection, part.collections, tx.me.name)
             mine += self.publish(tx, now_ms, plan=PartPlan(public_again=part.collections))
         withdrawal_parts.finish(tx.connection, part)  # only now, since the drain reads the marks
         mine += self.finish_withdrawals(tx, now_ms)
@@ -346,20 +359,23 @@ class Publisher:
         return max(0.0, self._rests_until_s - time.monotonic())
 
     def _publish_leaving(self, tx: RucioTransaction, part: WithdrawalPart, now_ms: int) -> list[Applied]:
+        """Retracts the links of one part of a withdrawal, and the content that leaves with them."""
         # A collection may be shared again by now. Then its links are compared like any others.
         emptying = withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED)
         shared_again = tx.catalogue.entries(part.collections - emptying)
         hidden = {link for link in part.links if did_of(link) not in shared_again}
-        polling.capture_again(tx.connection, set(part.links) - hidden, tx.me.name)
+        outbox.capture_again(tx.connection, set(part.links) - hidden, tx.me.name)
         return self.publish(tx, now_ms, plan=PartPlan(self.links_max, hidden_links=hidden))
 
     def _publish_returning(self, tx: RucioTransaction, part: WithdrawalPart, now_ms: int) -> list[Applied]:
+        """Shares the links of one part of an undo again. The content of their children comes with
+        them if it is small, and otherwise in later parts."""
         children = {link.child for link in part.links if isinstance(link, Attachment)}
         if withdrawal_parts.is_large(tx.session, children, self.links_max):
             later = children
         else:  # a drain brings only the content of what it shares anew
             later = children.intersection(tx.catalogue.entries(children))
-        polling.capture_again(tx.connection, part.links, tx.me.name)
+        outbox.capture_again(tx.connection, part.links, tx.me.name)
         published = self.publish(tx, now_ms, plan=PartPlan(without_content=later, returns_content=True))
         self.request_content(tx, later)
         return published

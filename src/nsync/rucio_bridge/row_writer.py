@@ -7,7 +7,7 @@ import logging
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import rows_release
-from nsync.rucio_bridge.capture import polling, triggers
+from nsync.rucio_bridge.capture import outbox, triggers
 from nsync.rucio_bridge.keeping import own_withdrawals
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.parked import Batch
@@ -67,7 +67,7 @@ class RowWriter:
             # After the rows, or a suspension would look like an unpublished change of a user.
             own_withdrawals.follow_logs(tx)
         # Not before: on SQLite, `not_captured` deletes all that came into the outbox meanwhile.
-        polling.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
+        outbox.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
         self._clashed.discard(batch)
         return is_whole
 
@@ -79,4 +79,4 @@ class RowWriter:
         with triggers.not_captured(tx.connection):
             materialise.run(last_changeset, now_ms)
             own_withdrawals.follow_logs(tx)
-        polling.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
+        outbox.capture_again(tx.connection, materialise.to_read_again, tx.me.name)

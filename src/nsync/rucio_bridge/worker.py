@@ -30,7 +30,7 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.failures import RowsInUse
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, gathering
+from nsync.rucio_bridge.capture import audit, outbox
 from nsync.rucio_bridge.catching_up import CatchingUp
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -197,7 +197,7 @@ class Worker:
             ((newest, has_captured),) = direct.rows(tx.connection, _WAITING)
             has_newer_documents = documents.has_newer(tx.connection)
 
-            only_replicas = has_captured and gathering.has_only_replicas(tx.connection)
+            only_replicas = has_captured and outbox.has_only_replicas(tx.connection)
             may_gather = only_replicas and self.publisher.gathers_replicas
             drains = has_captured and not may_gather
             publishes = self._upgrader.is_due(tx.connection) or drains or self._is_sweep_due(now_ms)

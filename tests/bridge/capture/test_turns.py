@@ -12,7 +12,7 @@ from sqlalchemy import event, insert, select
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.preservation.releasing.marks import ReleaseMarks
 from nsync.rucio_bridge import worker
-from nsync.rucio_bridge.capture import audit, gathering
+from nsync.rucio_bridge.capture import audit, outbox
 from nsync.rucio_bridge.capture.outbox_watch import WatchConnection
 from nsync.rucio_bridge.worker import REST_MS_MAX, Turn
 from nsync.store import schema
@@ -100,7 +100,7 @@ def test_many_replicas_do_not_wait_for_more(federation: list[Instance]) -> None:
     gathers(atlas)
     with writing(atlas.engine) as connection:
         row = connection.execute(select(schema.outbox)).one()._asdict()
-        connection.execute(insert(schema.outbox), [{**row, "id": None}] * gathering.REPLICAS_MAX)
+        connection.execute(insert(schema.outbox), [{**row, "id": None}] * outbox.REPLICAS_MAX)
     assert atlas.bridge.work(atlas.now_ms).published
 
 

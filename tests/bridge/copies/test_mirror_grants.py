@@ -162,9 +162,9 @@ def test_a_later_member_is_granted_and_one_that_has_left_is_not(federation: list
 
 
 def test_a_step_that_cannot_end_is_done_again_and_an_idle_one_is_one_query(cms: Instance) -> None:
-    cms.bridge.publisher.held_back = "the clock is wrong"
+    cms.bridge.publisher.why_blocked = "the clock is wrong"
     assert update_grants(cms) == 0
-    cms.bridge.publisher.held_back = None
+    cms.bridge.publisher.why_blocked = None
 
     def kill(point: str) -> None:
         if point == "publish-logged":

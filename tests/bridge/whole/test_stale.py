@@ -10,7 +10,7 @@ from nsync.core.namespace import fields, runs
 from nsync.core.namespace.keys import Attribute, fact_of
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_access.tables.parents import PublicAncestors
-from nsync.rucio_bridge.capture.outbox_facts import facts_in
+from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.drain import new_files
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy
 from nsync.rucio_bridge.publisher import Publisher

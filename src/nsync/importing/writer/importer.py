@@ -47,7 +47,7 @@ from nsync.instance import config
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge.own_rows import PublishLimit, as_held_back, undo_corrections, withdraw_corrected
+from nsync.rucio_bridge.own_rows import PublishLimit, as_paused, undo_corrections, withdraw_corrected
 from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import StaleSnapshot, begin_writing_late, is_key_violation, retry_conflicts
@@ -256,7 +256,7 @@ class _Import:
                 large[item.did] = report
         public = {did for did, row in self._tx.rows.read_states(large).items() if row.opendata == fields.PUBLIC}
         for did in PublishLimit(self._tx, files_max).above_limit(public):
-            held = as_held_back(did, files_max)
+            held = as_paused(did, files_max)
             large[did].note(held.code, f"{held}; if they are meant to be public, run: {held.allow_command}")
 
     def _wishes(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> Iterator[tuple[int, Did, Wish]]:

@@ -375,7 +375,7 @@ class Verification:
             if not progress.changed(tx.connection, None, 1):
                 return
         if self._clock_problem is not None:  # a run can take weeks
-            self._publisher.held_back = self._clock_problem()
+            self._publisher.why_blocked = self._clock_problem()
         after = None
         try:
             while (after := self._sign_some(after, only_done)) is not None:

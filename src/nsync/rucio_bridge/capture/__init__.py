@@ -1,6 +1,6 @@
 """Notices which rows users of this Rucio have changed: by triggers, polls and audits."""
 
-from nsync.rucio_bridge.capture.gathering import request_publication
+from nsync.rucio_bridge.capture.outbox import request_publication
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.capture.outgoing import Outgoing, at_private_rses, count_outgoing
 from nsync.rucio_bridge.capture.partitions import audit_lost_partitions

@@ -179,7 +179,7 @@ def waiting_roots(connection: Connection) -> Optional[set[Did]]:
     return None if None in marks else {Did(swapped(scope), name) for mark in marks for scope, name in json.loads(mark)}
 
 
-def held_up(connection: Connection) -> Optional[str]:
+def describe_blocked(connection: Connection) -> Optional[str]:
     """Describes an audit that waits for open transactions; None if none does."""
     for mark in connection.execute(_AUDITS):
         if (transaction := _progress_of(mark).transaction) is not None:

@@ -16,7 +16,7 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, names_of
-from nsync.rucio_bridge.capture import polling
+from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CORRECTED
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
@@ -70,8 +70,8 @@ def undo_corrections(tx: RucioTransaction, listed: FileRecords) -> None:
 
 def _capture(tx: RucioTransaction, files: FileRecords) -> None:
     rows = [(CORRECTED, *names_of(file), *names_of(record)) for file, record in sorted(files.items())]
-    polling.put_in_outbox(tx.connection, rows)
-    polling.capture_again(tx.connection, {*files, *tx.rows.links_of(files)}, tx.me.name)
+    outbox.put_in_outbox(tx.connection, rows)
+    outbox.capture_again(tx.connection, {*files, *tx.rows.links_of(files)}, tx.me.name)
 
 
 # ---- in a drain

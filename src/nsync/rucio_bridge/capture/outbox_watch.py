@@ -23,7 +23,7 @@ from typing import Any, Callable, NamedTuple, Optional, TypeVar
 from sqlalchemy import Connection, Engine, case, func, literal_column, null, select, union_all
 from sqlalchemy.exc import DBAPIError
 
-from nsync.rucio_bridge.capture import gathering
+from nsync.rucio_bridge.capture import outbox
 from nsync.store import schema
 from nsync.store.sql import direct, single_statements
 
@@ -187,7 +187,7 @@ class WatchConnection:
         return has_rows
 
     def has_only_replicas(self) -> bool:
-        return gathering.has_only_replicas(self._connected())
+        return outbox.has_only_replicas(self._connected())
 
     def glance(self) -> Glance:
         """Reads the outbox and all else that can give the node work."""

@@ -30,20 +30,17 @@ from __future__ import annotations
 import heapq
 import json
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta, timezone
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, DateTime, TextClause, bindparam, column, text
 
-from nsync.core.namespace.keys import Fact
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.scope_rows import ScopeRows, all_scopes
 from nsync.rucio_bridge.capture import audit, shared_rses
-from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CapturedTable, OutboxRow, outbox_row, rse_ids
-from nsync.store import schema
+from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CapturedTable
 from nsync.store.sql import named_values
-from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import using_indexes
 
 ROWS_MAX = 20_000
@@ -159,19 +156,3 @@ def _read_mark(connection: Connection) -> Optional[_Mark]:
 
 def _save_mark(connection: Connection, mark: _Mark) -> None:
     named_values.write(connection, _MARK, json.dumps(mark).encode())
-
-
-# ---- names for the next drain
-
-
-def capture_again(connection: Connection, facts: Collection[Fact], instance: str) -> None:
-    """Lets the next drain read the rows of `facts`."""
-    if facts:
-        rses = rse_ids(connection)
-        put_in_outbox(connection, [row for fact in facts if (row := outbox_row(fact, instance, rses)) is not None])
-
-
-def put_in_outbox(connection: Connection, rows: Sequence[OutboxRow]) -> None:
-    """Puts names into the outbox."""
-    if rows:
-        bulk_insert(connection, schema.outbox.name, ("kind", *"abcd"), rows)

@@ -20,7 +20,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
 from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
-from nsync.rucio_bridge.capture.outbox_facts import facts_in
+from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable, is_lost
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.content import ChildDid, ContentReader

@@ -22,13 +22,15 @@ def stated_values(entry: Optional[Entry]) -> dict[str, Any]:
 
 
 def differences(fact: Fact, row: Optional[Entry], shown: Optional[Entry], me: str) -> list[Statement]:
-    """Returns statements for all that the row says differently from the catalogue."""
+    """Returns statements for all that the row says differently from the catalogue. `row` is None if
+    Rucio has none, `shown` if the catalogue has no entry. `me` is the name of this instance."""
     if row is None:
-        return _removal(fact, shown, me) if shown is not None and _disappears(fact, me) else []
+        return _removal(fact, shown) if shown is not None and _disappears(fact, me) else []
     if isinstance(fact, Did) and isinstance(row, DidEntry):
         return _did_differences(fact, row, shown if isinstance(shown, DidEntry) else None)
     if isinstance(fact, Rse) and isinstance(row, RseEntry):
-        # An entry does not tell what nsync 0.2.0 gets. The caller leaves out what is known.
+        # The entry lacks the fields that are stated only for nsync 0.2.0, so it cannot be compared.
+        # All fields are returned, and the caller leaves out those that were stated before.
         return definition(fact, row) if fact.instance == me else []
     if isinstance(fact, Replica) and isinstance(row, ReplicaEntry):
         return _replica_differences(fact, row, shown if isinstance(shown, ReplicaEntry) else None)
@@ -46,21 +48,22 @@ def _disappears(fact: Fact, me: str) -> bool:
     return isinstance(fact, (Did, Attachment, Constituent)) or (isinstance(fact, Replica) and fact.rse.instance == me)
 
 
-def _removal(fact: Fact, shown: Entry, me: str) -> list[Statement]:
+def _removal(fact: Fact, shown: Entry) -> list[Statement]:
     """Retracts a fact with all that was stated about it, so that a new one of the same name
     inherits nothing."""
-    found: list[Statement] = [Retract(fact)]
+    retracts: list[Statement] = [Retract(fact)]
     if isinstance(fact, Did):
-        # Each field costs a look-up. A file shows its state and flags, but no name that it has
-        # lost.
+        # A field can be stated without being shown, as a DOI that another DID has won. Each field
+        # costs a look-up, so those that a file would show anyway are not tried for files.
         is_file = isinstance(shown, DidEntry) and shown.identity.type == fields.FILE and shown.opendata is None
         perhaps_stated = UNIQUE_FIELDS if is_file else (keys.CLOSED, keys.OPENDATA, *UNIQUE_FIELDS, *metadata.FLAGS)
-        stated = dict.fromkeys((*perhaps_stated, *stated_values(shown)))
-        found += [Retract(Attribute(fact, field)) for field in stated]
-        found += [Retract(Attribute(fact, fields.INVENTORY))] if getattr(shown, "inventory", None) else []
+        for field in dict.fromkeys((*perhaps_stated, *stated_values(shown))):
+            retracts.append(Retract(Attribute(fact, field)))
+        if isinstance(shown, DidEntry) and shown.inventory:
+            retracts.append(Retract(Attribute(fact, fields.INVENTORY)))
     if isinstance(shown, ReplicaEntry) and shown.state != fields.AVAILABLE:
-        found.append(Retract(Attribute(fact, fields.STATE)))
-    return found
+        retracts.append(Retract(Attribute(fact, fields.STATE)))
+    return retracts
 
 
 def _replica_differences(replica: Replica, row: ReplicaEntry, shown: Optional[ReplicaEntry]) -> list[Statement]:
@@ -68,32 +71,36 @@ def _replica_differences(replica: Replica, row: ReplicaEntry, shown: Optional[Re
     (R7.2)."""
     if not row.path or (shown is None and row.state != fields.AVAILABLE):
         return []
-    found: list[Statement] = []
+    statements: list[Statement] = []
     if shown is None or row.path != shown.path:
-        found.append(Assert(replica, row.path))
+        statements.append(Assert(replica, row.path))
     if row.state != (shown.state if shown is not None else fields.AVAILABLE):
-        found.append(Assert(Attribute(replica, fields.STATE), row.state))
-    return found
+        statements.append(Assert(Attribute(replica, fields.STATE), row.state))
+    return statements
 
 
 def _did_differences(did: Did, row: DidEntry, shown: Optional[DidEntry]) -> list[Statement]:
-    found: list[Statement] = []
+    """Returns the differences of a DID: its identity, its close, its open-data state, and then its
+    other fields. A new DID is compared with one that has no values."""
+    statements: list[Statement] = []
     if shown is None or not shown.identity.agrees(row.identity):
-        found.append(Assert(did, row.identity))
-    was = shown if shown is not None else DidEntry(row.identity, "", None, None, None)
-    if row.closed is not None and row.closed != bool(was.closed):
-        found.append(Assert(close_key(did), row.closed))
-    if row.opendata is not None and row.opendata != was.opendata:
-        found.append(Assert(open_data_key(did), row.opendata))
-    changed = {field: getattr(row, field) for field in UNIQUE_FIELDS if getattr(row, field) != getattr(was, field)}
-    changed.update(metadata.differences(row, was))
-    return found + [statement_about(did, field, value) for field, value in changed.items()]
+        statements.append(Assert(did, row.identity))
+    before = shown if shown is not None else DidEntry(row.identity, "", None, None, None)
+    if row.closed is not None and row.closed != bool(before.closed):
+        statements.append(Assert(close_key(did), row.closed))
+    if row.opendata is not None and row.opendata != before.opendata:
+        statements.append(Assert(open_data_key(did), row.opendata))
+    changed = {field: getattr(row, field) for field in UNIQUE_FIELDS if getattr(row, field) != getattr(before, field)}
+    changed.update(metadata.differences(row, before))
+    return statements + [statement_about(did, field, value) for field, value in changed.items()]
 
 
 def statement_about(did: Did, field: str, value: Any) -> Statement:
     """Returns the statement that gives a field of a DID this value. Without a value, a flag is
     stated as false and another field is retracted."""
     key = Attribute(did, field)
-    if value is None and field not in (*metadata.FLAGS, "transient"):
-        return Retract(key)
-    return Assert(key, bool(value) if value is None else value)
+    if value is not None:
+        return Assert(key, value)
+    if field in (*metadata.FLAGS, "transient"):
+        return Assert(key, False)
+    return Retract(key)

@@ -39,7 +39,7 @@ from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
-from nsync.rucio_bridge.capture.outbox_facts import facts_in
+from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain.leaving import Leaving, as_withdrawn
@@ -110,23 +110,22 @@ class Drain:
         runs = RunFinder(self.tx, self._names)
         # An audit names a file for its links and replicas too; a run compares only columns.
         runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
-        new_files = self.sharing.new_files = NewFiles(
-            self.tx, self.sharing.scopes, bool(self._withheld.codes), self._names
-        )
+        new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes), self._names)
+        self.sharing.new_files = new_files
         shared = self._shared_facts(until, new_files, runs)
-        single_file_ops, others = self._compare(shared)
+        single_file_ops, other_statements = self._compare(shared)
 
         # Only now is it known which collections this changeset changes.
-        self._restated.add(new_files.holders | self._names.with_changed_files)
+        self._restated.add(new_files.parents | self._names.with_changed_files)
         context = self._maker.context([*new_files.samples, *runs.samples.values()])
         of_imports = corrections.statements(self.tx, self._corrected)
         for statement in (*context, *self._outdated_inventories(), *of_imports, *self._plan.statements):
-            others[statement.key] = statement
+            other_statements[statement.key] = statement
 
         file_ops = chain(single_file_ops, new_files.ops, runs.ops())
-        ops = iter(ops_of(others.values(), file_ops, self.sharing.late))
-        first = list(islice(ops, 1))
-        return Drained(chain(first, ops), until, bool(first), self._names)
+        ops = iter(ops_of(other_statements.values(), file_ops, self.sharing.late))
+        first_op = list(islice(ops, 1))  # to tell whether there is any; the others stay a stream
+        return Drained(chain(first_op, ops), until, bool(first_op), self._names)
 
     def forget(self, until: int) -> None:
         """Deletes the rows of the outbox up to `until`: they are published. Rows that others have
@@ -141,23 +140,25 @@ class Drain:
             with_content |= facts_in(self.tx, ((DID, *names) for kind, *names in rows if kind == CLOSURE))
             captured.update(facts_in(self.tx, rows))
             self._corrected.update(corrections.files_in(rows))
-        captured.update(with_content | new_files.holders | self._waiting_for_a_close(captured))
+        captured.update(with_content | new_files.parents | self._waiting_for_a_close(captured))
         shared = self.sharing.shared(captured, with_content)
         self._leaving.add_to(shared)
+        # Runs come after what leaves: they give up each file that is compared one by one anyway.
         runs.finish(shared)
-        self._pass_private(captured, shared)
+        # Last, since only now is it certain what is not shared.
+        self._note_private(captured, shared)
         return shared
 
     def _compare(self, shared: FactSet) -> tuple[Iterator[bytes], dict[Key, Statement]]:
         """Compares rows and catalogue. Returns the ops about files, and all other statements, which
         come before or after them. The ops wait compressed, since there can be millions."""
-        compressed, others = [], dict[Key, Statement]()
+        compressed_parts, other_statements = [], dict[Key, Statement]()
         for facts in shared.parts():
             of_files, rest = self._statements(facts)
-            compressed.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
-            others.update((statement.key, statement) for statement in rest)
-        file_ops = (op for part in compressed for op in codec.load(zstandard.decompress(part)))
-        return file_ops, others
+            compressed_parts.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
+            other_statements.update((statement.key, statement) for statement in rest)
+        file_ops = (op for part in compressed_parts for op in codec.load(zstandard.decompress(part)))
+        return file_ops, other_statements
 
     def _waiting_for_a_close(self, captured: FactSet) -> set[Fact]:
         """Returns the late attachments of the captured collections, which may be closed now."""
@@ -167,7 +168,7 @@ class Drain:
         parents = captured.among(set(links.values()))
         return {link for link, parent in links.items() if parent in parents}
 
-    def _pass_private(self, captured: FactSet, shared: FactSet) -> None:
+    def _note_private(self, captured: FactSet, shared: FactSet) -> None:
         """Notes the captured facts that are not shared, such as a foreign replica that a local
         daemon has removed. Nothing of them is withheld."""
         for part in captured.parts():
@@ -178,50 +179,65 @@ class Drain:
     @collector_paused()
     def _statements(self, facts: Sequence[Fact]) -> tuple[list[Statement], list[Statement]]:
         """Returns what must be stated because of `facts`: what is stated with a file, and all
-        else."""
+        else. Notes what is withheld of them, and what is lost."""
         rows, shown = self.tx.rows.read(facts), self.catalogue.entries(facts)
+        # The drained names describe Rucio's rows as they are, so they come before `rows` is edited.
         self._names.add_facts(facts)
         self._names.add_public(rows)
-        staying = {fact: rows.pop(fact) for fact in self._leaving.among(rows)}
-        not_yet_public = self._hold_back_open_data(rows)
-        emptying = self._leaving.emptying
-        compared = [fact for fact in facts if fact not in emptying]
-        found, left_out = self._maker.about(compared, rows, shown, self.sharing.late, self._plan.hidden_links)
-        found += [
-            Assert(Attribute(did, fields.OPENDATA), fields.SUSPENDED) for did in emptying if is_public(shown.get(did))
-        ]
-        self._withheld.replace(facts, [*left_out, *not_yet_public, *self._leaving.withheld(staying)])
-        stated = {keys.fact_of(statement.key) for statement in found}
-        self._restated.add(fact for fact in stated if not isinstance(fact, Replica))
-        self._note_losses([statement.key for statement in found if isinstance(statement, Retract)], shown, staying)
 
-        entries = {**shown, **rows}.items()
-        files = {
+        # What leaves the namespace is compared as if it had no row, and so it is retracted.
+        leaving_rows = {fact: rows.pop(fact) for fact in self._leaving.among(rows)}
+        not_yet_public = self._postpone_open_data(rows)
+        # A large collection that leaves is only suspended, until its content has left (ADR 38).
+        compared = [fact for fact in facts if fact not in self._leaving.emptying]
+        decision = self._maker.about(compared, rows, shown, self.sharing.late, self._plan.hidden_links)
+        statements = decision.statements + self._suspensions_of_emptying(shown)
+
+        self._withheld.replace(facts, [*decision.withheld, *not_yet_public, *self._leaving.withheld(leaving_rows)])
+        stated_facts = {keys.fact_of(statement.key) for statement in statements}
+        self._restated.add(fact for fact in stated_facts if not isinstance(fact, Replica))
+        retracted = [statement.key for statement in statements if isinstance(statement, Retract)]
+        self._note_losses(retracted, shown, leaving_rows)
+
+        return self._split_by_file([*statements, *self._maker.context(statements)], {**shown, **rows})
+
+    def _suspensions_of_emptying(self, shown: Mapping[Fact, Entry]) -> list[Statement]:
+        """Suspends the PUBLIC collections among `shown` whose content is leaving in parts."""
+        public = [did for did in self._leaving.emptying if is_public(shown.get(did))]
+        return [Assert(Attribute(did, fields.OPENDATA), fields.SUSPENDED) for did in public]
+
+    def _split_by_file(
+        self, statements: Sequence[Statement], entries: Mapping[Fact, Entry]
+    ) -> tuple[list[Statement], list[Statement]]:
+        """Returns the statements that go into the op of a file, and all others. The first can be
+        encoded at once. The others must be ordered with those of all other parts (`ordering`)."""
+        file_groups = {
             (Phase.DIDS, did)
-            for did, entry in entries
+            for did, entry in entries.items()
             if isinstance(entry, DidEntry) and entry.identity.type == fields.FILE
         }
-        of_files, others = list[Statement](), list[Statement]()
-        for statement in (*found, *self._maker.context(found)):
-            is_of_a_file = group_of(statement.key) in files and statement.key not in self.sharing.late
-            if is_of_a_file:
+        of_files, rest = list[Statement](), list[Statement]()
+        for statement in statements:
+            if group_of(statement.key) in file_groups and statement.key not in self.sharing.late:
                 of_files.append(statement)
             else:
-                others.append(statement)
-        return of_files, others
+                rest.append(statement)
+        return of_files, rest
 
-    def _hold_back_open_data(self, rows: dict[Fact, Entry]) -> list[Withheld]:
-        """Changes the `rows` of collections whose content still returns into those of plain ones.
-        So no reader gets a part of a record for the whole. They stay listed as withheld."""
-        held_back = []
+    def _postpone_open_data(self, rows: dict[Fact, Entry]) -> list[Withheld]:
+        """Removes the open-data fields from the `rows` of collections whose content still returns
+        after a withdrawal, so that no reader gets a part of a record for the whole. Returns what
+        lists them as withheld."""
+        postponed = []
         for did in self.sharing.returning.difference(self._plan.public_again):
             if isinstance(row := rows.get(did), DidEntry):
                 rows[did] = row._replace(opendata=None, doi=None, record=None, opendata_meta=None)
-                held_back.append(as_withdrawn(did))
-        return held_back
+                postponed.append(as_withdrawn(did))
+        return postponed
 
     def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
-        """Notes what was detached, and the PUBLIC DIDs whose rows are gone."""
+        """Notes what was detached, and the PUBLIC DIDs whose rows are gone. The facts in `staying`
+        are retracted although their rows stay, so they are no loss."""
         self._names.add_retracted([key for key in retracted if isinstance(key, Did)])
         if detached := [key for key in retracted if isinstance(key, Attachment)]:
             losses.note_detached(self.tx, detached)

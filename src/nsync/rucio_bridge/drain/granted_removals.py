@@ -41,7 +41,8 @@ _COLUMNS = fields.METADATA.keys() - {"events"}
 
 
 def made_by_users(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
-    """Returns those of `removed` that users have detached, or have cleared of a DID's metadata."""
+    """Returns those of `removed` that users have detached, or have cleared of a DID's metadata.
+    Nothing counts as a user's in a DID on which a daemon may have worked."""
     links = [key for key in removed if isinstance(key, Attachment)]
     attributes = [key for key in removed if isinstance(key, Attribute) and isinstance(key.fact, Did)]
     if not links and not attributes:
@@ -56,18 +57,21 @@ def made_by_users(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
 def _intact(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
     """Returns the DIDs that have no lifetime, are still in all their collections, and were not
     deleted and made again by a local account."""
-    proxies = {account_of(organisation.name) for organisation in tx.charter.organisations}
+    proxy_accounts = {account_of(organisation.name) for organisation in tx.charter.organisations}
     entries = tx.catalogue.entries(dids)
-    own = {did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.origin == tx.me.name}
-    columns, found = "d.scope, d.name, d.account, d.expired_at", set[Did]()
+    made_here = {did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.origin == tx.me.name}
+    columns = "d.scope, d.name, d.account, d.expired_at"
+    originals = set[Did]()
     for scope, name, account, expired_at in look_up(tx.session, columns, "dids d", _DID, list(map(names_of, dids))):
         did = Did(external(scope), name)
-        if expired_at is None and (account in proxies or did in own):
-            found.add(did)
-    return found - _missing_in_a_collection(tx, found)
+        # nsync writes the DIDs of others under the proxy account of their organisation.
+        if expired_at is None and (account in proxy_accounts or did in made_here):
+            originals.add(did)
+    return originals - _missing_in_a_collection(tx, originals)
 
 
 def _missing_in_a_collection(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
+    """Returns the children of the attachments of `dids` that are shown and have no row."""
     stated: set[Key] = {key for about in tx.catalogue.about(dids).values() for key in about.slots}
     stated.update(tx.catalogue.packed.entries_of(dids))
     links = [key for key in stated if isinstance(key, Attachment)]
@@ -85,6 +89,7 @@ def _detached(tx: RucioTransaction, links: set[Attachment]) -> set[Key]:
         link = Attachment(Did(external(scope), name), Did(external(child_scope), child_name))
         if link in links:
             removals.append((deleted_at, link, bool(is_by_user)))
+    # Sorted by time, so that the last removal of a link overwrites the earlier ones.
     last_is_by_user = {link: is_by_user for _, link, is_by_user in sorted(removals)}
     return {link for link, is_by_user in last_is_by_user.items() if is_by_user}
 
@@ -95,9 +100,9 @@ def _cleared(tx: RucioTransaction, attributes: Collection[Attribute]) -> set[Key
     json_keys = [key for key in attributes if key.field.startswith(fields.JSON_PREFIX)]
     documents = [key for key in attributes if key.field == fields.OPENDATA_META]
     cleared: set[Key] = {key for key in attributes if key.field in _COLUMNS}
-    for table, kept_there in (("did_meta", json_keys), ("dids_opendata_meta", documents)):
-        names = {names_of(did_of(key.fact)) for key in kept_there}
+    for table, stored_there in (("did_meta", json_keys), ("dids_opendata_meta", documents)):
+        names = {names_of(did_of(key.fact)) for key in stored_there}
         rows = look_up(tx.session, "d.scope, d.name", f"{table} d", _DID, names)
         with_row = {Did(external(scope), name) for scope, name in rows}
-        cleared.update(key for key in kept_there if key.fact in with_row)
+        cleared.update(key for key in stored_there if key.fact in with_row)
     return cleared

@@ -1,7 +1,7 @@
 """Finds the DIDs that leave the shared namespace although their rows stay at home (R7.10).
 
-A DID leaves if the operator has withdrawn it. It also leaves if it was shared only because of the
-collections that held it, and the last of them lets it go or leaves itself. The drain then reads
+A DID leaves if the operator has withdrawn it. It also leaves if it was shared only because of its
+parents, and it is detached from the last of them, or that one leaves itself. The drain then reads
 such a DID, and each link to it, as if it had no row.
 """
 
@@ -17,7 +17,6 @@ from nsync.core.namespace.keys import (
     Constituent,
     Did,
     Fact,
-    child_of,
     did_of,
     ends_of,
 )
@@ -37,7 +36,7 @@ _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 
 
 class Leaving:
-    """Decides within one drain."""
+    """Collects the DIDs that leave in one drain."""
 
     def __init__(self, tx: RucioTransaction, sharing: Sharing, plan: PartPlan) -> None:
         self._tx, self._sharing, self._plan = tx, sharing, plan
@@ -46,34 +45,54 @@ class Leaving:
         self._dids = FactSet([*self.emptying, *plan.emptied])
 
     def add_to(self, shared: FactSet) -> None:
-        """Finds the DIDs that leave because of the facts in `shared`, and adds them and their links
-        there."""
-        level = FactSet()
+        """Finds the DIDs that leave because of the facts in `shared`. Adds them and their links to
+        `shared`, so that the drain compares and retracts them."""
+        candidates = FactSet()
         for part in shared.parts():
-            gone = self._sharing.withdrawn(named_dids(part))
-            level.update(self._shown(gone))
-            level.update(self._detached(part))
-        self._dids.update(set(map(did_of, self._plan.hidden_links)))
-        shared.update([*self._plan.hidden_links, *self._plan.emptied])
-        level.update(link.child for link in self._plan.hidden_links if self._may_leave(link.child))
-        while level:
-            below = FactSet()
-            for part in level.parts():
-                dids = set(part) - self._dids.among(part)
-                leaving = self._sharing.withdrawn(dids)
-                leaving |= self._unheld(dids - leaving, shared)
-                self._dids.update(leaving)
-                shared.update({*leaving, *self._stated_links(leaving)})
-                links_max = self._plan.links_max
-                if links_max is not None and withdrawal_parts.is_large(self._tx.session, leaving, links_max):
-                    withdrawal_parts.request(self._tx.session, withdrawal_parts.LEAVES, leaving, links_max)
-                    self._empty_first(withdrawal_parts.holding_more(self._tx.session, leaving, links_max))
-                    continue
-                for link in self._links(_PARENT, leaving):
-                    shared.update([link])
-                    if self._may_leave(link.child):
-                        below.update([link.child])
-            level = below
+            candidates.update(self._shown(self._sharing.withdrawn(named_dids(part))))
+            candidates.update(self._detached(part))
+
+        # A part of a large withdrawal brings links whose parents have left before, or are emptied.
+        hidden_links = self._plan.hidden_links
+        self._dids.update(set(map(did_of, hidden_links)))
+        shared.update([*hidden_links, *self._plan.emptied])
+        candidates.update(link.child for link in hidden_links if self._may_leave(link.child))
+
+        # From the top down, since a child leaves only if all its shared parents do.
+        while candidates:
+            children = FactSet()
+            for part in candidates.parts():
+                leaving = self._add_leaving(set(part) - self._dids.among(part), shared)
+                if not self._postpones_content(leaving):
+                    self._add_content(leaving, shared, children)
+            candidates = children
+
+    def _add_leaving(self, candidates: set[Did], shared: FactSet) -> set[Did]:
+        """Returns those of `candidates` that leave. Notes them, and adds them to `shared` with
+        their replicas and the links to their parents."""
+        leaving = self._sharing.withdrawn(candidates)
+        leaving |= self._without_shared_parent(candidates - leaving, shared)
+        self._dids.update(leaving)
+        shared.update({*leaving, *self._stated_links(leaving)})
+        return leaving
+
+    def _postpones_content(self, leaving: set[Did]) -> bool:
+        """If `leaving` contain too much for one changeset, requests that their content leaves later
+        in parts (ADR 38). Tells whether it did."""
+        session, links_max = self._tx.session, self._plan.links_max
+        if links_max is None or not withdrawal_parts.is_large(session, leaving, links_max):
+            return False
+        withdrawal_parts.request(session, withdrawal_parts.LEAVES, leaving, links_max)
+        self._empty_first(withdrawal_parts.holding_more(session, leaving, links_max))
+        return True
+
+    def _add_content(self, leaving: set[Did], shared: FactSet, children: FactSet) -> None:
+        """Adds the links from `leaving` to their content to `shared`, and the content that may
+        leave with them to `children`."""
+        for link in self._links(_PARENT, leaving):
+            shared.update([link])
+            if self._may_leave(link.child):
+                children.update([link.child])
 
     def _empty_first(self, dids: set[Did]) -> None:
         """Lets collections leave after their content. But one that is no open data cannot be
@@ -82,8 +101,8 @@ class Leaving:
         entries = tx.catalogue.entries(dids)
         for did in sorted(dids):
             if isinstance(entry := entries.get(did), DidEntry):
-                holders = map(did_of, self._stated_links([did]))
-                if entry.opendata is not None or all(tx.charter.is_home(tx.me, holder.scope) for holder in holders):
+                parents = map(did_of, self._stated_links([did]))
+                if entry.opendata is not None or all(tx.charter.is_home(tx.me, parent.scope) for parent in parents):
                     withdrawal_parts.request_last(tx.connection, withdrawal_parts.EMPTIED, did)
                     self.emptying.add(did)
 
@@ -92,26 +111,34 @@ class Leaving:
         are withdrawn."""
         if not self._dids and not self._sharing.has_withdrawn:
             return set()
-        named = named_dids(facts)
-        out = self._dids.among(named) | self._sharing.withdrawn(named)
-        return {fact for fact in facts if fact in out or not out.isdisjoint(ends_of(fact))}
+        dids = named_dids(facts)
+        unshared = self._dids.among(dids) | self._sharing.withdrawn(dids)
+        return {fact for fact in facts if fact in unshared or not unshared.isdisjoint(ends_of(fact))}
 
     def withheld(self, rows: Mapping[Fact, Entry]) -> list[Withheld]:
-        """Returns what others lack because of a withdrawal, of these rows that are not shared: DIDs
-        that are PUBLIC here, and what shared collections hold here."""
-        gone = self._sharing.withdrawn(named_dids(rows))
-        links = {fact: did_of(fact) for fact in rows if isinstance(fact, (Attachment, Constituent))}
-        out = self.among(set(links.values()))
-        lacking = [link for link, parent in links.items() if parent not in out and child_of(link) in gone]
-        private = {link for link in lacking if child_of(link).scope not in self._sharing.scopes}
-        if private:  # outside of open data, others would lack these anyway
-            parents = self._tx.visibility(Audience.GUEST).above_each({links[link] for link in private})
-            plain = {parent for parent, located in parents.items() if located.state is None}
-            lacking = [link for link in lacking if link not in private or links[link] not in plain]
-        public = [did for did in gone if is_public(rows.get(did))]
-        return [as_withdrawn(fact) for fact in (*public, *lacking)]
+        """Returns what others lack because of a withdrawal, among `rows` that are not shared: the
+        withdrawn DIDs that are PUBLIC here, and the links from shared parents to withdrawn DIDs."""
+        withdrawn = self._sharing.withdrawn(named_dids(rows))
+        links = [fact for fact in rows if isinstance(fact, (Attachment, Constituent))]
+        unshared_parents = self.among(set(map(did_of, links)))
+        missed = [link for link in links if did_of(link) not in unshared_parents and link.child in withdrawn]
+        private_anyway = self._private_anyway(missed)
+        withheld_facts: list[Fact] = [did for did in withdrawn if is_public(rows.get(did))]
+        withheld_facts += [link for link in missed if link not in private_anyway]
+        return [as_withdrawn(fact) for fact in withheld_facts]
+
+    def _private_anyway(self, links: Collection[Union[Attachment, Constituent]]) -> set[Fact]:
+        """Returns the links that others would lack without a withdrawal too: the scope of the child
+        is not shared, and the parent is no open data and lies in none."""
+        to_private_scopes = [link for link in links if link.child.scope not in self._sharing.scopes]
+        if not to_private_scopes:
+            return set()
+        parents = self._tx.visibility(Audience.GUEST).above_each(set(map(did_of, to_private_scopes)))
+        outside_open_data = {parent for parent, located in parents.items() if located.state is None}
+        return {link for link in to_private_scopes if did_of(link) in outside_open_data}
 
     def _may_leave(self, did: Did) -> bool:
+        """Tells whether `did` is an own DID that its scope does not keep shared."""
         return did.scope not in self._sharing.scopes and self._tx.charter.is_home(self._tx.me, did.scope)
 
     def _shown(self, dids: Collection[Did]) -> set[Did]:
@@ -126,23 +153,24 @@ class Leaving:
         allowed = self._tx.catalogue.allowed_statements(self._tx.me, map(Retract, gone))
         return {retract.key.child for retract in allowed if isinstance(retract.key, (Attachment, Constituent))}
 
-    def _unheld(self, dids: set[Did], shared: FactSet) -> set[Did]:
-        """Returns those of `dids` that are no open data themselves, and that nothing shared holds.
-        A collection that is SUSPENDED is shared. A link that passes no state on does not hold."""
-        entries, rows = self._tx.catalogue.entries(dids), self._tx.rows.read_states(dids)
-        plain = {
+    def _without_shared_parent(self, dids: set[Did], shared: FactSet) -> set[Did]:
+        """Returns those of `dids` that are no open data themselves, and that no shared parent
+        contains. A parent that is SUSPENDED is shared. A link that passes no state on does not
+        count."""
+        entries, states = self._tx.catalogue.entries(dids), self._tx.rows.read_states(dids)
+        not_open_data = {
             did
-            for did, row in rows.items()
-            if isinstance(entry := entries.get(did), DidEntry) and entry.opendata is None and not is_public(row)
+            for did, state in states.items()
+            if isinstance(entry := entries.get(did), DidEntry) and entry.opendata is None and not is_public(state)
         }
-        links = self._sharing.passing(self._links(_CHILD, plain))
-        holding = self._tx.catalogue.entries(links).keys() | shared.among(links) - self._sharing.late
-        holding -= self.among(holding)
-        return plain - {link.child for link in links if link in holding}
+        links = self._sharing.passing(self._links(_CHILD, not_open_data))
+        # A link counts if it is shown or this drain shares it, unless one of its ends leaves.
+        shared_links = self._tx.catalogue.entries(links).keys() | (shared.among(links) - self._sharing.late)
+        shared_links -= self.among(shared_links)
+        return not_open_data - {link.child for link in links if link in shared_links}
 
     def _stated_links(self, dids: Collection[Did]) -> set[Fact]:
-        """Returns the stated replicas of `dids`, and their stated links to the DIDs that hold
-        them."""
+        """Returns the stated replicas of `dids`, and their stated links to their parents."""
         keys = (key for about in self._tx.catalogue.about(dids).values() for key in about.slots)
         return {key for key in keys if not isinstance(key, Attribute)}.union(self._tx.catalogue.packed.entries_of(dids))
 
@@ -156,5 +184,5 @@ class Leaving:
 
 
 def as_withdrawn(fact: Fact) -> Withheld:
-    """Lists a fact that others lack because of a withdrawal."""
+    """Returns the row that lists a fact which others lack because of a withdrawal."""
     return Withheld(fact, "", WITHDRAWN, "the operator has withdrawn it")

@@ -2,8 +2,8 @@
 object (R7.1).
 
 A file is new if no statement has ever named it. It goes into a sheet if all that is shared of it
-fits there, and if its scope has enough new files in this drain. A sheet holds the files that are
-alike: in the same collections, at the same RSEs, with the same fields. It may hold only one, and no
+fits there, and if its scope has enough new files in this drain. A sheet has the files that are
+alike: in the same collections, at the same RSEs, with the same fields. It may have only one, and no
 SQL statement is sent for a single sheet or collection. All other files, and archives, are published
 fact by fact (`drain`).
 
@@ -25,15 +25,14 @@ from typing import Any, NamedTuple, Optional
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, key_of
-from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.sheets import FILES_MAX, Location, Sheet, SheetParent, encode_sheet, hashed_paths, make_sheet
 from nsync.errors import RejectedSegment
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import plain_files
 from nsync.rucio_access.tables.archives import ARCHIVES
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
-from nsync.rucio_access.tables.metadata import COLUMNS, CONTENTS, DID_META, DIDS, FLAGS, shared_values
-from nsync.rucio_access.tables.opendata import OPEN
+from nsync.rucio_access.tables.metadata import COLUMNS, CONTENTS, DIDS
 from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
@@ -49,19 +48,34 @@ COUNTED_FILES_MIN = 500
 """From how many files on it is cheaper to count the content of a dataset than to look up each
 file of it."""
 
+_COLUMNS = plain_files.selected_columns("c")
+_FITS_A_SHEET = plain_files.fits_a_new_sheet("c")
+
 
 class _SheetGroup(NamedTuple):
     """Holds what the files of one sheet have in common, besides which of their fields are empty."""
 
-    holders: tuple[SheetParent, ...]
+    parents: tuple[SheetParent, ...]
     """Their shared collections and archives."""
     rse_ids: tuple[str, ...]
     is_new: bool
     """Whether they are new. Otherwise they are packed."""
 
 
+class _Replicas(NamedTuple):
+    """The replicas of the files of one part, at shared RSEs."""
+
+    rse_ids: dict[str, tuple[str, ...]]
+    """For each file, the sorted ids of the RSEs where it is available with the right size."""
+    paths: dict[str, dict[str, str]]
+    """The paths that may not be those of `hash`, by the id of the RSE and the file."""
+    with_unusable: set[str]
+    """The files with a replica that no sheet would name. Beside the sheet of a packed file, that
+    replica may still be shown."""
+
+
 class NewFiles:
-    """Finds new files within one transaction."""
+    """Makes the sheets of one drain."""
 
     def __init__(
         self, tx: RucioTransaction, shared_scopes: Collection[str], withholds: bool, drained: DrainedNames
@@ -72,26 +86,21 @@ class NewFiles:
         self.tx, self.session, self.rows = tx, tx.session, tx.rows
         self._shared_scopes = shared_scopes
         self._opening: set[Did] = set()
-        """Collections that begin to be shared, since something PUBLIC holds them."""
+        """Collections that begin to be shared, since they lie in something PUBLIC."""
         self.ops: list[bytes] = []
         """The sheets."""
         self._captured_ops = 0
         """How many of them `take_captured` has made."""
-        self.holders: set[Fact] = set()
+        self.parents: set[Fact] = set()
         """The collections and archives of the files in sheets."""
         self._attached: Counter[Did] = Counter()
         """How many files of each dataset are in sheets."""
         self._samples: dict[Wire, Statement] = {}
-        self._paths: dict[str, dict[str, str]] = {}
-        """The paths that may not be those of `hash`, by RSE and file, of the last part."""
-        self._unoffered: set[str] = set()
-        """Its files with a replica at a shared RSE that no sheet would name. Beside the sheet
-        of a packed one, that replica may still be shown."""
         self.candidates = SheetCandidates(tx.session)
 
     @property
     def samples(self) -> list[Statement]:
-        """Returns one statement of the sheets for each scope, holder and RSE that they name. What
+        """Returns one statement of the sheets for each scope, parent and RSE that they name. What
         must be stated with these must be stated with all."""
         return list(self._samples.values())
 
@@ -99,22 +108,26 @@ class NewFiles:
         """Publishes the new files that the outbox names up to `until`: those in shared scopes, and
         those attached to the collections that `in_public` returns. Compares the packed ones with
         their sheets, in all scopes. Returns what else the outbox names, in parts."""
-        rows = self.candidates.captured_scopes(until, FILES_MIN)
-        scopes = [(scope, *rest) for local, *rest in rows if self._is_own(scope := external(local))]
+        scopes = [named for named in self.candidates.captured_scopes(until, FILES_MIN) if self._is_own(named.scope)]
         with using_indexes(self.session.connection()):
-            for scope, are_attached, after, last in scopes:
-                if not are_attached:
-                    between, takes_new = (after or "", last or ""), scope in self._shared_scopes
-                    self._take(self.candidates.add_captured(scope, until, between, takes_new))
+            for named in scopes:
+                if not named.by_attachments:
+                    takes_new = named.scope in self._shared_scopes
+                    self._take(self.candidates.add_captured(named, until, takes_new))
+            # The index must be there now, so that no file is listed a second time for its links.
             self.candidates.end_captured()
-            for scope, are_attached, _, _ in scopes:
-                if not are_attached or scope in self._shared_scopes:
-                    continue
-                named = self.candidates.captured_parents(scope, until)
-                if named and (parents := in_public(named)):
-                    self._take(self.candidates.add_attached(scope, until, parents))
+            for named in scopes:
+                # In a shared scope, a new file was named itself and is done.
+                if named.by_attachments and named.scope not in self._shared_scopes:
+                    self._take_attached(named.scope, until, in_public)
         self._captured_ops = len(self.ops)
         return self.candidates.rest_of_outbox(until)
+
+    def _take_attached(self, scope: str, until: int, in_public: Callable[[set[Did]], set[Did]]) -> None:
+        """Publishes the new files of `scope` that were attached to something public."""
+        parents = self.candidates.captured_parents(scope, until)
+        if parents and (public_parents := in_public(parents)):
+            self._take(self.candidates.add_attached(scope, until, public_parents))
 
     def take_below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> None:
         """Publishes the new files below `dids`, whatever their scopes are. It follows the
@@ -149,6 +162,7 @@ class NewFiles:
             self._make_sheets(part)
 
     def _is_own(self, scope: str) -> bool:
+        """Tells whether this organisation is the home of `scope`, and `scope_map` lets it leave."""
         return self.tx.charter.is_home(self.tx.me, scope) and swapped(scope) == scope
 
     # ---- one part of a scope
@@ -156,50 +170,33 @@ class NewFiles:
     @collector_paused()
     def _make_sheets(self, part: FilePart) -> None:
         """Publishes the new files of one part in sheets, and compares the packed ones with theirs.
-        All others are no candidates any more."""
+        All other files are taken off the list, and so the drain reads them fact by fact."""
         names, columns = self._read_files(part)
-        done, packed = set[str](), list[Sheet]()
-        groups = self._groups(part, names, columns)
-        takes_new = sum(len(indexes) for group, indexes in groups if group.is_new) >= FILES_MIN
+        parents = self._read_parents(part)
+        replicas = self._read_replicas(part, sizes=dict(zip(names, columns.get("bytes", ()))))
+        groups = _groups(part, names, columns, parents, replicas.rse_ids)
+        has_enough_new = sum(len(indexes) for group, indexes in groups if group.is_new) >= FILES_MIN
+
+        published, rows_of_packed = set[str](), list[Sheet]()
         for group, indexes in groups:
-            if group.is_new and not takes_new:
+            if group.is_new and not has_enough_new:
                 continue
             for some in chunks(sorted(indexes, key=names.__getitem__), FILES_MAX):
-                its_names = [names[index] for index in some]
-                its_columns = {field: [column[index] for index in some] for field, column in columns.items()}
-                locations = self._locations(part.scope, its_names, group.rse_ids)
-                sheet = make_sheet(part.scope, group.holders, locations, its_names, its_columns)
+                sheet_names = [names[index] for index in some]
+                locations = self._locations(part.scope, sheet_names, group.rse_ids, replicas.paths)
+                sheet = make_sheet(part.scope, group.parents, locations, sheet_names, _only(columns, some))
                 self._drained.add_sheet(sheet)
                 if not group.is_new:
-                    packed.append(sheet)
+                    rows_of_packed.append(sheet)
                 elif self._add(sheet):
-                    done.update(its_names)
-        unchanged = set(unchanged_files(packed, part.positions, self.tx)) - self._unoffered
-        part.keep_only(done | unchanged)
+                    published.update(sheet_names)
 
-    def _groups(
-        self, part: FilePart, names: Sequence[str], columns: Mapping[str, Sequence[Any]]
-    ) -> list[tuple[_SheetGroup, list[int]]]:
-        """Returns the groups of files that fit into one sheet, each with its indexes in `names`."""
-        holders, rse_ids = self._read_holders(part), self._read_rses(part, dict(zip(names, columns.get("bytes", ()))))
-        keys = zip(  # plain tuples, since there is one for each file
-            [holders.get(name, ()) for name in names],
-            [rse_ids.get(name, ()) for name in names],
-            [part.positions[name] is None for name in names],
-            *([value is None for value in column] for column in columns.values() if None in column),
-        )
-        groups: dict[Any, list[int]] = defaultdict(list)
-        for index, key in enumerate(keys):
-            groups[key].append(index)
-        return [
-            (_SheetGroup(its_holders, its_rse_ids, is_new), indexes)
-            for (its_holders, its_rse_ids, is_new, *_), indexes in groups.items()
-            if its_holders is not None
-        ]
+        unchanged = set(unchanged_files(rows_of_packed, part.positions, self.tx)) - replicas.with_unusable
+        part.keep_only(published | unchanged)
 
     def _add(self, sheet: Sheet) -> bool:
-        """Adds the bytes of a sheet, if this instance may state what is in it, and peers accept
-        it."""
+        """Adds a sheet to the ops, if this instance may state what is in it, and peers accept it.
+        Tells whether it did."""
         samples = _samples(sheet)
         if len(self.tx.catalogue.allowed_statements(self.tx.me, samples.values())) < len(samples):
             return False
@@ -208,113 +205,163 @@ class NewFiles:
         except RejectedSegment:
             return False  # `drain` finds out which file it is
         self._samples.update(samples)
-        self.holders.update(holder.did for holder in sheet.parents)
-        datasets = (holder.did for holder in sheet.parents if holder.kind == fields.ATTACHMENT)
-        self._attached.update(dict.fromkeys(datasets, len(sheet.names)))
+        for parent in sheet.parents:
+            self.parents.add(parent.did)
+            if parent.kind == fields.ATTACHMENT:
+                self._attached[parent.did] += len(sheet.names)
         return True
 
     # ---- the rows of one part
 
     def _read_files(self, part: FilePart) -> tuple[Sequence[str], dict[str, Sequence[Any]]]:
-        """Returns the names of the files that a sheet can hold, and the fields that any of them
-        has."""
-        rows = [row for row in part.read(DIDS, *_VALUES, where=_IS_PLAIN) if row[0] in part.positions]
-        # `drain` must see archives, since what is in them may be shared with them.
-        special = {name for table in (OPEN, DID_META, ARCHIVES) for (name,) in part.read(table)}
+        """Returns the names of the files that fit a sheet (`plain_files`), and the column of each
+        field that any of them has. Private columns are left out."""
+        rows = part.read(DIDS, *_COLUMNS, where=_FITS_A_SHEET)
+        unfit = self._unfit_files(part)
+        # A row begins with its name. The range that was read may have other files too.
+        fitting = [row for row in rows if (name := row[0]) in part.positions and name not in unfit]
+        if not fitting:
+            return (), {}
+        return plain_files.shared_columns(fitting, without=filter(self.tx.private.has, COLUMNS))
+
+    def _unfit_files(self, part: FilePart) -> set[str]:
+        """Returns the files that other tables keep out of a sheet, and the packed files of which
+        something is withheld. Only the drain's own comparison renews that list."""
+        unfit = {name for table in plain_files.NOT_IN_A_NEW_SHEET for (name,) in part.read(table)}
         if self._withholds:
             packed = [Did(part.scope, name) for name, position in part.positions.items() if position is not None]
-            special.update(did_of(row.fact).name for row in withheld.of(self.tx.connection, packed))
-        if special:
-            rows = [row for row in rows if row[0] not in special]
-        names, *columns = zip(*rows) if rows else ((),)
-        found = {}
-        for field, column in zip((*fields.FILE_IDENTITY, *COLUMNS), columns):
-            if field in COLUMNS and self.tx.private.has(field):
-                continue
-            if _has_values(column) and _has_values(values := shared_values(field, column)):
-                found[field] = values
-        return names, found
+            unfit.update(did_of(row.fact).name for row in withheld.of(self.tx.connection, packed))
+        return unfit
 
-    def _read_holders(self, part: FilePart) -> dict[str, Optional[tuple[SheetParent, ...]]]:
-        """Returns the shared collections and archives that hold each file; None if it is not known
-        yet whether one of them is shared."""
-        found: dict[str, Optional[tuple[SheetParent, ...]]] = {}
-        content: dict[tuple[int, str, str], list[str]] = defaultdict(list)
-        for kind, table in ((fields.ATTACHMENT, CONTENTS), (fields.CONSTITUENT, ARCHIVES)):
-            for name, in_scope, in_name in part.read(table, "c.scope", "c.name", file="c.child_"):
-                if name in part.positions:
-                    content[kind, in_scope, in_name].append(name)
-        by_holder = {SheetParent(kind, external(scope), name): names for (kind, scope, name), names in content.items()}
-        sharing = self._sharing({holder.did for holder in by_holder})
-        for holder, names in sorted(by_holder.items()):
-            is_shared, this_holder = sharing[holder.did], (holder,)
+    def _read_parents(self, part: FilePart) -> dict[str, Optional[tuple[SheetParent, ...]]]:
+        """Returns the shared collections and archives of each file, sorted. A file gets None if one
+        of its parents is undecided (`_sharing`), and then it goes into no sheet."""
+        content = _content_by_parent(part)
+        sharing = self._sharing({parent.did for parent in content})
+        parents_of: dict[str, Optional[tuple[SheetParent, ...]]] = {}
+        for parent, names in sorted(content.items()):
+            is_shared, this_parent = sharing[parent.did], (parent,)
             if is_shared is None:
-                found.update(dict.fromkeys(names, None))
+                parents_of.update(dict.fromkeys(names, None))
             elif is_shared:
                 for name in names:
-                    if (before := found.get(name, ())) is not None:
-                        found[name] = before + this_holder
-        return found
+                    if (earlier_parents := parents_of.get(name, ())) is not None:
+                        parents_of[name] = earlier_parents + this_parent
+        return parents_of
 
     def _sharing(self, dids: set[Did]) -> dict[Did, Optional[bool]]:
-        """Tells whether each collection or archive is shared. None if it or something that holds it
-        is PUBLIC, and it is not known yet what this shares; for reopened open data, whose late
-        attachments must be stated alone; and for what is withdrawn."""
+        """Tells whether each collection or archive is shared.
+
+        None means undecided: for one that is not shared yet while it or an ancestor is PUBLIC in
+        Rucio; for reopened open data, whose late attachments must be stated alone; and for what is
+        withdrawn.
+        """
         private = {did for did in dids if did.scope not in self._shared_scopes and did not in self._opening}
-        private.difference_update(self.tx.catalogue.entries(private) if private else ())
-        unknown = private & self._public_here(private)
-        unknown |= self.rows.reopened(dids) | withdrawn.among(self.tx.connection, dids)
-        return {did: None if did in unknown else did not in private for did in dids}
+        if private:
+            private.difference_update(self.tx.catalogue.entries(private))
+        undecided = private & self._public_here(private)
+        undecided |= self.rows.reopened(dids) | withdrawn.among(self.tx.connection, dids)
+        return {did: None if did in undecided else did not in private for did in dids}
 
     def _public_here(self, dids: set[Did]) -> set[Did]:
-        """Returns those of `dids`, and of the DIDs above them, that are PUBLIC in Rucio or lie in
+        """Returns those of `dids`, and of their ancestors, that are PUBLIC in Rucio or lie in
         something that is."""
-        held, found = self.rows.ancestors_of(dids), set[Did]()
-        rows = self.rows.read_states(dids.union(held))
-        frontier = {did for did, row in rows.items() if row.opendata == fields.PUBLIC}
+        children_of = self.rows.ancestors_of(dids)
+        states = self.rows.read_states(dids.union(children_of))
+        frontier = {did for did, state in states.items() if state.opendata == fields.PUBLIC}
+        public = set[Did]()
         while frontier:
-            found |= frontier
-            frontier = {child for did in frontier for child in held.get(did, ())} - found
-        return found
+            public |= frontier
+            frontier = {child for did in frontier for child in children_of.get(did, ())} - public
+        return public
 
-    def _read_rses(self, part: FilePart, sizes: Mapping[str, int]) -> dict[str, tuple[str, ...]]:
-        """Returns the ids of the shared RSEs where each file is with the right size. Keeps the
-        paths that do not follow from the names."""
-        found: dict[str, tuple[str, ...]] = {}
+    def _read_replicas(self, part: FilePart, sizes: Mapping[str, int]) -> _Replicas:
+        """Reads the replicas of one part at the shared RSEs. `sizes` has the size of each file."""
         shared = self.rows.shared_rse_ids()
-        rules = {id: self.rows.path_rule(rse) for id, rse in self.rows.rses(shared).items() if id in shared}
-        only_at, hashed = {id: (id,) for id in rules}, {id for id, rule in rules.items() if rule.is_hashed}
-        self._paths, self._unoffered = {id: {} for id in rules}, set()
+        rules = {rse_id: self.rows.path_rule(rse) for rse_id, rse in self.rows.rses(shared).items() if rse_id in shared}
+        hashed = {rse_id for rse_id, rule in rules.items() if rule.is_hashed}
+        only_at = {rse_id: (rse_id,) for rse_id in rules}  # one tuple for all files with one replica
+
+        rse_ids_of: dict[str, tuple[str, ...]] = {}
+        paths: dict[str, dict[str, str]] = defaultdict(dict)
+        with_unusable = set[str]()
         # The state is compared here, so that PostgreSQL does not choose the index on it.
-        for name, id, path, size, state in part.read(REPLICAS, RSE_ID, "c.path", "c.bytes", "c.state"):
-            if id not in rules:
+        for name, rse_id, stored_path, size, state in part.read(REPLICAS, RSE_ID, "c.path", "c.bytes", "c.state"):
+            if rse_id not in rules:
                 continue
             if state != "A" or size != sizes.get(name):
-                self._unoffered.add(name)
+                with_unusable.add(name)
                 continue
-            if path or id not in hashed:
-                if not (path := rules[id].path(part.scope, name, path)):
-                    self._unoffered.add(name)
+            if stored_path or rse_id not in hashed:
+                if not (path := rules[rse_id].path(part.scope, name, stored_path)):
+                    with_unusable.add(name)
                     continue
-                self._paths[id][name] = path
-            found[name] = tuple(sorted(found[name] + only_at[id])) if name in found else only_at[id]
-        return found
+                paths[rse_id][name] = path
+            if name in rse_ids_of:
+                rse_ids_of[name] = tuple(sorted(rse_ids_of[name] + only_at[rse_id]))
+            else:
+                rse_ids_of[name] = only_at[rse_id]
+        return _Replicas(rse_ids_of, paths, with_unusable)
 
-    def _locations(self, scope: str, names: Sequence[str], rse_ids: Sequence[str]) -> list[Location]:
-        """Returns the RSEs of files that are all at the same ones."""
-        found = []
+    def _locations(
+        self, scope: str, names: Sequence[str], rse_ids: Sequence[str], paths_at: Mapping[str, Mapping[str, str]]
+    ) -> list[Location]:
+        """Returns the locations of files that are all at the same RSEs. A location lists its paths
+        only if one of them is not that of `hash`."""
+        locations = []
         for rse_id in rse_ids:
-            local, known = self.rows.rses([rse_id])[rse_id], self._paths[rse_id]
-            hashed = tuple(hashed_paths(scope, names)) if known else ()
-            paths = tuple(known.get(name, path) for name, path in zip(names, hashed))
-            found.append(Location(local.fact.instance, local.fact.rse, None if paths == hashed else paths))
-        return sorted(found, key=attrgetter("instance", "rse"))
+            rse, paths = self.rows.rses([rse_id])[rse_id].fact, None
+            if special_paths := paths_at.get(rse_id):
+                hashed = tuple(hashed_paths(scope, names))
+                actual = tuple(special_paths.get(name, path) for name, path in zip(names, hashed))
+                paths = None if actual == hashed else actual
+            locations.append(Location(rse.instance, rse.rse, paths))
+        return sorted(locations, key=attrgetter("instance", "rse"))
+
+
+def _content_by_parent(part: FilePart) -> dict[SheetParent, list[str]]:
+    """Returns the collections and archives of the files in `part`, each with its files."""
+    content: dict[tuple[int, str, str], list[str]] = defaultdict(list)  # plain tuples, since each row makes one
+    for kind, table in ((fields.ATTACHMENT, CONTENTS), (fields.CONSTITUENT, ARCHIVES)):
+        for name, parent_scope, parent_name in part.read(table, "c.scope", "c.name", file="c.child_"):
+            if name in part.positions:
+                content[kind, parent_scope, parent_name].append(name)
+    return {SheetParent(kind, external(scope), name): files for (kind, scope, name), files in content.items()}
+
+
+def _groups(
+    part: FilePart,
+    names: Sequence[str],
+    columns: Mapping[str, Sequence[Any]],
+    parents: Mapping[str, Optional[tuple[SheetParent, ...]]],
+    rse_ids: Mapping[str, tuple[str, ...]],
+) -> list[tuple[_SheetGroup, list[int]]]:
+    """Returns the groups of files that fit into one sheet, each with its indexes in `names`. Files
+    are in one group if they have the same parents and RSEs, are all new or all packed, and have
+    values in the same fields. Those with an undecided parent are in none."""
+    parents_of_each = [parents.get(name, ()) for name in names]
+    rse_ids_of_each = [rse_ids.get(name, ()) for name in names]
+    is_each_new = [part.positions[name] is None for name in names]
+    gaps = [[value is None for value in column] for column in columns.values() if None in column]
+
+    indexes_by_key: dict[Any, list[int]] = defaultdict(list)  # plain tuples, since each file makes one
+    for index, key in enumerate(zip(parents_of_each, rse_ids_of_each, is_each_new, *gaps)):
+        indexes_by_key[key].append(index)
+    return [
+        (_SheetGroup(its_parents, its_rse_ids, is_new), indexes)
+        for (its_parents, its_rse_ids, is_new, *_), indexes in indexes_by_key.items()
+        if its_parents is not None
+    ]
+
+
+def _only(columns: Mapping[str, Sequence[Any]], indexes: Sequence[int]) -> dict[str, list[Any]]:
+    return {field: [column[index] for index in indexes] for field, column in columns.items()}
 
 
 def _samples(sheet: Sheet) -> dict[Wire, Statement]:
-    """Returns what a sheet states about its first file, by the scope, holder or RSE that is named.
+    """Returns what a sheet states about its first file, by the scope, parent or RSE that is named.
     Its fields are left out: the home of a file may state them all."""
-    found: dict[Wire, Statement] = {}
+    samples: dict[Wire, Statement] = {}
     for wire, value in sheet.statements(0).items():
         key = key_of(wire)
         if isinstance(key, Attribute):
@@ -325,25 +372,8 @@ def _samples(sheet: Sheet) -> dict[Wire, Statement]:
             named = key.rse
         else:
             named = did_of(key)
-        found[key.tag, named] = Assert(key, fields.typed(wire, value))
-    return found
-
-
-def _has_values(column: Sequence[Any]) -> bool:
-    return column[0] is not None or column.count(None) < len(column)
-
-
-_VALUES = [
-    "replace(CAST(c.guid AS VARCHAR(36)), '-', '')" if name == "guid" else f"c.{name}"
-    for name in (*fields.FILE_IDENTITY, *COLUMNS)
-]
-_IS_PLAIN = " AND ".join(
-    (
-        "c.did_type = 'F'",
-        *(f"c.{flag} IS NOT TRUE" for flag in FLAGS),
-        *(f"(c.{name} = '') IS NOT TRUE" for name in TEXT_COLUMNS),
-    )
-)
+        samples[key.tag, named] = Assert(key, fields.typed(wire, value))
+    return samples
 
 
 # ---- Compares the rows of packed files with what is shown of them, for an audit (R7.1).
@@ -355,27 +385,34 @@ def unchanged_files(
     rows: Sequence[Sheet], positions: Mapping[str, Optional[LogPosition]], tx: RucioTransaction
 ) -> Iterator[str]:
     """Yields those files in `rows` of which the catalogue shows the same, apart from the replicas
-    of other instances. They are of one scope, and `positions` has the op of each."""
+    of other instances. `rows` are sheets made from Rucio's rows. They are of one scope, and
+    `positions` has the op of each file."""
     index_of = {name: (number, index) for number, sheet in enumerate(rows) for index, name in enumerate(sheet.names)}
-    files = {name: position for name in index_of if (position := positions[name]) is not None}
-    if not files:
+    packed_files = {name: position for name in index_of if (position := positions[name]) is not None}
+    if not packed_files:
         return
-    for sheet in tx.catalogue.packed.columns(rows[0].scope, files).sheets():
-        shown = sheet._replace(locations=tuple(place for place in sheet.locations if place.instance == tx.me.name))
-        number, _ = index_of[shown.names[0]]
-        if shown == rows[number]:
-            yield from shown.names
-            continue
-        pairs: dict[int, list[tuple[int, int]]] = defaultdict(list)
-        for shown_index, name in enumerate(shown.names):
-            number, row_index = index_of[name]
-            pairs[number].append((row_index, shown_index))
-        for number, indexes in pairs.items():
-            yield from _equal_files(rows[number], shown, indexes)
+    for sheet in tx.catalogue.packed.columns(rows[0].scope, packed_files).sheets():
+        own_locations = tuple(location for location in sheet.locations if location.instance == tx.me.name)
+        yield from _unchanged_in(sheet._replace(locations=own_locations), rows, index_of)
+
+
+def _unchanged_in(shown: Sheet, rows: Sequence[Sheet], index_of: Mapping[str, tuple[int, int]]) -> Iterator[str]:
+    """Yields the files of `shown` of which `rows` say the same. `index_of` has for each file the
+    number of its sheet in `rows`, and its index in that sheet."""
+    first_number, _ = index_of[shown.names[0]]
+    if shown == rows[first_number]:  # the rows have been grouped as they were when they were published
+        yield from shown.names
+        return
+    index_pairs: dict[int, list[tuple[int, int]]] = defaultdict(list)
+    for shown_index, name in enumerate(shown.names):
+        number, row_index = index_of[name]
+        index_pairs[number].append((row_index, shown_index))
+    for number, indexes in index_pairs.items():
+        yield from _equal_files(rows[number], shown, indexes)
 
 
 def _equal_files(rows: Sheet, shown: Sheet, indexes: Sequence[tuple[int, int]]) -> list[str]:
-    """Returns the files of which two sheets say the same. `indexes` has their places in both."""
+    """Returns the files of which two sheets say the same. `indexes` has their index in each."""
     in_rows, in_shown = zip(*indexes)
     if rows.only(in_rows) == shown.only(in_shown):
         return [rows.names[index] for index in in_rows]

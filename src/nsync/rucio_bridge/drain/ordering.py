@@ -40,22 +40,31 @@ _OF_FIELD = {
 def ops_of(
     statements: Iterable[Statement], of_files: Iterable[bytes] = (), late: Collection[Key] = ()
 ) -> Iterator[bytes]:
-    """Yields an op for each group of statements, and `of_files` before the closes. `late` names
-    attachments for the last phase. Peers must accept each statement (`withholding`)."""
+    """Yields an op for each group of statements, and the ops `of_files` before the closes. `late`
+    names attachments for the last phase. Peers must accept each statement (`withholding`)."""
     groups: dict[tuple[Phase, Key], list[Statement]] = {}
     for statement in statements:
         phase, fact = group_of(statement.key)
-        groups.setdefault((Phase.LATE if statement.key in late else phase, fact), []).append(statement)
-    rest = iter(of_files)
-    for group in sorted(groups, key=_order):
-        if group[0] >= Phase.CLOSES:
-            yield from rest
-        for stated in chunks(groups[group], STATEMENTS_MAX):
-            try:
-                yield encode_op(stated)
-            except RejectedSegment:  # too large together, or one of them is a large value
-                yield from (encode_op([op]) for statement in stated for op in _in_parts(statement))
-    yield from rest
+        if statement.key in late:
+            phase = Phase.LATE
+        groups.setdefault((phase, fact), []).append(statement)
+
+    file_ops = iter(of_files)  # an iterator, so they are yielded only once
+    for phase, fact in sorted(groups, key=_order):
+        if phase >= Phase.CLOSES:
+            yield from file_ops  # a close accepts only the attachments that come before it
+        yield from _encoded(groups[phase, fact])
+    yield from file_ops
+
+
+def _encoded(group: list[Statement]) -> Iterator[bytes]:
+    """Yields the ops for one group. Statements that do not fit into one op get an op each."""
+    for statements in chunks(group, STATEMENTS_MAX):
+        try:
+            yield encode_op(statements)
+        except RejectedSegment:  # too large together, or one of them is a large value
+            for statement in statements:
+                yield from (encode_op([part]) for part in _in_parts(statement))
 
 
 def _order(group: tuple[Phase, Key]) -> tuple[Phase, bytes, Phase]:
@@ -66,6 +75,7 @@ def _order(group: tuple[Phase, Key]) -> tuple[Phase, bytes, Phase]:
 
 
 def _in_parts(statement: Statement) -> list[Statement]:
+    """Returns the statements that carry a large value (R3.8), or else just `statement`."""
     key = statement.key
     if isinstance(statement, Retract) or not isinstance(key, Attribute) or is_small(statement):
         return [statement]

@@ -1,4 +1,4 @@
-"""Holds back what would share more new files at once than `[nsync] publish_max` allows (ADR 46).
+"""Pauses what would share more new files at once than `[nsync] publish_max` allows (ADR 46).
 
 Files are counted in Rucio's tables before anything is signed, and only up to the limit.
 
@@ -6,7 +6,8 @@ Files are counted in Rucio's tables before anything is signed, and only up to th
     a DID that is not shared yet  stays private
     a shared collection           stays shared, and shares no new content
 
-Each is a row of `store.withheld` with the code TOO_MANY. Only this module writes these rows.
+Each is a row of `store.withheld` with the code TOO_MANY. Only this module writes these rows. The
+output of `nsync bridge allow` and the log say "held back" for paused.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from nsync.core.namespace.keys import Did, Fact, Scope, child_of, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, internal, names_of
 from nsync.rucio_access.tables.visibility import as_in_nsync
-from nsync.rucio_bridge.capture import polling, triggers, withdrawal_parts
+from nsync.rucio_bridge.capture import outbox, triggers, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID
 from nsync.store import schema, withheld
 from nsync.store.sql import named_values
@@ -37,8 +38,9 @@ from nsync.store.withheld import TOO_MANY, Withheld
 LOG = logging.getLogger(__name__)
 
 _ALLOWED = "allowed above publish_max"
-"""Names the stored list of what the operator has allowed, each as [SCOPE] or [SCOPE, NAME]."""
+"""The name of the stored list of what the operator has allowed: [SCOPE] or [SCOPE, NAME] each."""
 _LAST_LIMIT = "publish_max of held DIDs"
+"""The name of the stored limit under which DIDs were last paused."""
 _ROOTS = BoundRows("scope", "name")
 _WITH_MANY_LINKS = text(
     f"SELECT a, b FROM nsync_outbox WHERE kind IN ('{ATTACHMENT}', '{CONSTITUENT}')"
@@ -47,7 +49,7 @@ _WITH_MANY_LINKS = text(
 
 
 class PublishLimit:
-    """Decides within one transaction. With `files_max` 0 it holds back nothing more.
+    """Pauses and resumes DIDs within one transaction. With `files_max` 0 it pauses nothing more.
 
     `sees_whole_changes` says that the outbox has all of each transaction of Rucio. That is so with
     triggers, while polls and audits name the rows part by part.
@@ -57,27 +59,27 @@ class PublishLimit:
         self._tx = tx
         self._files_max = files_max
         self._sees_whole_changes = sees_whole_changes
-        self.held = {fact for fact in held_back(tx.connection) if isinstance(fact, Did)}
+        self.paused = {fact for fact in paused_facts(tx.connection) if isinstance(fact, Did)}
 
     def check_published(self, dids: set[Did]) -> None:
         """Checks DIDs that are about to share all that is in them."""
-        self._hold(self.above_limit(dids - self.held))
+        self._pause(self.above_limit(dids - self.paused))
 
     def check_attached(self, links: FactSet) -> None:
         """Checks the new children of public collections: first each alone, so that a large one does
-        not hold up the others, and then all of one collection together."""
+        not block the others, and then all of one collection together."""
         if not self._files_max:
             return
         totals: Counter[Did] = Counter()
         for part in links.parts():
-            counts = self._count({child_of(link) for link in part} - self.held)
-            self._hold({child for child, count in counts.items() if count > self._files_max})
+            counts = self._count({child_of(link) for link in part} - self.paused)
+            self._pause({child for child, count in counts.items() if count > self._files_max})
             for link in part:
-                if child_of(link) not in self.held:
+                if child_of(link) not in self.paused:
                     totals[did_of(link)] += counts.get(child_of(link), 0)
         if self._sees_whole_changes:
             self._check_new_children({parent for parent, total in totals.items() if total > self._files_max})
-        else:
+        else:  # these links may be only a part of the change, so each parent is counted in Rucio
             self._check_new_children(set(totals))
 
     def check_captured(self, parents: set[Did]) -> None:
@@ -88,23 +90,23 @@ class PublishLimit:
         self._check_new_children(parents)
 
     def review(self) -> None:
-        """Lets go of the DIDs that the outbox names, and that are no longer public or have nothing
-        new left. Call it before the drain.
+        """Resumes the paused DIDs that the outbox names, and that are no longer public or have
+        nothing new left. Call it before the drain.
 
         It is not enough that they are within the limit again: somebody who undoes a mistake file by
         file would publish the last ones.
         """
-        if not self.held:
+        if not self.paused:
             return
-        named = self._held_in_outbox()
-        rows, public = self._tx.rows, set()
-        for did in named:
-            states = rows.read_states({did, *rows.ancestors_of([did])})
-            if any(state.opendata == fields.PUBLIC for state in states.values()):
-                public.add(did)
-        passing = (named - public) | self._without_new_content(public)
-        self.held -= passing
-        _let_go(self._tx, passing)
+        changed = self._paused_in_outbox()
+        rows, still_public = self._tx.rows, set()
+        for did in changed:
+            with_ancestors = rows.read_states({did, *rows.ancestors_of([did])})
+            if any(state.opendata == fields.PUBLIC for state in with_ancestors.values()):
+                still_public.add(did)
+        resumed = (changed - still_public) | self._without_new_content(still_public)
+        self.paused -= resumed
+        _resume(self._tx, resumed)
 
     def _without_new_content(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` that are shared, with all their children and files."""
@@ -116,34 +118,37 @@ class PublishLimit:
         new_child = text(
             f"SELECT 1 FROM contents c WHERE c.scope = :scope AND c.name = :name AND NOT {is_shown} LIMIT 1"
         )
-        new_files, found = PublishLimit(tx, files_max=1)._count(shown), set()
+        new_files = PublishLimit(tx, files_max=1)._count(shown)  # it only matters whether there is any
+        wholly_shared = set()
         for did in shown:
-            named = {"scope": internal(did.scope), "name": did.name}
-            if not new_files.get(did) and tx.connection.execute(new_child, named).first() is None:
-                found.add(did)
-        return found
+            names = {"scope": internal(did.scope), "name": did.name}
+            if not new_files.get(did) and tx.connection.execute(new_child, names).first() is None:
+                wholly_shared.add(did)
+        return wholly_shared
 
     def above_limit(self, dids: set[Did], only_new_children: bool = False) -> set[Did]:
         """Returns those of `dids` that have too many files which are not shared yet."""
         return {did for did, count in self._count(dids, only_new_children).items() if count > self._files_max}
 
-    def _held_in_outbox(self) -> set[Did]:
+    def _paused_in_outbox(self) -> set[Did]:
+        """Returns the paused DIDs that the outbox names: alone, or at either end of a link."""
         row, connection = schema.outbox.c, self._tx.connection
         # With its links, an audit would count a collection again in each of its parts.
         kinds = (DID, ATTACHMENT) if self._sees_whole_changes else (DID,)
-        names, found = sorted({did.name for did in self.held}), set[Did]()
+        names = sorted({did.name for did in self.paused})
+        in_outbox = set[Did]()
         for scope, name in ((row.a, row.b), (row.c, row.d)):
             query = select(scope, name).distinct().where(row.kind.in_(kinds), is_among(connection, name, names))
-            found.update(Did(external(its_scope), its_name) for its_scope, its_name in connection.execute(query))
-        return found & self.held
+            in_outbox.update(Did(external(its_scope), its_name) for its_scope, its_name in connection.execute(query))
+        return in_outbox & self.paused
 
     def _check_new_children(self, parents: set[Did]) -> None:
-        self._hold(self.above_limit(parents - self.held, only_new_children=True))
+        self._pause(self.above_limit(parents - self.paused, only_new_children=True))
 
-    def _hold(self, dids: set[Did]) -> None:
+    def _pause(self, dids: set[Did]) -> None:
         if dids:
-            self.held |= dids
-            _list(self._tx.connection, dids, self._files_max)
+            self.paused |= dids
+            _list_as_paused(self._tx.connection, dids, self._files_max)
             named_values.write(self._tx.connection, _LAST_LIMIT, b"%d" % self._files_max)
 
     @cached_property
@@ -158,7 +163,7 @@ class PublishLimit:
             return {}
         connection, counts = self._tx.connection, {}
         query = text(_count_sql(self._tx, _ROOTS.sql(connection), only_new_children))
-        values = {"most": self._files_max + 1, "exempt": _as_json(self._exempt), "held": _as_json(self.held)}
+        values = {"most": self._files_max + 1, "exempt": _as_json(self._exempt), "paused": _as_json(self.paused)}
         with using_indexes(connection):
             for some in chunks(sorted(dids - self._exempt), KEYS_MAX):
                 rows = connection.execute(query, {**values, **_ROOTS.values(connection, list(map(names_of, some)))})
@@ -170,9 +175,13 @@ class PublishLimit:
 
 
 def _count_sql(tx: RucioTransaction, sql: KeyedSql, only_new_children: bool) -> str:
-    """Spells the count for each bound row `s`. The database ends a walk at the LIMIT.
+    """Returns the query that counts the new files below each bound row `s`. It walks from `b` to
+    its children `c`, and the database ends the walk at the LIMIT.
 
-    A child that is held back counts only for a collection that is not shared yet. So a new
+    The walk enters nothing that is withdrawn or exempt. With `only_new_children` it skips the
+    children of `s` that are shared already.
+
+    A child that is paused counts only for a collection that is not shared yet. So a new
     container waits for its large dataset, and a shared one goes on without it.
     """
     elements = "json_array_elements_text(CAST(:{} AS json))" if sql.is_postgresql else "json_each(:{})"
@@ -180,7 +189,7 @@ def _count_sql(tx: RucioTransaction, sql: KeyedSql, only_new_children: bool) -> 
     conditions = [
         f"NOT {has_row('nsync_withdrawn', 'w', same('w', 'scope', 'name', of='b'))}",
         f"NOT {is_listed_in('exempt')}",
-        f"NOT ({is_listed_in('held')} AND {_is_shown_sql(tx, 's.scope', 's.name')})",
+        f"NOT ({is_listed_in('paused')} AND {_is_shown_sql(tx, 's.scope', 's.name')})",
     ]
     if only_new_children:
         is_root = same("b", "scope", "name", of="s")
@@ -212,7 +221,7 @@ def _count_sql(tx: RucioTransaction, sql: KeyedSql, only_new_children: bool) -> 
 
 
 def _is_new_sql(tx: RucioTransaction) -> str:
-    """Spells the condition that the file `f` is neither shared, nor in a shared scope."""
+    """Returns the condition that the file `f` is neither shared, nor in a shared scope."""
     is_in_shared_scope = has_row("nsync_shared_scope", "x", "x.scope = f.scope")
     return f"NOT {is_in_shared_scope} AND NOT {_is_shown_sql(tx, 'f.scope', 'f.name')}"
 
@@ -230,25 +239,25 @@ def _as_json(dids: Iterable[Did]) -> str:
 
 
 def passing_scopes(tx: RucioTransaction, scopes: Iterable[str], files_max: int) -> set[str]:
-    """Returns those of the operator's `scopes` that may be shared, and lists the others as held
-    back."""
-    connection, wanted = tx.connection, set(scopes)
+    """Returns those of the operator's `scopes` that may be shared, and lists the others as paused.
+    A scope that is shared already, or that the operator has allowed, is not counted."""
+    connection, configured = tx.connection, set(scopes)
     too_large = set()
     if files_max:
         allowed = _allowed(connection)
-        files = f"SELECT 1 FROM dids f WHERE f.scope = :scope AND f.did_type = 'F' AND {_is_new_sql(tx)}"
-        beyond = text(f"{files} LIMIT 1 OFFSET {files_max}")
-        for scope in wanted - _shared_scopes(connection):
-            if [scope] not in allowed and connection.execute(beyond, {"scope": internal(scope)}).first():
+        new_files = f"SELECT 1 FROM dids f WHERE f.scope = :scope AND f.did_type = 'F' AND {_is_new_sql(tx)}"
+        one_too_many = text(f"{new_files} LIMIT 1 OFFSET {files_max}")
+        for scope in configured - _shared_scopes(connection):
+            if [scope] not in allowed and connection.execute(one_too_many, {"scope": internal(scope)}).first():
                 too_large.add(scope)
-    withheld.forget(connection, list(map(Scope, held_scopes(connection))), paused=True)
-    _list(connection, map(Scope, too_large), files_max)
-    return wanted - too_large
+    withheld.forget(connection, list(map(Scope, paused_scopes(connection))), paused=True)
+    _list_as_paused(connection, map(Scope, too_large), files_max)
+    return configured - too_large
 
 
-def held_scopes(connection: Connection) -> set[str]:
+def paused_scopes(connection: Connection) -> set[str]:
     """Returns the scopes of `[nsync] shared_scopes` that are not shared."""
-    return {fact.scope for fact in held_back(connection) if isinstance(fact, Scope)}
+    return {fact.scope for fact in paused_facts(connection) if isinstance(fact, Scope)}
 
 
 def _shared_scopes(connection: Connection) -> set[str]:
@@ -258,58 +267,58 @@ def _shared_scopes(connection: Connection) -> set[str]:
 # ---- the lists
 
 
-def held_back(connection: Connection) -> set[Fact]:
+def paused_facts(connection: Connection) -> set[Fact]:
     """Returns the scopes and DIDs that wait for `allow`."""
     if TOO_MANY not in withheld.codes(connection):
         return set()
     return {row.fact for row in withheld.listing(connection, [TOO_MANY])}
 
 
-def as_held_back(fact: Fact, files_max: int) -> Withheld:
+def as_paused(fact: Fact, files_max: int) -> Withheld:
     """Returns the row that lists a scope or a DID."""
     reason = f"it got more than {files_max:,} new files ([nsync] publish_max), so none of them is shared"
     return Withheld(fact, "", TOO_MANY, reason)
 
 
 def allow(tx: RucioTransaction, fact: Union[Scope, Did]) -> bool:
-    """Lets a scope pass from now on, or a DID with all that is held back in it. Tells whether
-    anything was held back."""
-    connection, held = tx.connection, held_back(tx.connection)
+    """Exempts a scope from the limit from now on, or a DID with all that is paused in it. Tells
+    whether anything was paused."""
+    connection, paused = tx.connection, paused_facts(tx.connection)
     if isinstance(fact, Scope):
         _add_allowed(connection, [[fact.scope]])
-        if fact in held:
+        if fact in paused:
             withheld.forget(connection, [fact], paused=True)
             triggers.share(connection, _shared_scopes(connection) | {fact.scope})
-        return fact in held
-    passing = {did for did in held if isinstance(did, Did) and (did == fact or fact in tx.rows.ancestors_of([did]))}
-    _add_allowed(connection, [[did.scope, did.name] for did in sorted({fact, *passing})])
-    _let_go(tx, passing)
-    return bool(passing)
+        return fact in paused
+    resumed = {did for did in paused if isinstance(did, Did) and (did == fact or fact in tx.rows.ancestors_of([did]))}
+    _add_allowed(connection, [[did.scope, did.name] for did in sorted({fact, *resumed})])
+    _resume(tx, resumed)
+    return bool(resumed)
 
 
 def follow_option(tx: RucioTransaction, files_max: int) -> None:
-    """Lets go of the DIDs that are within the limit, if the operator has raised or removed it."""
+    """Resumes the DIDs that are within the limit, if the operator has raised or removed it."""
     limit = PublishLimit(tx, files_max)
-    if limit.held and (not files_max or files_max > int(named_values.read(tx.connection, _LAST_LIMIT) or 0)):
-        _let_go(tx, limit.held - limit.above_limit(limit.held))
+    if limit.paused and (not files_max or files_max > int(named_values.read(tx.connection, _LAST_LIMIT) or 0)):
+        _resume(tx, limit.paused - limit.above_limit(limit.paused))
         named_values.write(tx.connection, _LAST_LIMIT, b"%d" % files_max)
 
 
-def _list(connection: Connection, facts: Iterable[Fact], files_max: int) -> None:
-    rows = [as_held_back(fact, files_max) for fact in sorted(facts)]
+def _list_as_paused(connection: Connection, facts: Iterable[Fact], files_max: int) -> None:
+    rows = [as_paused(fact, files_max) for fact in sorted(facts)]
     withheld.add(connection, rows)
     for row in rows:
         LOG.warning("held back: %s; %s", row, row.fix)
 
 
-def _let_go(tx: RucioTransaction, dids: Collection[Did]) -> None:
+def _resume(tx: RucioTransaction, dids: Collection[Did]) -> None:
     """Takes DIDs off the list, and captures what a drain needs to share them."""
     withheld.forget(tx.connection, dids, paused=True)
-    polling.capture_again(tx.connection, {*dids, *tx.rows.links_of(dids)}, tx.me.name)
+    outbox.capture_again(tx.connection, {*dids, *tx.rows.links_of(dids)}, tx.me.name)
     # A drain follows a shared collection only from the PUBLIC ones above it.
     shown = set(dids).intersection(tx.catalogue.entries(dids))
     roots = sorted(shown.union(tx.rows.ancestors_of(shown)))
-    polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None) for did in roots])
+    outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None) for did in roots])
 
 
 def _allowed(connection: Connection) -> list[list[str]]:

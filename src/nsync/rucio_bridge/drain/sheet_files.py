@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from itertools import chain, islice
-from typing import Any, Optional
+from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import BigInteger, Column, Connection, Integer, MetaData, String, Table, func, select, text
 from sqlalchemy.orm import Session
@@ -42,8 +42,20 @@ _TABLE = Table(
 """Lists files by Rucio's names. A packed file has the position of its op; a new one has NULL."""
 
 
+class CapturedScope(NamedTuple):
+    """A scope of which the outbox names many DIDs."""
+
+    scope: str
+    by_attachments: bool
+    """Whether the DIDs are named as the children of attachments, and not by themselves."""
+    after: str
+    last: str
+    """The range of names that an audit has named is after `after`, up to `last`. Without a range
+    both are empty."""
+
+
 class SheetCandidates:
-    """Keeps the temporary table of one drain. It is made when the first files are added."""
+    """Maintains the temporary table of one drain. It is made when the first files are added."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -58,23 +70,26 @@ class SheetCandidates:
 
     # ---- files that the outbox names
 
-    def captured_scopes(self, until: int, least: int) -> Sequence[Any]:
+    def captured_scopes(self, until: int, least: int) -> list[CapturedScope]:
         """Returns the scopes of which the outbox names a range, `least` DIDs, or `least` attached
-        DIDs up to `until`, by Rucio's names. Each comes with whether they are attached ones, and
-        with the two ends of its range, or None."""
-        return direct.rows(self._session.connection(), _CAPTURED_SCOPES, {"until": until, "least": least})
+        DIDs up to `until`. A scope comes twice if it has both DIDs and attached DIDs."""
+        rows = direct.rows(self._session.connection(), _CAPTURED_SCOPES, {"until": until, "least": least})
+        return [
+            CapturedScope(external(scope), bool(by_attachments), after or "", last or "")
+            for scope, by_attachments, after, last in rows
+        ]
 
-    def add_captured(self, scope: str, until: int, between: tuple[str, str], takes_new: bool) -> Iterator[FilePart]:
-        """Adds the packed files of `scope` that the outbox names, and with `takes_new` the new
+    def add_captured(self, named: CapturedScope, until: int, takes_new: bool) -> Iterator[FilePart]:
+        """Adds the packed files of a scope that the outbox names, and with `takes_new` the new
         ones. Yields the parts that they make."""
         if not self._parts:
             self._make()
-        values = {"until": until, "after": between[0], "last": between[1], "takes_new": takes_new}
-        return self._add(scope, _CAPTURED, values)
+        values = {"until": until, "after": named.after, "last": named.last, "takes_new": takes_new}
+        return self._add(named.scope, _CAPTURED, values)
 
     def end_captured(self) -> None:
         """Makes the index by name. After the captured files it takes half the time. It must be
-        there before the files in collections are added, since several can hold one file."""
+        there before the files in collections are added, since one file can be in several."""
         if self._parts:
             self._index()
 
@@ -87,40 +102,42 @@ class SheetCandidates:
         """Adds the new and the packed files of `scope` whose attachment to one of `parents` the
         outbox names, and Rucio has. Yields the parts that they make."""
         self._make_with_index()
-        wanted = _TEXTS.values(self._session.connection(), [("\n".join(names_of(did)),) for did in parents])
-        values = {"until": until, **wanted, "between": "\n", "takes_new": True}
+        parent_names = _TEXTS.values(self._session.connection(), [("\n".join(names_of(did)),) for did in parents])
+        values = {"until": until, **parent_names, "between": "\n", "takes_new": True}
         return self._add(scope, _ATTACHED.format(_texts_query(self._session.connection())), values)
 
     def rest_of_outbox(self, until: int) -> Iterator[Sequence[Any]]:
-        """Yields the rows of the outbox that are not about listed files, and a row for each other
-        DID in their ranges."""
-        connection, rows, in_range = self._session.connection(), _OUTBOX, _IN_RANGE
+        """Yields in parts the rows of the outbox that are not about listed files, and a row for
+        each other DID in their ranges."""
+        connection = self._session.connection()
         if self._parts:
-            rows += f" AND NOT EXISTS ({_IS_DONE})"
-            in_range += " EXCEPT SELECT name FROM nsync_in_sheet WHERE scope = :scope"
-        parts = streamed(connection, rows if self._parts else f"{rows} {BY_KEY}", {"until": until}, PART_FILES)
+            query = f"{_OUTBOX} AND NOT EXISTS ({_IS_DONE})"
+            in_range = f"{_IN_RANGE} EXCEPT SELECT name FROM nsync_in_sheet WHERE scope = :scope"
+        else:
+            query, in_range = f"{_OUTBOX} {BY_KEY}", _IN_RANGE
+        parts = streamed(connection, query, {"until": until}, PART_FILES)
         with avoiding_plans(connection, "nestloop", "mergejoin") if self._parts else nullcontext():
-            first = list(islice(parts, 1))  # the query is planned here, and the files are hashed
-        for part in chain(first, parts):
+            first_part = list(islice(parts, 1))  # the query is planned here, and the files are hashed
+        for part in chain(first_part, parts):
             yield part
-            for _, local, after, last, _ in (row for row in part if row[0] == RANGE):
-                names = self._session.execute(text(in_range), {"scope": local, "after": after, "last": last})
-                yield [(DID, local, name, None, None) for name in names.scalars()]
+            for kind, local_scope, after, last, _ in part:
+                if kind == RANGE:
+                    names = self._session.execute(text(in_range), {"scope": local_scope, "after": after, "last": last})
+                    yield [(DID, local_scope, name, None, None) for name in names.scalars()]
 
     # ---- files in collections
 
     def scopes_in(self, collections: Collection[Did], least: int) -> dict[str, list[Did]]:
-        """Returns the scopes of which `collections` together hold at least `least` files that are
-        not listed yet, each with the collections that hold these."""
-        counts, found = Counter[str](), defaultdict[str, list[Did]](list)
+        """Returns the scopes of which `collections` together contain at least `least` files that
+        are not listed yet, each with the collections that contain these."""
+        connection = self._session.connection()
         query = _SCOPES_IN.format(self._files_in, _CHILD_IS_NOT_LISTED if self._parts else "1 = 1")
+        file_counts, parents = Counter[str](), defaultdict[str, list[Did]](list)
         for some in chunks(sorted(collections), KEYS_MAX):
-            for in_scope, in_name, scope, count in direct.tuples(
-                self._session.connection(), query, _bound(self._session.connection(), some)
-            ):
-                counts[external(scope)] += count
-                found[external(scope)].append(Did(external(in_scope), in_name))
-        return {scope: found[scope] for scope in sorted(found) if counts[scope] >= least}
+            for parent_scope, parent_name, scope, count in direct.tuples(connection, query, _bound(connection, some)):
+                file_counts[external(scope)] += count
+                parents[external(scope)].append(Did(external(parent_scope), parent_name))
+        return {scope: parents[scope] for scope in sorted(parents) if file_counts[scope] >= least}
 
     def add_content(self, scope: str, collections: Collection[Did]) -> Iterator[FilePart]:
         """Adds the new and the packed files of `scope` in `collections`. Yields the parts that they
@@ -158,6 +175,8 @@ class SheetCandidates:
         self._session.execute(text("CREATE UNIQUE INDEX nsync_in_sheet_file ON nsync_in_sheet (scope, name)"))
 
     def _add(self, scope: str, candidates: str, values: Mapping[str, Any]) -> Iterator[FilePart]:
+        """Lists the files that the query `candidates` names. Returns the new parts, each of which
+        is read only when it is asked for."""
         values = {**values, "scope": internal(scope), "shared": scope, "part": self._parts, "size": PART_FILES}
         self._session.execute(text(_ADD.format(candidates)), values)
         last = self._session.execute(select(func.max(_TABLE.c.part))).scalar()
@@ -182,7 +201,7 @@ class FilePart:
         ((first, last),) = self._all(_ENDS)
         self._values.update(first=first, last=last, most=2 * len(self.positions))
         self._source = _BETWEEN
-        if self._all(_TOO_MANY):
+        if self._all(_TOO_MANY):  # the range has too many other DIDs, so each file is looked up
             rows = KeyedSql.of(self._connection).join("{table}", "c", "{file}scope = n.scope AND {file}name = n.name")
             self._source = f"nsync_in_sheet n {rows} WHERE n.part = :part"
 

@@ -1,14 +1,19 @@
 """Decides what this instance states about shared facts, and what it withholds (R7.1, R7.8).
 
-Only differences between rows and catalogue become statements: those that this instance may make,
-that peers accept, and that it has not made yet.
+A statement is signed into the log, and can never be erased. So only differences between rows and
+catalogue become statements: those that this instance may make, that peers accept, and that it has
+not made yet.
+
+Throughout, `rows` has the entries that Rucio's rows amount to, and `shown` has the entries of the
+catalogue. A fact that is missing in `rows` has no row, and one that is missing in `shown` is not
+in the namespace.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import select
 
@@ -23,7 +28,7 @@ from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata, replica_marks
 from nsync.rucio_bridge import parked, waiting_states
-from nsync.rucio_bridge.capture.outbox_facts import can_leave
+from nsync.rucio_bridge.capture.outbox import can_leave
 from nsync.rucio_bridge.drain import granted_removals, withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.sharing import is_public
@@ -44,8 +49,16 @@ def disputed_dids(tx: RucioTransaction) -> set[Did]:
     return {key for key in map(key_in, rows) if isinstance(key, Did)}
 
 
+class Decision(NamedTuple):
+    """What is done about some facts."""
+
+    statements: list[Statement]
+    withheld: list[Withheld]
+    """What others will not get, with the reasons, for `nsync did withheld`."""
+
+
 class StatementMaker:
-    """Makes statements within one transaction."""
+    """Turns differences between rows and catalogue into statements, within one transaction."""
 
     def __init__(self, tx: RucioTransaction, shared_scopes: Collection[str]) -> None:
         self.tx, self.session, self.catalogue, self.rows = tx, tx.session, tx.catalogue, tx.rows
@@ -59,344 +72,495 @@ class StatementMaker:
         shown: Entries,
         late: Collection[Fact],
         hidden: Collection[Fact] = (),
-    ) -> tuple[list[Statement], list[Withheld]]:
-        """Returns what must be stated about `facts`, and what of them is withheld. A DID must be
-        among them together with its links. `late`: see `Sharing.late`. The links in `hidden` are
-        retracted although the catalogue does not show them."""
-        rows = {**rows, **waiting_states.as_if_written(self.tx.connection, rows, shown)}
-        rows = {**rows, **self.without_private(rows, shown)}
-        found = [s for fact in facts for s in differences(fact, rows.get(fact), shown.get(fact), self.me.name)]
-        found = [*self._taken_back(facts, rows, shown), *self._closed_again(rows), *self._set_back(rows, shown), *found]
-        found += [Retract(fact) for fact in facts if fact in hidden]
-        wanted = {s.key: s for s in found if can_leave(self.charter, keys.fact_of(s.key))}
-        allowed = self.catalogue.allowed_statements(self.me, wanted.values())
-        untrue = self._untrue_replicas(wanted.keys() - {s.key for s in allowed}, rows, shown)
-        others = self._replicas_of_other_files(allowed, rows, shown)
-        asserted = {keys.fact_of(s.key) for s in allowed if isinstance(s, Assert)}
-        available = [fact for fact in asserted if getattr(rows.get(fact), "state", None) == fields.AVAILABLE]
-        unconfirmed = replica_marks.unconfirmed_among(self.rows, available)
-        allowed = [s for s in allowed if s.key not in others and keys.fact_of(s.key) not in unconfirmed]
-        refused = self._refused(allowed, shown)
-        unshared = self._unshared_dids(rows, shown, {s.key for s in allowed}, refused)
-        left_out = {
-            keys.fact_of(key): withheld_value
-            for key, withheld_value in refused.items()
-            if not isinstance(key, (Attribute, Did))
-        }
-        left_out.update(self._left_out(allowed, rows, unshared, late))
-        statements = self.new_statements(
-            [
-                s
-                for s in allowed
-                if s.key not in refused and keys.anchor_of(s.key) not in unshared
-                if s.key not in late or keys.anchor_of(s.key) in rows
-            ]
-        )
-        listed = [
-            withheld_value
-            for key, withheld_value in refused.items()
-            if isinstance(key, Attribute) and withheld_value.fact not in unshared
+    ) -> Decision:
+        """Decides what must be stated about `facts`, and what of them is withheld.
+
+        A DID must be among `facts` together with its links. `late` has what was attached to open
+        data after their reopening (R6.5). The links in `hidden` are retracted although the
+        catalogue does not show them.
+        """
+        # A PUBLIC state that the node has postponed (R7.21) is missing in the row. It must not look
+        # as if a user had removed it.
+        written_rows = {**rows, **waiting_states.as_if_written(self.tx.connection, rows, shown)}
+        # Private values go before the comparison, so that no later step can state one.
+        public_rows = {**written_rows, **self.without_private(written_rows, shown)}
+
+        changes = self._changes_in(facts, public_rows, shown, hidden)
+        permitted = self.catalogue.allowed_statements(self.me, changes.values())
+        forbidden = changes.keys() - {statement.key for statement in permitted}
+        outdated_replicas = self._replicas_changed_without_grant(forbidden, public_rows, shown)
+        candidates = self._without_false_copies(permitted, public_rows, shown)
+
+        # Each of these needs the one before: a refused identity keeps a new DID out of the
+        # namespace, and such a DID takes the links to it along.
+        refused = self._refused_by_peers(candidates, shown)
+        unshared_dids = self._unshared_dids(candidates, public_rows, shown, refused)
+        withheld_links = self._withheld_links(candidates, public_rows, unshared_dids, late)
+
+        acceptable = _acceptable(candidates, public_rows, refused, unshared_dids, late)
+        statements = self.new_statements(acceptable)
+        withheld_values = [
+            *_withheld_listing(public_rows, refused, unshared_dids, withheld_links),
+            *self._changed_content(public_rows, shown),
+            *outdated_replicas,
         ]
-        # No trigger reports a DID that is not shared, so it is listed by its links.
-        linked = {withheld_value.did for withheld_value in left_out.values()}
-        listed += [
-            withheld_value
-            for did, withheld_value in unshared.items()
-            if is_public(rows[did]) or (did in refused and did not in linked)
+        # Last, since only an identity that is really stated again ends the large values of its DID.
+        return Decision([*statements, *self._large_values_again(statements, shown)], withheld_values)
+
+    def _changes_in(
+        self, facts: Sequence[Fact], rows: Entries, shown: Entries, hidden: Collection[Fact]
+    ) -> dict[Key, Statement]:
+        """Returns all that the rows say and the logs may not, with one statement for each key."""
+        changes = [
+            *self._taken_back(facts, rows, shown),
+            *self._closed_again(rows),
+            *self._restored_identities(rows, shown),
         ]
-        listed += [*left_out.values(), *self._changed_content(rows, shown), *untrue]
-        return [*statements, *self._large_again(statements, shown)], listed
+        for fact in facts:
+            changes += differences(fact, rows.get(fact), shown.get(fact), self.me.name)
+        changes += [Retract(fact) for fact in facts if fact in hidden]
+        # Of two statements about one key the later one remains. So a hidden link is retracted
+        # whatever its row says.
+        return {change.key: change for change in changes if can_leave(self.charter, keys.fact_of(change.key))}
 
     # ---- what does not leave
 
     def without_private(self, rows: Entries, shown: Entries) -> dict[Fact, Entry]:
-        """Returns the DIDs with private values, each as it may leave.
+        """Returns the DIDs with private values, each with the row that may leave this Rucio.
 
-        A private value that this instance has shared before is taken back. A value that another
-        instance states for the same field is none of its business.
+        A private value that this instance has shared before is missing in that row, and so it is
+        taken back. A value that another instance states for the same field is put into the row, so
+        that there is no difference to state.
         """
-        public = {
-            did: values
-            for did, row in rows.items()
-            if isinstance(row, DidEntry) and (values := self.tx.private.public_values(row))
+        replacements: dict[Fact, dict[str, Any]] = {}
+        for did, row in rows.items():
+            if isinstance(row, DidEntry) and (public_values := self.tx.private.public_values(row)):
+                replacements[did] = public_values
+        self._preserve_values_of_others(replacements, rows, shown)
+        return {
+            did: row.with_values(values)
+            for did, values in replacements.items()
+            if isinstance(row := rows[did], DidEntry)
         }
-        stated = {did: stated_values(shown.get(did)) for did in public}
-        wanted = [Attribute(did, field) for did, values in public.items() for field in values if field in stated[did]]
-        reader, slots = SlotReader(self.catalogue.rulings), self.catalogue.values(wanted)
-        for key in wanted:
-            values, was = public[key.fact], stated[key.fact][key.field]
-            came = metadata.agree(key.field, was, stated_values(rows[key.fact])[key.field])
-            if (came or values[key.field] is None) and not reader.own_statement(self.me.name, slots.get(key, ())):
-                values[key.field] = was
-        return {did: row.with_values(public[did]) for did in public if isinstance(row := rows[did], DidEntry)}
 
-    def _refused(self, statements: Sequence[Statement], shown: Entries) -> dict[Key, Withheld]:
-        """Returns the keys of those statements that no peer would accept or show."""
-        refused = {s.key: one for s in statements if (one := withholding.refusal(s)) is not None}
-        changed: dict[Fact, dict[str, Any]] = {}
-        for s in statements:
-            if isinstance(s.key, Attribute) and s.key.fact_tag == fields.DID and s.key not in refused:
-                changed.setdefault(s.key.fact, {})[s.key.field] = s.value if isinstance(s, Assert) else None
-        for did, values in changed.items():
-            was = shown.get(did)
-            for field in withholding.beyond_the_limit(was if isinstance(was, DidEntry) else None, values):
+    def _preserve_values_of_others(
+        self, replacements: Mapping[Fact, dict[str, Any]], rows: Entries, shown: Entries
+    ) -> None:
+        """Puts the catalogue's value into `replacements` for each private field that only other
+        instances have stated."""
+        shown_values = {did: stated_values(shown.get(did)) for did in replacements}
+        shown_keys: list[Attribute] = []
+        for did, values in replacements.items():
+            shown_keys += [Attribute(did, field) for field in values if field in shown_values[did]]
+        reader = SlotReader(self.catalogue.rulings)
+        slots = self.catalogue.values(shown_keys)
+        for key in shown_keys:
+            values, shown_value = replacements[key.fact], shown_values[key.fact][key.field]
+            row_agrees = metadata.agree(key.field, shown_value, stated_values(rows[key.fact])[key.field])
+            is_wholly_private = values[key.field] is None  # of a document, only some keys may be
+            if (row_agrees or is_wholly_private) and not reader.own_statement(self.me.name, slots.get(key, ())):
+                values[key.field] = shown_value
+
+    def _without_false_copies(self, statements: Sequence[Statement], rows: Entries, shown: Entries) -> list[Statement]:
+        """Leaves out the replicas that peers would wrongly count as copies of a shared file: those
+        of another file with the same name, and those that came back from a log or a backup and
+        whose bytes nobody has found yet (R7.16)."""
+        of_other_files = self._replicas_of_other_files(statements, rows, shown)
+        asserted = {keys.fact_of(statement.key) for statement in statements if isinstance(statement, Assert)}
+        available = [fact for fact in asserted if _is_available(rows.get(fact))]
+        unconfirmed = replica_marks.unconfirmed_among(self.rows, available)
+        return [
+            statement
+            for statement in statements
+            if statement.key not in of_other_files and keys.fact_of(statement.key) not in unconfirmed
+        ]
+
+    def _refused_by_peers(self, statements: Sequence[Statement], shown: Entries) -> dict[Key, Withheld]:
+        """Returns the keys of those statements that no peer would accept or show, with the
+        reasons."""
+        refused: dict[Key, Withheld] = {}
+        for statement in statements:
+            if (refusal := withholding.refusal(statement)) is not None:
+                refused[statement.key] = refusal
+
+        # The limit for all metadata of a DID comes second: a refused value takes no room.
+        changed_metadata: dict[Fact, dict[str, Any]] = {}
+        for statement in statements:
+            key = statement.key
+            if isinstance(key, Attribute) and key.fact_tag == fields.DID and key not in refused:
+                value = statement.value if isinstance(statement, Assert) else None
+                changed_metadata.setdefault(key.fact, {})[key.field] = value
+        for did, values in changed_metadata.items():
+            for field in withholding.beyond_the_limit(_did_entry(shown, did), values):
                 key = Attribute(did, field)
                 refused[key] = withholding.withheld_for(key, withheld.LIMIT, withholding.LIMIT_REASON)
         return refused
 
-    def _replicas_of_other_files(self, allowed: Sequence[Statement], rows: Entries, shown: Entries) -> set[Key]:
+    def _replicas_of_other_files(self, statements: Sequence[Statement], rows: Entries, shown: Entries) -> set[Key]:
         """Returns the new replicas in foreign scopes whose file here only has the name of the
         shared one: it has another checksum, or is private and keeps the shared one parked."""
-        stated = {s.key for s in allowed}
-        new = {
-            key: key.did
-            for key in stated
+        stated_keys = {statement.key for statement in statements}
+        new_replicas = [
+            key
+            for key in stated_keys
             if isinstance(key, Replica) and key not in shown and not self.charter.is_home(self.me, key.did.scope)
-        }
-        others = parked.among(self.session, {did for did in new.values() if did.scope not in self._shared_scopes})
-        others.update(
-            did
-            for did in new.values()
-            if isinstance(row := rows.get(did), DidEntry) and isinstance(was := shown.get(did), DidEntry)
-            if did not in stated and not was.identity.agrees(row.identity)
-        )
-        return {replica for replica, did in new.items() if did in others}
+        ]
+        files = {replica.did for replica in new_replicas}
+        other_files = parked.among(self.session, {did for did in files if did.scope not in self._shared_scopes})
+        for did in files - stated_keys:  # if its identity is stated too, peers can tell the files apart
+            row, entry = _did_entry(rows, did), _did_entry(shown, did)
+            if row is not None and entry is not None and not entry.identity.agrees(row.identity):
+                other_files.add(did)
+        return {replica for replica in new_replicas if replica.did in other_files}
 
-    def _untrue_replicas(self, forbidden: Collection[Key], rows: Entries, shown: Entries) -> list[Withheld]:
-        """Lists the own replicas that have changed since their grant ended."""
-        found = []
+    def _replicas_changed_without_grant(
+        self, forbidden: Collection[Key], rows: Entries, shown: Entries
+    ) -> list[Withheld]:
+        """Lists the own replicas that have changed since their grant ended. Others still see them
+        as they were, and this instance may not correct that."""
+        outdated = []
         for replica in sorted({keys.fact_of(key) for key in forbidden}.intersection(shown)):
-            if isinstance(replica, Replica) and replica.rse.instance == self.me.name:
-                row, was = rows.get(replica), shown[replica]
-                assert isinstance(was, ReplicaEntry)
-                now = "gone" if not isinstance(row, ReplicaEntry) else "moved" if row.state == was.state else row.state
-                why = self.catalogue.rulings.may(self.me, replica.did.scope, replica.did.name, "replica").reason
-                reason = f"it is {now} here, and others still see it as {was.state}, since {why}"
-                found.append(Withheld(replica, "", withheld.REVOKED, reason))
-        return found
+            if not isinstance(replica, Replica) or replica.rse.instance != self.me.name:
+                continue
+            row, entry = rows.get(replica), shown[replica]
+            assert isinstance(entry, ReplicaEntry)
+            if not isinstance(row, ReplicaEntry):
+                change = "gone"
+            elif row.state == entry.state:
+                change = "moved"
+            else:
+                change = row.state
+            why = self.catalogue.rulings.may(self.me, replica.did.scope, replica.did.name, "replica").reason
+            reason = f"it is {change} here, and others still see it as {entry.state}, since {why}"
+            outdated.append(Withheld(replica, "", withheld.REVOKED, reason))
+        return outdated
 
     def _unshared_dids(
-        self, rows: Entries, shown: Entries, allowed: Collection[Key], refused: Mapping[Key, Withheld]
+        self, permitted: Sequence[Statement], rows: Entries, shown: Entries, refused: Mapping[Key, Withheld]
     ) -> dict[Fact, Withheld]:
-        """Returns the new DIDs that cannot be stated at all."""
-        found: dict[Fact, Withheld] = {}
+        """Returns the new DIDs that cannot enter the namespace, with the reasons: peers would
+        refuse their identity, or this instance may not create them."""
+        permitted_keys = {statement.key for statement in permitted}
+        unshared: dict[Fact, Withheld] = {}
         for did in rows:
-            if isinstance(did, Did) and did not in shown and (did in refused or did not in allowed):
+            if isinstance(did, Did) and did not in shown and (did in refused or did not in permitted_keys):
                 code = withheld.NO_HOME if self.charter.home(did.scope) is None else withheld.NO_GRANT
                 reason = self.catalogue.rulings.may(self.me, did.scope, did.name, "create").reason
-                found[did] = refused.get(did) or Withheld(did, "", code, reason)
-        return found
+                unshared[did] = refused.get(did) or Withheld(did, "", code, reason)
+        return unshared
 
-    def _left_out(
-        self, statements: Sequence[Statement], rows: Entries, unshared: Mapping[Fact, Withheld], late: Collection[Fact]
+    def _withheld_links(
+        self,
+        statements: Sequence[Statement],
+        rows: Entries,
+        unshared_dids: Mapping[Fact, Withheld],
+        late: Collection[Fact],
     ) -> dict[Fact, Withheld]:
-        """Returns the new attachments and constituents that others will not see."""
-        found: dict[Fact, Withheld] = {}
-        for link in (s.key for s in statements if isinstance(s.key, (Attachment, Constituent)) and s.key in rows):
+        """Returns the new attachments and constituents that others will not see, with the
+        reasons."""
+        links: dict[Fact, Withheld] = {}
+        for statement in statements:
+            link = statement.key
+            if not isinstance(link, (Attachment, Constituent)) or link not in rows:
+                continue
             if link in late:
                 reason = "it was attached after the reopening of open data"
-                found[link] = Withheld(link, "", withheld.REOPENED, reason)
-            elif link.child in unshared:
-                found[link] = unshared[link.child]._replace(fact=link)
-        return found
+                links[link] = Withheld(link, "", withheld.REOPENED, reason)
+            elif link.child in unshared_dids:
+                links[link] = unshared_dids[link.child]._replace(fact=link)
+        return links
 
     def _changed_content(self, rows: Entries, shown: Entries) -> Iterable[Withheld]:
+        """Lists the changed types, sizes and checksums of DIDs in own scopes. Others keep what was
+        shared first (R3.6)."""
         for did, row in rows.items():
-            was = shown.get(did)
-            if not (isinstance(did, Did) and isinstance(row, DidEntry) and isinstance(was, DidEntry)):
+            entry = shown.get(did)
+            if not (isinstance(did, Did) and isinstance(row, DidEntry) and isinstance(entry, DidEntry)):
                 continue
-            if row.identity != was.identity and self.charter.is_home(self.me, did.scope):
-                yield from withholding.changed_content(did, row, was)
+            if row.identity != entry.identity and self.charter.is_home(self.me, did.scope):
+                yield from withholding.changed_content(did, row, entry)
 
     # ---- what is stated although the catalogue shows it
 
-    def _set_back(self, rows: Entries, shown: Entries) -> list[Statement]:
-        """Returns the identities that rows have again, after this instance had stated others. That
-        ends the conflict, and shows its replicas again (R3.6)."""
-        same = {
-            did: row.identity
-            for did, row in rows.items()
-            if did in self._disputed and isinstance(row, DidEntry) and isinstance(was := shown.get(did), DidEntry)
-            if was.identity.agrees(row.identity)
-        }
-        last = self.catalogue.statements.last_statements(self.me, same)
-        return [Assert(did, same[did]) for did in same if did in last and not last[did].retract]
+    def _restored_identities(self, rows: Entries, shown: Entries) -> list[Statement]:
+        """Returns the identities that rows have again, after this instance had stated others.
+        Stating them ends the conflict, and shows this instance's replicas again (R3.6)."""
+        agreeing = {}
+        for did, row in rows.items():
+            if did not in self._disputed or not isinstance(row, DidEntry):
+                continue
+            entry = _did_entry(shown, did)
+            if entry is not None and entry.identity.agrees(row.identity):
+                agreeing[did] = row.identity
+        own_last = self.catalogue.statements.last_statements(self.me, agreeing)
+        return [Assert(did, agreeing[did]) for did in agreeing if did in own_last and not own_last[did].retract]
 
     @cached_property
     def _disputed(self) -> set[Did]:
         return disputed_dids(self.tx)
 
-    def _large_again(self, statements: Sequence[Statement], shown: Entries) -> list[Statement]:
-        """Returns the large values of DIDs whose identity is stated again, which would end them
-        (`large_fields`)."""
-        stated = {s.key for s in statements}
-        again = (
-            Assert(Attribute(s.key, field), value)
-            for s in statements
-            if isinstance(s, Assert) and isinstance(s.key, Did)
-            for field, value in stated_values(shown.get(s.key)).items()
-        )
-        return [s for s in again if s.key not in stated and not withholding.is_small(s)]
+    def _large_values_again(self, statements: Sequence[Statement], shown: Entries) -> list[Statement]:
+        """Returns the large values of the DIDs whose identity is among `statements`. A new
+        statement of the identity ends them unless they are repeated (`large_fields`)."""
+        stated_keys = {statement.key for statement in statements}
+        repeated: list[Statement] = []
+        for statement in statements:
+            if not (isinstance(statement, Assert) and isinstance(statement.key, Did)):
+                continue
+            for field, value in stated_values(shown.get(statement.key)).items():
+                again = Assert(Attribute(statement.key, field), value)
+                if again.key not in stated_keys and not withholding.is_small(again):
+                    repeated.append(again)
+        return repeated
 
-    def _taken_back(
-        self, facts: Collection[Fact], rows: Mapping[Fact, Entry], shown: Mapping[Fact, Entry]
-    ) -> list[Statement]:
+    def _taken_back(self, facts: Collection[Fact], rows: Entries, shown: Entries) -> list[Statement]:
         """Returns what the rows say about keys for which a statement of this instance waits for the
         home (R5.6).
 
-        The catalogue does not show that statement yet. So a row that agrees with the catalogue may
-        take it back.
+        The catalogue does not show that statement yet. So if a user has undone the change, the row
+        agrees with the catalogue, and still something must be stated.
         """
-        charter = self.charter
-        foreign = [
-            fact
-            for fact in facts
-            if not isinstance(fact, (Scope, Rse)) and not charter.is_home(self.me, did_of(fact).scope)
-        ]
-        fields_of = {
-            fact: stated_values(rows.get(fact)).keys() | stated_values(shown.get(fact)).keys()
-            for fact in foreign
-            if isinstance(fact, Did)
-        }
-        attributes = [
-            Attribute(fact, field)
-            for fact, stated in fields_of.items()
-            for field in (*stated, keys.CLOSED, keys.OPENDATA)
-        ]
-        found: list[Statement] = []
-        for key in self._waiting_for_home([*foreign, *attributes]):
+        statements: list[Statement] = []
+        for key in self._waiting_for_home(self._keys_in_foreign_scopes(facts, rows, shown)):
             row = rows.get(keys.fact_of(key))
             if isinstance(key, Attribute):
-                value = stated_values(row).get(key.field)
-                found += [Assert(key, value)] if value is not None else []
+                if (value := stated_values(row).get(key.field)) is not None:
+                    statements.append(Assert(key, value))
             elif row is not None:
-                found += [s for s in differences(key, row, None, self.me.name) if s.key == key]
-        return found
+                as_new = differences(key, row, None, self.me.name)
+                statements += [statement for statement in as_new if statement.key == key]
+        return statements
 
-    def _closed_again(self, rows: Mapping[Fact, Entry]) -> list[Statement]:
+    def _keys_in_foreign_scopes(self, facts: Collection[Fact], rows: Entries, shown: Entries) -> list[Key]:
+        """Returns those of `facts` that lie in scopes of other organisations, followed by the
+        fields of the DIDs among them."""
+        foreign_facts: list[Key] = []
+        attributes: list[Key] = []
+        for fact in facts:
+            if isinstance(fact, (Scope, Rse)) or self.charter.is_home(self.me, did_of(fact).scope):
+                continue
+            foreign_facts.append(fact)
+            if isinstance(fact, Did):
+                with_values = stated_values(rows.get(fact)).keys() | stated_values(shown.get(fact)).keys()
+                attributes += [Attribute(fact, field) for field in (*with_values, keys.CLOSED, keys.OPENDATA)]
+        return foreign_facts + attributes
+
+    def _closed_again(self, rows: Entries) -> list[Statement]:
         """Returns closes of open data that this instance had reopened without effect (R6.5).
 
         The catalogue has shown them closed all the time. The new close still has an effect: it
         accepts what was attached since.
         """
-        closed = [
+        close_keys = [
             close_key(did)
             for did, row in rows.items()
             if isinstance(did, Did) and isinstance(row, DidEntry) and row.closed
         ]
         reader = SlotReader(self.catalogue.rulings)
-        tops = {key: reader.maximal(slots) for key, slots in self.catalogue.slots(closed).items()}
-        reopened = [key for key, stated in tops.items() if not any(slot.value for slot in stated)]
-        return [
-            Assert(key, True)
-            for key in reopened
-            if any(reader.name(slot.dot.author) == self.me.name for slot in tops[key])
-        ]
+        closes: list[Statement] = []
+        for key, slots in self.catalogue.slots(close_keys).items():
+            latest = reader.maximal(slots)
+            is_reopened = not any(slot.value for slot in latest)
+            if is_reopened and any(reader.name(slot.dot.author) == self.me.name for slot in latest):
+                closes.append(Assert(key, True))
+        return closes
+
+    # ---- what other statements need
 
     def context(self, statements: Sequence[Statement]) -> list[Statement]:
         """Returns what must be stated together with `statements`: the scopes and RSEs that they
         need first, a close after an attachment to something closed, and a close when something open
         becomes PUBLIC (R6.5)."""
-        asserted = [s.key for s in statements if isinstance(s, Assert)]
-        scopes = {Scope(key.scope) for key in asserted if isinstance(key, Did)}
-        rses = {key.rse for key in asserted if isinstance(key, Replica)}
-        parents = self.rows.read_states({key.parent for key in asserted if isinstance(key, Attachment)})
-        needed: set[Fact] = {*scopes, *rses}
-        known = self.catalogue.entries(needed)
-        fresh = [fact for fact in needed if fact not in known]
-        definitions = self.rows.read([fact for fact in fresh if isinstance(fact, Rse)])
-        found: list[Statement] = [Assert(fact, True) for fact in fresh]
-        for fact, entry in definitions.items():
-            if isinstance(fact, Rse) and isinstance(entry, RseEntry):
-                found += definition(fact, entry)
-        opened = [did_of(key.fact) for key in asserted if isinstance(key, Attribute) and key.field == fields.OPENDATA]
-        closed = {did for did, row in parents.items() if row.closed}
-        found += [
-            Assert(close_key(did), value)
-            for did, value in {**self._open_ones(opened), **dict.fromkeys(closed, True)}.items()
-        ]
-        found = [s for s in found if withholding.refusal(s) is None]
-        return self.catalogue.allowed_statements(self.me, found)
+        asserted = [statement.key for statement in statements if isinstance(statement, Assert)]
+        closed_parents = self._closed_parents(asserted)
+        needed = self._new_scopes_and_rses(asserted)
+        closes = self._closes_of_new_open_data(asserted)
+        # A closed collection shows only the attachments that its close has seen (R6.2).
+        closes.update(dict.fromkeys(closed_parents, True))
+        needed += [Assert(close_key(did), is_closed) for did, is_closed in closes.items()]
+        acceptable = [statement for statement in needed if withholding.refusal(statement) is None]
+        return self.catalogue.allowed_statements(self.me, acceptable)
 
-    def _open_ones(self, dids: Collection[Did]) -> dict[Did, bool]:
-        """Returns what is stated about open and closed for those of `dids` that become open data
-        while their rows are open. The home states a reopening as what it is. It accepts the same as
-        a close, and a later one would accept the late attachments too."""
-        rows = {did for did, row in self.rows.read_states(dids).items() if row.closed is False}
-        rows -= {
-            did for did, entry in self.catalogue.entries(rows).items() if stated_values(entry).get(fields.OPENDATA)
-        }
-        reopened = self.rows.reopened(rows)
-        return {did: not (did in reopened and self.charter.is_home(self.me, did.scope)) for did in rows}
+    def _closed_parents(self, asserted: Sequence[Key]) -> set[Did]:
+        """Returns the parents of the attachments in `asserted` that are closed in Rucio."""
+        states = self.rows.read_states({key.parent for key in asserted if isinstance(key, Attachment)})
+        return {did for did, state in states.items() if state.closed}
+
+    def _new_scopes_and_rses(self, asserted: Sequence[Key]) -> list[Statement]:
+        """Returns statements for the scopes of the DIDs and the RSEs of the replicas in `asserted`,
+        unless the catalogue shows them. An RSE comes with its definition."""
+        needed: set[Fact] = {Scope(key.scope) for key in asserted if isinstance(key, Did)}
+        needed.update(key.rse for key in asserted if isinstance(key, Replica))
+        shown = self.catalogue.entries(needed)
+        new_facts = [fact for fact in needed if fact not in shown]
+        statements: list[Statement] = [Assert(fact, True) for fact in new_facts]
+        for rse, row in self.rows.read([fact for fact in new_facts if isinstance(fact, Rse)]).items():
+            if isinstance(rse, Rse) and isinstance(row, RseEntry):
+                statements += definition(rse, row)
+        return statements
+
+    def _closes_of_new_open_data(self, asserted: Sequence[Key]) -> dict[Did, bool]:
+        """Returns the collections that become open data by `asserted` while their rows are open,
+        each with the value to state for "closed".
+
+        That is True, except that the home states a reopening as what it is. A reopening accepts the
+        same attachments as a close, and a later close would accept the late attachments too.
+        """
+        dids = [did_of(key.fact) for key in asserted if isinstance(key, Attribute) and key.field == fields.OPENDATA]
+        open_dids = {did for did, state in self.rows.read_states(dids).items() if state.closed is False}
+        shown = self.catalogue.entries(open_dids)
+        open_dids -= {did for did, entry in shown.items() if stated_values(entry).get(fields.OPENDATA)}
+        reopened = self.rows.reopened(open_dids)
+        return {did: not (did in reopened and self.charter.is_home(self.me, did.scope)) for did in open_dids}
 
     # ---- what was stated already
 
     def new_statements(self, statements: Sequence[Statement]) -> list[Statement]:
-        """Returns the statements that this instance may make and has not made yet. It does not
-        repeat one even if the catalogue shows another value."""
+        """Returns the statements that this instance may make and has not made yet, in their order.
+
+        It does not repeat one even if the catalogue shows another value. Otherwise each drain would
+        state again what has lost against another instance's statement.
+        """
         allowed = self.catalogue.allowed_statements(self.me, statements)
-        slots = self.catalogue.values([s.key for s in allowed])
-        waiting = self._waiting_for_home([s.key for s in allowed])
-        facts = {keys.fact_of(s.key) for s in allowed}
-        unwritten = parked.among(self.session, facts)
+        allowed_keys = [statement.key for statement in allowed]
+        slots = self.catalogue.values(allowed_keys)
+        waiting = self._waiting_for_home(allowed_keys)
+
+        facts = set(map(keys.fact_of, allowed_keys))
+        parked_facts = parked.among(self.session, facts)
         never_written = parked.among(self.session, facts, had_row=(False,))
         # What left the namespace and stays in this Rucio is not shared any more (R5.7).
-        left = unwritten - self.catalogue.entries(facts).keys()
-        reader = SlotReader(self.catalogue.rulings)
-        retracted = {s.key for s in allowed if isinstance(s, Retract)}
-        cleared = {key for key in retracted if isinstance(key, Attribute) and key.fact not in retracted}
+        leftover = parked_facts - self.catalogue.entries(facts).keys()
+
+        retracted = {statement.key for statement in allowed if isinstance(statement, Retract)}
         removable = self._removable(retracted, slots)
-        found = []
-        for statement in allowed:
-            about = slots.get(statement.key, ())
-            fact = keys.fact_of(statement.key)
-            held = waiting.get(statement.key)
-            mine = held or reader.own_statement(self.me.name, about)
-            if fact in left or (statement.key in cleared and fact in unwritten):
-                is_known = True  # a field that is missing here may never have been written
-            elif isinstance(statement, Assert):
-                is_known = mine is not None and not mine.retract and mine.value == statement.value
-            elif fact in never_written or (held is not None and held.retract):
-                is_known = True  # nobody removed a row that never was here; or the retract waits for the home already
-            else:
-                is_known = statement.key not in removable
-            if not is_known:
-                found.append(statement)
-        return found
+        reader = SlotReader(self.catalogue.rulings)
+
+        def is_new(statement: Statement) -> bool:
+            key, fact = statement.key, keys.fact_of(statement.key)
+            if fact in leftover:
+                return False
+            if fact in parked_facts and _clears_a_field(key, retracted):
+                return False  # a field that is missing here may never have been written
+            if isinstance(statement, Assert):
+                own = waiting.get(key) or reader.own_statement(self.me.name, slots.get(key, ()))
+                return not says_the_same(own, statement)
+            if fact in never_written:
+                return False  # nobody has removed a row that never was here
+            if says_the_same(waiting.get(key), statement):
+                return False  # this Retract waits for the home already
+            return key in removable
+
+        return list(filter(is_new, allowed))
 
     def _removable(self, missing: Collection[Key], slots: Mapping[Key, Sequence[Slot]]) -> set[Key]:
         """Returns those of the `missing` keys that this instance retracts (R3.4). A grantee cancels
-        the statements of others only with the verb `remove`, and only for its users."""
+        the statements of others only with the verb `remove`, and only for what its users did."""
         reader = SlotReader(self.catalogue.rulings)
-        found, for_users_only = set[Key](), set[Key]()
+        removable, only_if_by_users = set[Key](), set[Key]()
         for key in missing:
             standing = reader.standing(key, slots.get(key, ()))
             if not standing:
-                continue
+                continue  # there is nothing to cancel
             if self.charter.deciding_organisation(key) in (None, self.me.organisation):
-                found.add(key)
+                removable.add(key)
                 continue
             authors = {reader.name(slot.dot.author) for slot in standing}
             if authors != {self.me.name} and self._may_remove(key):
-                for_users_only.add(key)
+                only_if_by_users.add(key)
             elif self.me.name in authors:
-                found.add(key)
-        by_users = granted_removals.made_by_users(self.tx, for_users_only)
+                removable.add(key)
+        by_users = granted_removals.made_by_users(self.tx, only_if_by_users)
         # A DID that stays in the namespace keeps the fields that this instance has given it.
-        staying = for_users_only - by_users
-        return by_users | {key for key in found if keys.fact_of(key) not in staying}
+        staying = only_if_by_users - by_users
+        return by_users | {key for key in removable if keys.fact_of(key) not in staying}
 
     def _may_remove(self, key: Key) -> bool:
         scope, name = keys.scope_of(key), verbs.name_for_prefix(key)
         return scope is not None and self.catalogue.rulings.may(self.me, scope, name, verbs.REMOVE).effective
 
-    def _waiting_for_home(self, wanted: Collection[Key]) -> dict[Key, Slot]:
-        """Returns this instance's last statements about `wanted`, where they wait for the home."""
+    def _waiting_for_home(self, among: Collection[Key]) -> dict[Key, Slot]:
+        """Returns this instance's last statement about each of these keys, if it waits for the
+        home."""
         if query_cache.is_known_empty(self.tx.connection, schema.decider):
             return {}  # nobody has stated anything that another organisation decides about
-        waits, name = self.catalogue.waiting_statements(self.me, wanted), self.charter.name_of
-        stated = {
-            key: [s.order for s in slots if name(s.dot.author) == self.me.name]
-            for key, slots in self.catalogue.values(waits).items()
-        }
-        return {key: slot for key, slot in waits.items() if all(order < slot.order for order in stated.get(key, ()))}
+        waiting = self.catalogue.waiting_statements(self.me, among)
+        slots = self.catalogue.values(waiting)
+        last_statements = {}
+        for key, slot in waiting.items():
+            own_slots = [own for own in slots.get(key, ()) if self.charter.name_of(own.dot.author) == self.me.name]
+            if all(own.order < slot.order for own in own_slots):
+                last_statements[key] = slot
+        return last_statements
+
+
+def says_the_same(slot: Optional[Slot], statement: Statement) -> bool:
+    """Tells whether `slot`, which is about the key of `statement`, says the same as it."""
+    if slot is None:
+        return False
+    if isinstance(statement, Retract):
+        return slot.retract
+    return not slot.retract and bool(slot.value == statement.value)
+
+
+def _clears_a_field(key: Key, retracted: Collection[Key]) -> bool:
+    """Tells whether `key` is a field that is retracted while its fact stays."""
+    return isinstance(key, Attribute) and key in retracted and key.fact not in retracted
+
+
+def _acceptable(
+    statements: Sequence[Statement],
+    rows: Entries,
+    refused: Collection[Key],
+    unshared_dids: Collection[Fact],
+    late: Collection[Fact],
+) -> list[Statement]:
+    """Leaves out what peers refuse, and all that is stated together with a DID that is not
+    shared."""
+    acceptable = []
+    for statement in statements:
+        key = statement.key
+        anchor = keys.anchor_of(key)  # for a link, its child
+        if key in refused or anchor in unshared_dids:
+            continue
+        if key in late and anchor not in rows:
+            continue  # its child is still private, and the link would tell its name
+        acceptable.append(statement)
+    return acceptable
+
+
+def _withheld_listing(
+    rows: Entries,
+    refused: Mapping[Key, Withheld],
+    unshared_dids: Mapping[Fact, Withheld],
+    withheld_links: Mapping[Fact, Withheld],
+) -> list[Withheld]:
+    """Returns the rows that tell the operator about refused keys, unshared DIDs and withheld links.
+    A DID that is not shared is listed without its fields."""
+    of_fields: list[Withheld] = []
+    of_other_facts: dict[Fact, Withheld] = {}
+    for key, refusal in refused.items():
+        if isinstance(key, Attribute):
+            if refusal.fact not in unshared_dids:
+                of_fields.append(refusal)
+        elif not isinstance(key, Did):
+            of_other_facts[key] = refusal
+    of_other_facts.update(withheld_links)
+
+    # No trigger reports a DID that is not shared, so it is listed by its links where it can be.
+    listed_by_a_link = {refusal.did for refusal in of_other_facts.values()}
+    of_dids = [
+        refusal
+        for did, refusal in unshared_dids.items()
+        if is_public(rows[did]) or (did in refused and did not in listed_by_a_link)
+    ]
+    return [*of_fields, *of_dids, *of_other_facts.values()]
+
+
+def _did_entry(entries: Entries, did: Fact) -> Optional[DidEntry]:
+    entry = entries.get(did)
+    return entry if isinstance(entry, DidEntry) else None
+
+
+def _is_available(row: Optional[Entry]) -> bool:
+    return isinstance(row, ReplicaEntry) and row.state == fields.AVAILABLE

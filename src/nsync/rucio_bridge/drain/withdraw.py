@@ -37,15 +37,22 @@ def next_withdrawal(tx: RucioTransaction, after: tuple[str, str]) -> Withdrawal:
     later = select(did.scope, did.name).where(did.type.is_not(None), tuple_(did.scope, did.name) > after)
     rows = tx.connection.execute(later.order_by(did.scope, did.name).limit(DIDS_MAX)).all()
     facts: list[Fact] = [Did(*row) for row in rows]
-    if not facts:
-        others = select(entry.key, entry.whole).where(entry.kind.in_((fields.SCOPE, fields.RSE))).order_by(entry.key)
-        facts = [*tx.catalogue.tables.long_dids(), *(fact_of(key_in(row)) for row in tx.connection.execute(others))]
+    if not facts:  # the last part; DIDs with very long names are not in the table that was read
+        scopes_and_rses = (
+            select(entry.key, entry.whole).where(entry.kind.in_((fields.SCOPE, fields.RSE))).order_by(entry.key)
+        )
+        facts = [
+            *tx.catalogue.tables.long_dids(),
+            *(fact_of(key_in(row)) for row in tx.connection.execute(scopes_and_rses)),
+        ]
     shown = tx.catalogue.entries(facts)
     statements = [Retract(fact) for fact in facts if fact in shown and _is_own(tx, fact, shown[fact])]
     return Withdrawal(list(ops_of(statements)), (rows[-1].scope, rows[-1].name) if rows else None)
 
 
 def _is_own(tx: RucioTransaction, fact: Fact, entry: Entry) -> bool:
+    """Tells whether `fact` leaves with this instance. A scope stays while another instance of the
+    organisation is a member."""
     if isinstance(fact, Rse):
         return fact.instance == tx.me.name
     if not tx.charter.is_home(tx.me, scope_of(fact) or ""):

@@ -30,24 +30,33 @@ WARNINGS_MAX = 10
 def refusal(statement: Statement) -> Optional[Withheld]:
     """Says why no peer would accept a statement; None if they do, if need be as a large value."""
     key = statement.key
+    if (problem := _why_key_is_refused(key)) is not None:
+        return withheld_for(key, withheld.NAME, problem)
+    if not isinstance(statement, Assert) or (reason := _why_not_small(statement)) is None:
+        return None
+
+    value = statement.value
+    if isinstance(key, Did) and isinstance(value, fields.Identity) and value.type == fields.FILE:
+        size = "not known" if value.size is None else value.size
+        return withheld_for(key, withheld.SIZE, f"its size is {size}, and files of 0 to 2^50 bytes are shared")
+    if isinstance(key, Attribute) and large_values.can_be_large(key.field):
+        why_not_large = large_values.value_problem(key.field, value)
+        if why_not_large is None:
+            return None
+        if key.field not in large_values.TEXT_COLUMNS:
+            reason = why_not_large
+    return withheld_for(key, withheld.VALUE, reason)
+
+
+def _why_key_is_refused(key: Key) -> Optional[str]:
     try:
         keys.check_key(tuple(key))
     except RejectedSegment as error:
         if isinstance(key, Attribute) and len(key.field) > keys.FIELD_CHARS_MAX:
-            most = keys.FIELD_CHARS_MAX - len(fields.JSON_PREFIX)
-            return withheld_for(key, withheld.NAME, f"keys of up to {most} characters are shared")
-        return withheld_for(key, withheld.NAME, str(error))
-    if not isinstance(statement, Assert) or (reason := _why_not_small(statement)) is None:
-        return None
-    if isinstance(key, Did) and isinstance(one := statement.value, fields.Identity) and one.type == fields.FILE:
-        size = "not known" if one.size is None else one.size
-        return withheld_for(key, withheld.SIZE, f"its size is {size}, and files of 0 to 2^50 bytes are shared")
-    if isinstance(key, Attribute) and large_values.can_be_large(key.field):
-        as_large = large_values.value_problem(key.field, statement.value)
-        if as_large is None:
-            return None
-        reason = reason if key.field in large_values.TEXT_COLUMNS else as_large
-    return withheld_for(key, withheld.VALUE, reason)
+            chars_max = keys.FIELD_CHARS_MAX - len(fields.JSON_PREFIX)  # users do not see the prefix
+            return f"keys of up to {chars_max} characters are shared"
+        return str(error)
+    return None
 
 
 def is_small(statement: Assert) -> bool:
@@ -75,26 +84,41 @@ def withheld_for(key: Key, code: str, reason: str) -> Withheld:
 
 
 def beyond_the_limit(was: Optional[DidEntry], changed: Mapping[str, Any]) -> set[str]:
-    """Returns those of the `changed` metadata that the DID has no room for. What is shared already
-    keeps its room, then come the columns, and then the shorter values."""
-    sizes = {field: len(codec.pack((field, value))) for field, value in (was.meta if was is not None else ())}
-    wanted = {
-        field: 0 if value is None else len(codec.pack((field, value)))
+    """Returns those of the `changed` metadata that the DID has no room for. `was` is its entry so
+    far, and the value None removes a field.
+
+    What does not grow goes first, so it is always accepted and frees room. Then come the columns,
+    and then the JSON keys, each with the shorter values first.
+    """
+    old_sizes = {} if was is None else {field: _size_of(field, value) for field, value in was.meta}
+    new_sizes = {
+        field: 0 if value is None else _size_of(field, value)
         for field, value in changed.items()
         if field in fields.METADATA or field.startswith(fields.JSON_PREFIX)
     }
 
-    def turn(field: str) -> tuple[Any, ...]:
-        return wanted[field] > sizes.get(field, 0), field not in fields.METADATA, wanted[field], field
+    def priority(field: str) -> tuple[bool, bool, int, str]:
+        grows, is_json = new_sizes[field] > old_sizes.get(field, 0), field not in fields.METADATA
+        return grows, is_json, new_sizes[field], field
 
-    count, total, refused = len(sizes), sum(sizes.values()), set()
-    for field in sorted(wanted, key=turn):
-        more, grows = (1 if wanted[field] else 0) - (1 if field in sizes else 0), wanted[field] - sizes.get(field, 0)
-        if grows > 0 and (count + more > META_FIELDS_MAX or total + grows > META_BYTES_MAX):
+    field_count, total_bytes = len(old_sizes), sum(old_sizes.values())
+    refused = set()
+    for field in sorted(new_sizes, key=priority):
+        growth = new_sizes[field] - old_sizes.get(field, 0)
+        count_with_it = field_count
+        if field in old_sizes:
+            count_with_it -= 1
+        if new_sizes[field]:
+            count_with_it += 1
+        if growth > 0 and (count_with_it > META_FIELDS_MAX or total_bytes + growth > META_BYTES_MAX):
             refused.add(field)
         else:
-            count, total = count + more, total + grows
+            field_count, total_bytes = count_with_it, total_bytes + growth
     return refused
+
+
+def _size_of(field: str, value: Any) -> int:
+    return len(codec.pack((field, value)))
 
 
 LIMIT_REASON = f"a DID shares at most {META_FIELDS_MAX} metadata fields, with {META_BYTES_MAX:,} bytes in all"
@@ -118,18 +142,15 @@ class WithheldList:
         """The codes of what was withheld when the drain began."""
         self._warnings = 0
 
-    def replace(self, facts: Collection[Fact], found: Collection[Withheld] = ()) -> None:
-        """Stores `found` as all that is withheld of `facts`. Warns of what is new."""
-        before = withheld.of(self._connection, facts) if self.codes else []
-        before = [row for row in before if row.code != withheld.TOO_MANY]
-        if set(before) == set(found):
+    def replace(self, facts: Collection[Fact], current: Collection[Withheld] = ()) -> None:
+        """Stores `current` as all that is withheld of `facts`. Warns of what is new."""
+        stored = withheld.of(self._connection, facts) if self.codes else []
+        before = [row for row in stored if row.code != withheld.TOO_MANY]  # `publish_limit` maintains those
+        if set(before) == set(current):
             return
-        withheld.forget(self._connection, {withheld_value.fact for withheld_value in before})
-        withheld.add(self._connection, dict.fromkeys(found))
-        for withheld_value in sorted(set(found).difference(before), key=str)[: max(0, WARNINGS_MAX - self._warnings)]:
+        withheld.forget(self._connection, {row.fact for row in before})
+        withheld.add(self._connection, dict.fromkeys(current))
+        new_rows = sorted(set(current).difference(before), key=str)
+        for row in new_rows[: max(0, WARNINGS_MAX - self._warnings)]:
             self._warnings += 1
-            LOG.warning(
-                "withheld, so others do not get it: %s; %s. 'nsync did withheld' lists all",
-                withheld_value,
-                withheld_value.fix,
-            )
+            LOG.warning("withheld, so others do not get it: %s; %s. 'nsync did withheld' lists all", row, row.fix)

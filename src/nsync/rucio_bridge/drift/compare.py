@@ -13,9 +13,11 @@ has a standing:
   outruled     This instance published it. It waits for the home, or a merge rule prefers
                another statement ('nsync explain').
   withheld     It cannot be shared ('nsync did withheld').
-  kept         It left the namespace, and its row stays: users here made it, or something here
-               depends on it.
+  kept         A leftover row: it left the namespace, and stays because users here made it, or
+               something here depends on it.
   parked       It does not fit this Rucio ('nsync conflict list'). It is only counted.
+
+These words, and "standing" for the kind of a difference, are part of the output of `nsync diff`.
 
 Private rows are never reported. The same rule as in `drain` decides what is private. Only what
 the catalogue has is compared, so no sizes of collections, no accounts and no dates. This instance's
@@ -45,10 +47,10 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import REPLICAS, matches
 from nsync.rucio_access.tables.rse_rows import shared_attributes
 from nsync.rucio_bridge import changed_fields, parked, waiting_states
-from nsync.rucio_bridge.capture.outbox_facts import facts_in
+from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.drain.differences import statement_about
 from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
-from nsync.rucio_bridge.drain.statements import StatementMaker
+from nsync.rucio_bridge.drain.statements import StatementMaker, says_the_same
 from nsync.rucio_bridge.drift.packed_rows import compare_packed
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of, groups_of
 from nsync.rucio_bridge.materialise.checks import EntryChecks
@@ -76,8 +78,26 @@ STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, KEPT, PARKED = (
     "parked",
 )
 
-Pair = tuple[Optional[Entry], Optional[Entry]]
-"""Stands for the catalogue's entry, and the entry that the row amounts to."""
+_IDENTITY = ("type", "bytes", "adler32", "md5")
+"""The names of the parts of an identity, in its order."""
+
+
+class Pair(NamedTuple):
+    """The two sides of one fact. None stands for a side that is missing."""
+
+    entry: Optional[Entry]
+    """The catalogue's entry."""
+    row: Optional[Entry]
+    """The entry that the row amounts to."""
+
+
+class _Finding(NamedTuple):
+    """A difference whose standing is not known yet."""
+
+    fact: Fact
+    field: Field
+    statement: Optional[Statement]
+    """What would publish the row's value; None if nothing can."""
 
 
 class Difference(NamedTuple):
@@ -105,17 +125,20 @@ class Difference(NamedTuple):
         if self.standing == OUTRULED:
             return "'nsync explain' says what it waits for, or which statement is preferred"
         if self.standing == DRIFT:
-            if self.why:
-                return self.why
-            does = "removes the row" if self.what == EXTRA else f"writes what {self.owner} has published"
-            if self.what == OTHER and self.catalogue is None:
-                does = f"deletes it, since {self.owner} has no such value"
-            return f"'nsync diff --repair' {does}"
+            return self.why or f"'nsync diff --repair' {self._effect_of_repair()}"
+        # What remains is UNHEARD.
         if isinstance(self.fact, (Scope, Rse)) and self.what == MISSING:
             return "scopes and RSEs do not leave the namespace by themselves: make it again in Rucio"
         if self.field == fields.OPENDATA and self.row is None:
             return "open data do not become drafts again: set the state once more in Rucio"
         return "'nsync bridge audit' lets the node publish what the row says; or change the row back in Rucio"
+
+    def _effect_of_repair(self) -> str:
+        if self.what == EXTRA:
+            return "removes the row"
+        if self.what == OTHER and self.catalogue is None:
+            return f"deletes it, since {self.owner} has no such value"
+        return f"writes what {self.owner} has published"
 
 
 class Comparison:
@@ -136,23 +159,25 @@ class Comparison:
 
     def differences(self, scope: Optional[str] = None) -> Iterator[Difference]:
         """Yields all differences, or those in one scope."""
+        # The entries come first: from how many of them have a row, `UnexpectedRows` can tell where
+        # there are no other rows.
         present: Counter[RowGroup] = Counter()
         for page in self._pages(scope, present):
             yield from self._classified(self._mismatches(page, present))
             yield from self._lost(page)
         for facts in UnexpectedRows(self.tx, self._is_own, scope).parts(present):
             yield from self.unexpected(facts)
-        yield from self._kept(scope)
+        yield from self._leftovers(scope)
 
     def _pages(self, scope: Optional[str], present: Counter[RowGroup]) -> Iterator[Mapping[Fact, Entry]]:
         """Yields the entries that must be compared one by one. Counts all others in `present`."""
         yield from self.catalogue.tables.pages(scope, PART_FACTS)
-        for agreeing, others in compare_packed(self.tx, scope):
+        for agreeing, suspect in compare_packed(self.tx, scope):
             for sheet, files in agreeing:
                 for group in groups_of(sheet, self._rse_ids):
                     present[group] += files
                     self.compared += files
-            yield from map(self.catalogue.packed.entries_of, chunks(others, PART_FACTS))
+            yield from map(self.catalogue.packed.entries_of, chunks(suspect, PART_FACTS))
 
     def target(self, entry: Optional[Entry], row: Optional[Entry]) -> Optional[Entry]:
         """Returns what a repair makes of a row."""
@@ -161,19 +186,23 @@ class Comparison:
     def differences_of(self, facts: Collection[Fact]) -> Iterator[Difference]:
         """Yields the differences of `facts`."""
         entries, rows = self.catalogue.entries(facts), self.rows.read(facts)
-        yield from self._classified({fact: (entries.get(fact), rows.get(fact)) for fact in facts if fact in entries})
+        yield from self._classified({fact: Pair(entries[fact], rows.get(fact)) for fact in facts if fact in entries})
         yield from self._lost(entries)
         yield from self.unexpected([fact for fact in facts if fact not in entries])
 
     def unexpected(self, facts: Collection[Fact]) -> Iterator[Difference]:
-        """Yields those of `facts` that have a row but no entry, and are not private."""
+        """Yields those of `facts` that have a row but no entry, and are neither private nor
+        withdrawn."""
         unshown = set(facts) - self.catalogue.entries(facts).keys()
         rows = {fact: row for fact, row in self.rows.read(unshown).items() if not self._was_never_available(fact, row)}
-        gone = self.sharing.withdrawn(named_dids(rows))
-        rows = {fact: row for fact, row in rows.items() if fact not in gone and gone.isdisjoint(ends_of(fact))}
-        if rows:
-            shared = self.sharing.shared(FactSet(rows)).among(rows)
-            yield from self._classified({fact: (None, row) for fact, row in rows.items()}, shared)
+        withdrawn = self.sharing.withdrawn(named_dids(rows))
+        pairs = {
+            fact: Pair(None, row)
+            for fact, row in rows.items()
+            if fact not in withdrawn and withdrawn.isdisjoint(ends_of(fact))
+        }
+        if pairs:
+            yield from self._classified(pairs, self.sharing.shared(FactSet(pairs)).among(pairs))
 
     def _lost(self, shown: Collection[Fact]) -> Iterator[Difference]:
         """Yields the files of others that the necromancer here has marked as lost. Only their home
@@ -185,23 +214,15 @@ class Comparison:
             self.counts[DRIFT] += 1
             yield Difference(did, OTHER, AVAILABILITY, "AVAILABLE", "LOST", DRIFT, self.owner(did))
 
-    def _kept(self, scope: Optional[str]) -> Iterator[Difference]:
+    def _leftovers(self, scope: Optional[str]) -> Iterator[Difference]:
         """Yields the rows that stay here although their facts left the namespace (R5.7)."""
-        kept = (parked_fact for parked_fact in parked.kept(self.session) if scope in (None, scope_of(parked_fact.fact)))
-        while part := list(islice(kept, PART_FACTS)):
-            rows = self.rows.read([parked_fact.fact for parked_fact in part])
+        leftovers = (leftover for leftover in parked.kept(self.session) if scope in (None, scope_of(leftover.fact)))
+        while part := list(islice(leftovers, PART_FACTS)):
+            rows = self.rows.read([leftover.fact for leftover in part])
             self.counts[KEPT] += len(part)
-            for parked_fact in part:
-                yield Difference(
-                    parked_fact.fact,
-                    EXTRA,
-                    "",
-                    None,
-                    rows.get(parked_fact.fact),
-                    KEPT,
-                    self.owner(parked_fact.fact),
-                    parked_fact.reason,
-                )
+            for leftover in part:
+                fact = leftover.fact
+                yield Difference(fact, EXTRA, "", None, rows.get(fact), KEPT, self.owner(fact), leftover.reason)
 
     def _was_never_available(self, fact: Fact, row: Entry) -> bool:
         """Tells whether this is a replica of this instance that capture does not publish, since it
@@ -216,74 +237,109 @@ class Comparison:
         rows = self.rows.read(entries.keys())
         self.compared += len(entries)
         present.update(group_of(fact, self._rse_ids) for fact in rows)
-        return {fact: (entry, rows.get(fact)) for fact, entry in entries.items() if not matches(entry, rows.get(fact))}
+        return {
+            fact: Pair(entry, rows.get(fact)) for fact, entry in entries.items() if not matches(entry, rows.get(fact))
+        }
 
     # ---- standings
 
     def _classified(
         self, pairs: Mapping[Fact, Pair], shared: Optional[Collection[Fact]] = None
     ) -> Iterator[Difference]:
-        """Yields the differences in `pairs` with their standings. `shared`: for rows that the
-        catalogue does not show, those that capture shares."""
+        """Yields the differences in `pairs` with their standings, and counts them. `shared` is
+        given for rows that the catalogue does not show, and has those that a drain would share."""
         if not pairs:
             return
-        private = EntryChecks(self.tx).in_private_scopes(pairs)
-        waiting = parked.among(self.session, pairs) | {fact for fact in private if pairs[fact][0] is not None}
-        waiting.update(waiting_states.among(self.tx.connection, pairs))
-        self.counts[PARKED] += len(waiting) if shared is None else 0
-        reported = {fact: pair for fact, pair in pairs.items() if fact not in waiting and fact not in private}
+        reported = self._without_parked(pairs, counts_them=shared is None)
+        # Private values go before the fields are compared, so that none is taken for a difference.
         reported.update(self._without_private(reported))
-        left_out = {
-            (withheld_value.fact, withheld_value.field): withheld_value
-            for withheld_value in withheld.of(self.tx.connection, reported)
-        }
+        withheld_rows = {(row.fact, row.field): row for row in withheld.of(self.tx.connection, reported)}
         unwritten = changed_fields.fields_of(self.tx.connection, reported)
-        sizes = self._other_sizes(
-            [fact for fact, (_, row) in reported.items() if isinstance(fact, Replica) and row is None]
-        )
-        found = [
-            (fact, field, statement_of(fact, field, row))
-            for fact, (entry, row) in reported.items()
-            for field in (sizes[fact] if fact in sizes else fields_of(entry, row))
-        ]
-        standings = self._standings({statement for _, _, statement in found if statement is not None})
-        for fact, field, statement in found:
-            standing = standings.get(statement) or (UNHEARD if self.owner(fact) == self.me.name else DRIFT)
-            if shared is not None and not self._is_reported(fact, statement, standing, fact in shared):
+        findings = self._findings(reported)
+        standings = self._standings({finding.statement for finding in findings if finding.statement is not None})
+
+        for finding in findings:
+            fact, field = finding.fact, finding.field
+            standing = self._standing_of(finding, standings, pairs[fact], shared)
+            if standing is None:
                 continue
-            if standing == DRIFT and field.name and self._is_local_key(field, *pairs[fact]):
-                continue
-            if standing == UNHEARD and self._is_pending(fact):
-                standing = UNPUBLISHED
-            why = ""
-            if standing != DRIFT and (one := left_out.get((fact, shown(field.name)))) is not None:
-                standing, why = WITHHELD, f"{one.reason}; {one.fix}"
-            elif (taken := unwritten.get(fact, {}).get(field.name)) is not None:
-                why = taken
+            withheld_row = withheld_rows.get((fact, shown(field.name)))
+            if standing != DRIFT and withheld_row is not None:
+                standing, why = WITHHELD, f"{withheld_row.reason}; {withheld_row.fix}"
+            else:
+                why = unwritten.get(fact, {}).get(field.name) or ""
             self.counts[standing] += 1
-            what = OTHER if field.name else MISSING if pairs[fact][1] is None else EXTRA
-            yield Difference(fact, what, *field, standing, self.owner(fact), why)
+            yield Difference(fact, _what_differs(field, pairs[fact]), *field, standing, self.owner(fact), why)
+
+    def _without_parked(self, pairs: Mapping[Fact, Pair], counts_them: bool) -> dict[Fact, Pair]:
+        """Leaves out the facts that nsync has not written, because they are parked or their state
+        is postponed. Also leaves out those in a scope that is private here: there the rows are
+        other data than the entries."""
+        in_private_scopes = EntryChecks(self.tx).in_private_scopes(pairs)
+        unwritten = parked.among(self.session, pairs)
+        unwritten.update(fact for fact in in_private_scopes if pairs[fact].entry is not None)
+        unwritten.update(waiting_states.among(self.tx.connection, pairs))
+        self.counts[PARKED] += len(unwritten) if counts_them else 0
+        return {fact: pair for fact, pair in pairs.items() if fact not in unwritten and fact not in in_private_scopes}
+
+    def _findings(self, pairs: Mapping[Fact, Pair]) -> list[_Finding]:
+        """Returns a finding for each field that differs, or for the whole row if a side is
+        missing."""
+        missing_replicas = [fact for fact, pair in pairs.items() if isinstance(fact, Replica) and pair.row is None]
+        other_sizes = self._other_sizes(missing_replicas)
+        findings = []
+        for fact, (entry, row) in pairs.items():
+            for field in other_sizes[fact] if fact in other_sizes else fields_of(entry, row):
+                findings.append(_Finding(fact, field, statement_of(fact, field, row)))
+        return findings
+
+    def _standing_of(
+        self,
+        finding: _Finding,
+        standings: Mapping[Optional[Statement], str],
+        pair: Pair,
+        shared: Optional[Collection[Fact]],
+    ) -> Optional[str]:
+        """Returns the standing of a finding, unless it is withheld; None if it is not reported."""
+        fact, field, statement = finding
+        if statement is not None:
+            standing = standings[statement]
+        else:  # no statement can say it, so it only matters whose it is
+            standing = UNHEARD if self.owner(fact) == self.me.name else DRIFT
+        if shared is not None and not self._is_reported(fact, statement, standing, fact in shared):
+            return None
+        if standing == DRIFT and field.name and self._is_local_key(field, pair.entry, pair.row):
+            return None
+        if standing == UNHEARD and self._is_pending(fact):
+            return UNPUBLISHED
+        return standing
 
     def _is_local_key(self, field: Field, entry: Optional[Entry], row: Optional[Entry]) -> bool:
+        """Tells whether `field` is metadata that users here have added, and that a repair keeps."""
         target = self.target(entry, row) if field.catalogue is None else None
         return isinstance(target, DidEntry) and field.name in dict(target.meta)
 
     def _without_private(self, pairs: Mapping[Fact, Pair]) -> dict[Fact, Pair]:
         """Returns the DIDs about which this instance may publish, each without what is private."""
-        dids = [Assert(Attribute(did, fields.DOI), "") for did in pairs if isinstance(did, Did)]
-        mine = [fact_of(statement.key) for statement in self.catalogue.allowed_statements(self.me, dids)]
-        entries = {did: entry for did in mine if (entry := pairs[did][0]) is not None}
-        rows = {did: row for did in entries if (row := pairs[did][1]) is not None}
-        return {did: (entries[did], row) for did, row in self.maker.without_private(rows, entries).items()}
+        # These statements only ask for the permission, and are never made.
+        probes = [Assert(Attribute(did, fields.DOI), "") for did in pairs if isinstance(did, Did)]
+        entries, rows = {}, {}
+        for probe in self.catalogue.allowed_statements(self.me, probes):
+            did = fact_of(probe.key)
+            entry, row = pairs[did]
+            if entry is not None and row is not None:
+                entries[did], rows[did] = entry, row
+        return {did: Pair(entries[did], row) for did, row in self.maker.without_private(rows, entries).items()}
 
     def _standings(self, statements: Collection[Statement]) -> dict[Optional[Statement], str]:
-        """Returns the standings of statements that the rows would make."""
-        unpublished = set(self.maker.new_statements(list(statements)))
-        rest = [statement for statement in statements if statement not in unpublished]
+        """Returns the standing of each statement that the rows would make: UNHEARD if a drain would
+        make it, OUTRULED if this instance has made it, and otherwise DRIFT."""
+        new_statements = set(self.maker.new_statements(list(statements)))
+        rest = [statement for statement in statements if statement not in new_statements]
         return {
             **dict.fromkeys(rest, DRIFT),
             **dict.fromkeys(self._outruled(rest), OUTRULED),
-            **dict.fromkeys(unpublished, UNHEARD),
+            **dict.fromkeys(new_statements, UNHEARD),
         }
 
     def _is_reported(self, fact: Fact, statement: Optional[Statement], standing: str, is_shared: bool) -> bool:
@@ -296,42 +352,44 @@ class Comparison:
         return is_shared or statement is None or not self.catalogue.allowed_statements(self.me, [statement])
 
     def _other_sizes(self, missing: Sequence[Replica]) -> dict[Fact, list[Field]]:
-        """Finds the replicas that only seem to be missing: their rows, or those of their files,
-        have another size than the catalogue."""
-        entries = self.catalogue.entries({fact.did for fact in missing})
+        """Finds the foreign replicas that only seem to be missing, because their rows have another
+        size than the rows of their files. Each comes with the difference of its size from the
+        catalogue, or with none if it is the file's row that is wrong."""
+        entries = self.catalogue.entries({replica.did for replica in missing})
         by_rse: dict[Rse, list[Replica]] = {}
-        for fact in missing:
-            by_rse.setdefault(fact.rse, []).append(fact)
-        found: dict[Fact, list[Field]] = {}
-        for rse, facts in by_rse.items():
+        for replica in missing:
+            by_rse.setdefault(replica.rse, []).append(replica)
+        differences: dict[Fact, list[Field]] = {}
+        for rse, replicas in by_rse.items():
             local = self.rows.rse_of(rse)
             if local is None or rse.instance == self.me.name:
                 continue
-            by_names = {names_of(fact.did): fact for fact in facts}
-            source = f"{REPLICAS.name} c JOIN rses s ON s.id = c.rse_id AND s.id = :rse"
-            columns, on = "c.scope, c.name, c.bytes", ("c.scope", "c.name")
-            for scope, name, size in look_up(self.session, columns, source, on, list(by_names), rse=local.id):
-                fact = by_names[scope, name]
-                entry = entries.get(fact.did)
-                if isinstance(entry, DidEntry) and entry.identity.size is not None:
-                    wanted = entry.identity.size
-                    found[fact] = [Field("bytes", wanted, size)] if size != wanted else []
-        return found
+            for replica, row_size in self._sizes_at(local.id, replicas):
+                entry = entries.get(replica.did)
+                if isinstance(entry, DidEntry) and (size := entry.identity.size) is not None:
+                    differences[replica] = [Field("bytes", size, row_size)] if row_size != size else []
+        return differences
+
+    def _sizes_at(self, rse_id: str, replicas: Collection[Replica]) -> Iterator[tuple[Replica, Optional[int]]]:
+        """Yields those of `replicas` that have a row at this RSE, each with the size in it."""
+        by_names = {names_of(replica.did): replica for replica in replicas}
+        source = f"{REPLICAS.name} c JOIN rses s ON s.id = c.rse_id AND s.id = :rse"
+        columns, on = "c.scope, c.name, c.bytes", ("c.scope", "c.name")
+        for scope, name, size in look_up(self.session, columns, source, on, list(by_names), rse=rse_id):
+            yield by_names[scope, name], size
 
     def _outruled(self, statements: Sequence[Statement]) -> set[Statement]:
         """Returns the statements that this instance has made already. They wait for the home, or
         another one is preferred."""
-        wanted = [statement.key for statement in statements]
-        slots, waits = self.catalogue.values(wanted), self.catalogue.waiting_statements(self.me, wanted)
+        keys = [statement.key for statement in statements]
+        slots, waiting = self.catalogue.values(keys), self.catalogue.waiting_statements(self.me, keys)
         reader = SlotReader(self.catalogue.rulings)
-        found = set()
+        made_already = set()
         for statement in statements:
-            mine = waits.get(statement.key) or reader.own_statement(self.me.name, slots.get(statement.key, ()))
-            if mine is not None and (
-                mine.retract if isinstance(statement, Retract) else not mine.retract and mine.value == statement.value
-            ):
-                found.add(statement)
-        return found
+            own = waiting.get(statement.key) or reader.own_statement(self.me.name, slots.get(statement.key, ()))
+            if says_the_same(own, statement):
+                made_already.add(statement)
+        return made_already
 
     # ---- what is under way
 
@@ -390,32 +448,46 @@ class Field(NamedTuple):
 
 def compare_fields(entry: Entry, row: Entry) -> list[Field]:
     """Returns the fields in which a row differs from the catalogue. There are none if
-    `rows.matches` holds."""
+    `rows.matches` is true."""
     if isinstance(entry, DidEntry) and isinstance(row, DidEntry):
-        names = ("type", "bytes", "adler32", "md5")
-        pairs = zip(names, entry.identity, row.identity)
-        found = [
-            Field(name, one, other)
-            for name, one, other in pairs
-            if one != other and one is not None and other is not None
-        ]
-        plain = (fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD)
-        found += [
-            Field(name, one, other)
-            for name, one, other in zip(plain, state_values(entry), state_values(row))
-            if one != other
-        ]
-        ours = metadata.stated_fields(entry)
-        return found + [Field(name, ours.get(name), value) for name, value in metadata.differences(row, entry).items()]
+        return _did_fields(entry, row)
     if isinstance(entry, RseEntry) and isinstance(row, RseEntry):
-        protocols = row.protocols if release.same_protocols(entry.protocols, row.protocols) else entry.protocols
-        wanted = shared_attributes(dict(entry.attributes))
-        both = ((fields.PROTOCOLS, protocols, row.protocols), (fields.ATTRIBUTES, wanted, row.attributes))
-        return [Field(name, shared, here) for name, shared, here in both if shared != here]
+        return _rse_fields(entry, row)
     if isinstance(entry, ReplicaEntry) and isinstance(row, ReplicaEntry):
-        values = (("path", entry.path, row.path), (fields.STATE, entry.state, row.state))
-        return [Field(name, shared, here) for name, shared, here in values if shared != here]
+        return _unequal([Field("path", entry.path, row.path), Field(fields.STATE, entry.state, row.state)])
     return []
+
+
+def _did_fields(entry: DidEntry, row: DidEntry) -> list[Field]:
+    """Returns the differences of a DID: in its identity, its states, and its metadata."""
+    identity = map(Field, _IDENTITY, entry.identity, row.identity)
+    # A size or a checksum that only one side has is no difference.
+    on_both_sides = [field for field in identity if field.catalogue is not None and field.row is not None]
+    state_names = (fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD)
+    states = map(Field, state_names, state_values(entry), state_values(row))
+    stated = metadata.stated_fields(entry)
+    of_metadata = [Field(name, stated.get(name), value) for name, value in metadata.differences(row, entry).items()]
+    return _unequal([*on_both_sides, *states]) + of_metadata
+
+
+def _rse_fields(entry: RseEntry, row: RseEntry) -> list[Field]:
+    differing = []
+    if entry.protocols != row.protocols and not release.same_protocols(entry.protocols, row.protocols):
+        differing.append(Field(fields.PROTOCOLS, entry.protocols, row.protocols))
+    attributes = shared_attributes(dict(entry.attributes))
+    if attributes != row.attributes:
+        differing.append(Field(fields.ATTRIBUTES, attributes, row.attributes))
+    return differing
+
+
+def _unequal(compared: Sequence[Field]) -> list[Field]:
+    return [field for field in compared if field.catalogue != field.row]
+
+
+def _what_differs(field: Field, pair: Pair) -> str:
+    if field.name:
+        return OTHER
+    return MISSING if pair.row is None else EXTRA
 
 
 def fields_of(entry: Optional[Entry], row: Optional[Entry]) -> list[Field]:
@@ -428,13 +500,19 @@ def fields_of(entry: Optional[Entry], row: Optional[Entry]) -> list[Field]:
 def statement_of(fact: Fact, field: Field, row: Optional[Entry]) -> Optional[Statement]:
     """Returns the statement by which somebody would publish the row's value of this field; None if
     no statement can."""
-    if row is None and not field.name:
-        return None if isinstance(fact, (Scope, Rse)) else Retract(fact)
+    is_whole_row = not field.name
+    if is_whole_row and row is None:
+        if isinstance(fact, (Scope, Rse)):
+            return None  # they do not leave the namespace by themselves
+        return Retract(fact)
     if isinstance(fact, Did) and isinstance(row, DidEntry):
-        is_identity = field.name in ("", "type", "bytes", "adler32", "md5")
-        return Assert(fact, row.identity) if is_identity else statement_about(fact, field.name, field.row)
+        if is_whole_row or field.name in _IDENTITY:
+            return Assert(fact, row.identity)
+        return statement_about(fact, field.name, field.row)
     if isinstance(fact, Replica):
         if not isinstance(row, ReplicaEntry):
-            return None  # its size
-        return Assert(Attribute(fact, field.name), row.state) if field.name == fields.STATE else Assert(fact, row.path)
-    return Assert(Attribute(fact, field.name), field.row) if field.name else Assert(fact, True)
+            return None  # its size differs, which is never stated
+        if field.name == fields.STATE:
+            return Assert(Attribute(fact, field.name), row.state)
+        return Assert(fact, row.path)
+    return Assert(fact, True) if is_whole_row else Assert(Attribute(fact, field.name), field.row)

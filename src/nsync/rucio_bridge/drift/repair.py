@@ -6,7 +6,7 @@
 `materialise` would take some edited rows for local data. So these are corrected first: sizes and
 checksums of files that this bridge wrote, and open-data rows of which the catalogue has nothing.
 
-A repair removes nothing that local rules or locks hold, or that a local account made (R5.7). It
+A repair removes nothing that local rules or locks protect, or that a local account made (R5.7). It
 leaves a DID alone if local users may still publish another change of it. It signs nothing. What
 does not fit is not written: it is reported, and stays drift.
 """
@@ -14,11 +14,11 @@ does not fit is not written: it is reported, and stays drift.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator, Mapping
-from typing import NamedTuple, Optional
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Optional, Union
 
 from rucio.db.sqla import models
-from sqlalchemy import text
+from sqlalchemy import TextClause, text
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, keys
@@ -27,12 +27,11 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.lookup import look_up, names_of
 from nsync.rucio_access.tables.opendata import OPEN
-from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, Rows, matches
+from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, matches
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.fact_set import FactSet
 
 LOG = logging.getLogger(__name__)
@@ -65,15 +64,15 @@ class DriftedFacts(NamedTuple):
     more: bool
 
 
-def find_drift(finder: Comparison, scope: Optional[str]) -> DriftedFacts:
+def find_drift(comparison: Comparison, scope: Optional[str]) -> DriftedFacts:
     """Finds what drifts in `scope`, or everywhere."""
-    found: set[Fact] = set()
-    for difference in finder.differences(scope):
-        if difference.standing == DRIFT and difference.fact not in found:
-            if len(found) == FACTS_MAX:
-                return DriftedFacts(frozenset(found), True)
-            found.add(difference.fact)
-    return DriftedFacts(frozenset(found), False)
+    facts: set[Fact] = set()
+    for difference in comparison.differences(scope):
+        if difference.standing == DRIFT and difference.fact not in facts:
+            if len(facts) == FACTS_MAX:
+                return DriftedFacts(frozenset(facts), True)
+            facts.add(difference.fact)
+    return DriftedFacts(frozenset(facts), False)
 
 
 class Repair:
@@ -85,33 +84,40 @@ class Repair:
         self.left: dict[Fact, str] = {}
         self._proxies = {account_of(organisation.name) for organisation in tx.charter.organisations}
 
-    def run(self, found: DriftedFacts, now_ms: int) -> RepairResult:
-        """Repairs those of the found facts that still drift."""
-        row_locks.lock_facts(self.tx, found.facts)
-        state, rows = self.tx.catalogue, self.tx.rows
-        drifts: dict[Fact, set[str]] = {}
-        others: set[Fact] = set()
-        for difference in self._comparison.differences_of(found.facts | self._links_of_extra(found.facts)):
-            if difference.standing == DRIFT:
-                drifts.setdefault(difference.fact, set()).add(EXTRA if difference.what == EXTRA else difference.field)
-            else:
-                others.add(difference.fact)
-        self.left.update((fact, _ALSO_UNPUBLISHED) for fact in drifts.keys() & others)
-        self.left.update(self._held(rows, {fact for fact, moved in drifts.items() if EXTRA in moved}))
-        self.left.update(self._other_identities(state, {fact for fact in drifts if isinstance(fact, Did)}))
+    def run(self, drifted: DriftedFacts, now_ms: int) -> RepairResult:
+        """Repairs those of the `drifted` facts that still drift."""
+        # They were found without a lock. So they are locked, and only then compared again.
+        row_locks.lock_facts(self.tx, drifted.facts)
+        drifts, with_local_changes = self._compare_again(drifted.facts | self._links_of_extra(drifted.facts))
+
+        # All that must stay is known before the first row changes. Of several reasons the last one
+        # is reported.
+        self.left.update((fact, _ALSO_UNPUBLISHED) for fact in drifts.keys() & with_local_changes)
+        self.left.update(self._needed_here({fact for fact, what in drifts.items() if EXTRA in what}))
+        self.left.update(self._other_identities({fact for fact in drifts if isinstance(fact, Did)}))
         self.left.update(self._waiting(drifts))
-        wanted = drifts.keys() - self.left.keys()
-        self._identities(state, {fact for fact in wanted if isinstance(fact, Did) and drifts[fact] & _OF_IDENTITY})
-        self._sizes(rows, {fact for fact in wanted if isinstance(fact, Replica) and "bytes" in drifts[fact]})
-        self._open_data(state, {fact for fact in wanted if isinstance(fact, Did) and drifts[fact] & _OF_OPEN_DATA})
-        self._found_again([fact for fact in wanted if isinstance(fact, Did) and AVAILABILITY in drifts[fact]])
-        self._without_tombstones(rows, [fact for fact in wanted if isinstance(fact, Replica)])
-        done = self._materialise(set(wanted), now_ms)
-        return RepairResult(tuple(sorted(done, key=key_bytes)), self.left, found.more)
+        repairable = {fact: what for fact, what in drifts.items() if fact not in self.left}
+
+        self._correct_edited_rows(repairable)
+        written = self._materialise(set(repairable), now_ms)
+        return RepairResult(tuple(sorted(written, key=key_bytes)), self.left, drifted.more)
+
+    def _compare_again(self, facts: Collection[Fact]) -> tuple[dict[Fact, set[str]], set[Fact]]:
+        """Returns the facts that drift, each with the fields that do, or with EXTRA for a row too
+        much. Also returns the facts that have a difference which is no drift."""
+        drifts: dict[Fact, set[str]] = {}
+        with_local_changes: set[Fact] = set()
+        for difference in self._comparison.differences_of(facts):
+            if difference.standing == DRIFT:
+                what = EXTRA if difference.what == EXTRA else difference.field
+                drifts.setdefault(difference.fact, set()).add(what)
+            else:
+                with_local_changes.add(difference.fact)
+        return drifts, with_local_changes
 
     def _links_of_extra(self, facts: Collection[Fact]) -> set[Fact]:
         """Returns the links in DIDs that nsync wrote and the catalogue does not show. The
-        comparison does not list them, and they would hold both their ends."""
+        comparison does not list them, and they would keep both their ends from being removed."""
         dids = {fact for fact in facts if isinstance(fact, Did)}
         owners = self._owners(dids - self.tx.catalogue.entries(dids).keys())
         extra = {did for did, owner in owners.items() if owner in self._proxies}
@@ -120,37 +126,51 @@ class Repair:
 
     # ---- what is not touched
 
-    def _held(self, rows: Rows, extra: Collection[Fact]) -> Iterator[tuple[Fact, str]]:
-        """Yields rows that the catalogue does not show and that must stay, with the reasons."""
-        edges = {fact: fact.child for fact in extra if isinstance(fact, (Attachment, Constituent))}
-        known = rows.read_dids(set(edges.values()))
-        below = {
-            did: {did} if row.identity.type == FILE else set().union(*rows.with_content(FactSet([did]), set).parts())
-            for did, row in known.items()
-        }
-        inside: set[Did] = set().union(*below.values())
-        for table, how in ((_LOCKS, "locks"), (_DATASET_LOCKS, "locks"), (_RULES, "rules")):
-            there = self._among(f"{table.name} c", inside)
-            for fact in [fact for fact, child in edges.items() if not there.isdisjoint(below.get(child, ()))]:
-                yield fact, f"local {how} hold {edges.pop(fact)}, or something in it: end them, or detach it yourself"
-        replicas = {
-            fact: local.id
-            for fact in extra
-            if isinstance(fact, Replica) and (local := rows.rse_of(fact.rse)) is not None
-        }
-        locked = self._locked({fact.did for fact in replicas})
-        yield from ((fact, "local rules lock it") for fact, rse_id in replicas.items() if (fact.did, rse_id) in locked)
-        owners = self._owners({fact for fact in extra if isinstance(fact, Did)})
-        for did, owner in owners.items():
+    def _needed_here(self, extra: Collection[Fact]) -> Iterator[tuple[Fact, str]]:
+        """Yields those of the rows too much that must stay, with the reasons."""
+        yield from self._protected_links([fact for fact in extra if isinstance(fact, (Attachment, Constituent))])
+        yield from self._locked_replicas([fact for fact in extra if isinstance(fact, Replica)])
+        for did, owner in self._owners({fact for fact in extra if isinstance(fact, Did)}).items():
             if owner not in self._proxies:
-                reason = f"account {owner!r} made it here, in a scope of another instance: erase it"
-                yield did, reason
-        yield from ((fact, "no instance shares it: remove the RSE in Rucio") for fact in extra if isinstance(fact, Rse))
+                yield did, f"account {owner!r} made it here, in a scope of another instance: erase it"
+        for fact in extra:
+            if isinstance(fact, Rse):
+                yield fact, "no instance shares it: remove the RSE in Rucio"
 
-    def _other_identities(self, state: Catalogue, dids: Collection[Did]) -> Iterator[tuple[Fact, str]]:
-        """Yields DIDs that are really different here: not rows of the bridge that somebody
-        edited."""
-        entries, rows, owners = state.entries(dids), self.tx.rows.read_dids(dids), self._owners(dids)
+    def _protected_links(self, links: Collection[Union[Attachment, Constituent]]) -> Iterator[tuple[Fact, str]]:
+        """Yields the links whose child has a local lock or rule, itself or anywhere below it. Each
+        comes once, with the first reason."""
+        rows = self.tx.rows
+        with_content: dict[Did, set[Did]] = {}
+        for child, row in rows.read_dids({link.child for link in links}).items():
+            if row.identity.type == FILE:
+                with_content[child] = {child}
+            else:
+                with_content[child] = set().union(*rows.with_content(FactSet([child]), set).parts())
+        all_dids: set[Did] = set().union(*with_content.values())
+
+        remaining = list(links)
+        for table, what in ((_LOCKS, "locks"), (_DATASET_LOCKS, "locks"), (_RULES, "rules")):
+            protected = self._among(f"{table.name} c", all_dids)
+            unprotected = []
+            for link in remaining:
+                if protected.isdisjoint(with_content.get(link.child, ())):
+                    unprotected.append(link)
+                else:
+                    yield link, f"local {what} hold {link.child}, or something in it: end them, or detach it yourself"
+            remaining = unprotected
+
+    def _locked_replicas(self, replicas: Collection[Replica]) -> Iterator[tuple[Fact, str]]:
+        rse_ids = self._rse_ids(replicas)
+        locked = self._locked({replica.did for replica in rse_ids})
+        for replica, rse_id in rse_ids.items():
+            if (replica.did, rse_id) in locked:
+                yield replica, "local rules lock it"
+
+    def _other_identities(self, dids: Collection[Did]) -> Iterator[tuple[Fact, str]]:
+        """Yields the DIDs that are other data here, with the reasons. A file that nsync wrote, and
+        whose size or checksum somebody has edited, is not among them: it is repaired."""
+        entries, rows, owners = self.tx.catalogue.entries(dids), self.tx.rows.read_dids(dids), self._owners(dids)
         for did, row in rows.items():
             entry = entries.get(did)
             if not isinstance(entry, DidEntry) or row.identity.agrees(entry.identity):
@@ -171,89 +191,115 @@ class Repair:
 
     # ---- what materialise would take for local data
 
-    def _identities(self, state: Catalogue, dids: Collection[Did]) -> None:
+    def _correct_edited_rows(self, drifts: Mapping[Fact, set[str]]) -> None:
+        """Undoes the edits that `materialise` would take for local data, or does not write."""
+        dids = {fact: what for fact, what in drifts.items() if isinstance(fact, Did)}
+        replicas = [fact for fact in drifts if isinstance(fact, Replica)]
+        self._restore_identities({did for did, what in dids.items() if what & _OF_IDENTITY})
+        # After the identities, since a replica gets the size from the row of its file.
+        self._restore_sizes([replica for replica in replicas if "bytes" in drifts[replica]])
+        self._remove_local_open_data({did for did, what in dids.items() if what & _OF_OPEN_DATA})
+        self._mark_available([did for did, what in dids.items() if AVAILABILITY in what])
+        self._remove_tombstones(replicas)
+
+    def _restore_identities(self, dids: Collection[Did]) -> None:
+        """Writes the catalogue's size and checksums wherever Rucio has them."""
         values = []
-        for did, entry in state.entries(dids).items():
+        for did, entry in self.tx.catalogue.entries(dids).items():
             if isinstance(did, Did) and isinstance(entry, DidEntry):
                 identity = entry.identity
-                sums = {
-                    "adler32": identity.adler32.hex() if identity.adler32 else None,
-                    "md5": identity.md5.hex() if identity.md5 else None,
-                }
-                values.append({**_at(did), "bytes": identity.size, **sums})
-        for statement in _IDENTITIES if values else ():
-            self.session.execute(statement, values)
+                adler32 = identity.adler32.hex() if identity.adler32 else None
+                md5 = identity.md5.hex() if identity.md5 else None
+                values.append({**_at(did), "bytes": identity.size, "adler32": adler32, "md5": md5})
+        self._execute(_IDENTITIES, values)
 
-    def _sizes(self, rows: Rows, replicas: Collection[Replica]) -> None:
-        local = {fact: rows.rse_of(fact.rse) for fact in replicas}
-        values = [{**_at(fact.did), "rse": rse.id} for fact, rse in local.items() if rse is not None]
-        if values:
-            self.session.execute(_SIZE, values)
+    def _restore_sizes(self, replicas: Collection[Replica]) -> None:
+        self._execute([_SIZE], self._at_each(replicas))
 
-    def _found_again(self, dids: Collection[Did]) -> None:
-        if dids:
-            self.session.execute(_AVAILABLE, list(map(_at, dids)))
+    def _mark_available(self, dids: Collection[Did]) -> None:
+        """Takes back that the necromancer here has marked these files as lost."""
+        self._execute([_AVAILABLE], list(map(_at, dids)))
 
-    def _without_tombstones(self, rows: Rows, replicas: Collection[Replica]) -> None:
+    def _remove_tombstones(self, replicas: Collection[Replica]) -> None:
         """Takes back what the necromancer and minos here have noted about foreign replicas."""
-        local = {fact: rows.rse_of(fact.rse) for fact in replicas if fact.rse.instance != self.tx.me.name}
-        values = [{**_at(fact.did), "rse": rse.id} for fact, rse in local.items() if rse is not None]
-        for statement in _NOT_BAD if values else ():
-            self.session.execute(statement, values)
+        foreign = [replica for replica in replicas if replica.rse.instance != self.tx.me.name]
+        self._execute(_NOT_BAD, self._at_each(foreign))
 
-    def _open_data(self, state: Catalogue, dids: Collection[Did]) -> None:
-        """Removes open-data rows of local users of which the catalogue has nothing. Rucio itself
-        offers no way back from such a state."""
+    def _remove_local_open_data(self, dids: Collection[Did]) -> None:
+        """Undoes an open-data state that local users gave to DIDs which have none in the catalogue.
+        Rucio itself offers no way back from such a state.
+
+        The row is deleted. But if the catalogue has a DOI, a record id or a document, these need
+        the row, and it becomes a draft.
+        """
         rows = self.tx.rows.read_dids(dids)
-        closed: list[dict[str, str]] = []
-        drafts: list[dict[str, str]] = []
-        for did, entry in state.entries(dids).items():
-            row = rows.get(did) if isinstance(did, Did) else None
-            if not isinstance(did, Did) or not isinstance(entry, DidEntry) or row is None or entry.opendata is not None:
+        to_delete: list[dict[str, str]] = []
+        to_draft: list[dict[str, str]] = []
+        for did, entry in self.tx.catalogue.entries(dids).items():
+            if not isinstance(did, Did) or did not in rows:
+                continue
+            if not isinstance(entry, DidEntry) or entry.opendata is not None:
                 continue
             if (entry.doi, entry.record, entry.opendata_meta) == (None, None, None):
-                closed.append(_at(did))
-            elif row.opendata is not None:
-                drafts.append(_at(did))
-        for statement, values in ((_FORGET_OPEN, closed), (_DRAFT, drafts)):
-            if values:
-                self.session.execute(statement, values)
+                to_delete.append(_at(did))
+            elif rows[did].opendata is not None:
+                to_draft.append(_at(did))
+        self._execute([_FORGET_OPEN], to_delete)
+        self._execute([_DRAFT], to_draft)
 
     # ---- the rest
 
-    def _materialise(self, wanted: set[Fact], now_ms: int) -> set[Fact]:
-        """Writes what fits of `wanted` together. Leaves out what does not fit, and tries again."""
-        while wanted:
-            self.tx.catalogue.changes.add(sorted(wanted, key=key_bytes))
+    def _materialise(self, facts: set[Fact], now_ms: int) -> set[Fact]:
+        """Writes `facts` together, and returns those whose rows are right then. If something does
+        not fit, it undoes all, leaves that out, and tries again."""
+        while facts:
+            self.tx.catalogue.changes.add(sorted(facts, key=key_bytes))
             with self.session.begin_nested() as attempt:
                 Materialise(self.tx, repairs=self._comparison.target).run(BATCH, now_ms)
                 unfit = list(parked.listing(self.session, BATCH))
-                if unfit:
-                    attempt.rollback()
-            if not unfit:
-                break
-            self.tx.forget()
-            causes = {parked_fact.fact: parked_fact.reason for parked_fact in unfit if parked_fact.is_cause}
-            dropped = {fact for fact in wanted if fact in causes or not causes.keys().isdisjoint(ends_of(fact))}
-            dropped = dropped or wanted  # the cause is none of these
-            first = next(iter(causes.values()), "something that it depends on does not fit")
-            self.left.update((fact, causes.get(fact, first)) for fact in dropped)
-            wanted -= dropped
-        return self._repaired(wanted)
+                if not unfit:
+                    break
+                attempt.rollback()  # a repair parks nothing
+            self.tx.forget()  # what was cached of the rows is rolled back too
+            facts = facts - self._give_up(facts, {row.fact: row.reason for row in unfit if row.is_cause})
+        return self._repaired(facts)
 
-    def _repaired(self, wanted: set[Fact]) -> set[Fact]:
+    def _give_up(self, facts: set[Fact], causes: Mapping[Fact, str]) -> set[Fact]:
+        """Returns those of `facts` that are among the `causes` for parking, or depend on one, and
+        records them in `left`. If there is none, it gives up all, so that the repair ends."""
+        affected = {fact for fact in facts if fact in causes or not causes.keys().isdisjoint(ends_of(fact))}
+        given_up = affected or facts
+        first_reason = next(iter(causes.values()), "something that it depends on does not fit")
+        self.left.update((fact, causes.get(fact, first_reason)) for fact in given_up)
+        return given_up
+
+    def _repaired(self, facts: set[Fact]) -> set[Fact]:
         """Returns those whose rows are right now, and records the others in `left`."""
-        entries, rows = self.tx.catalogue.entries(wanted), self.tx.rows.read(wanted)
+        entries, rows = self.tx.catalogue.entries(facts), self.tx.rows.read(facts)
         target = self._comparison.target
-        right = {fact for fact in wanted if matches(target(entries.get(fact), rows.get(fact)), rows.get(fact))}
-        kept = parked.reasons(self.session.connection(), wanted)
+        right = {fact for fact in facts if matches(target(entries.get(fact), rows.get(fact)), rows.get(fact))}
+        reasons = parked.reasons(self.session.connection(), facts)
         self.left.update(
-            (fact, kept.get(fact, "its row cannot be made to match the catalogue")) for fact in wanted - right
+            (fact, reasons.get(fact, "its row cannot be made to match the catalogue")) for fact in facts - right
         )
         LOG.info("%d facts that drifted match the catalogue again; %d are left", len(right), len(self.left))
         return right
 
     # ---- leaves
+
+    def _execute(self, statements: Sequence[TextClause], values: Sequence[Mapping[str, Any]]) -> None:
+        """Runs each statement with all `values`, if there are any."""
+        if values:
+            for statement in statements:
+                self.session.execute(statement, values)
+
+    def _rse_ids(self, replicas: Collection[Replica]) -> dict[Replica, str]:
+        """Returns those of `replicas` whose RSE this Rucio has, each with its id."""
+        rses = {replica: self.tx.rows.rse_of(replica.rse) for replica in replicas}
+        return {replica: rse.id for replica, rse in rses.items() if rse is not None}
+
+    def _at_each(self, replicas: Collection[Replica]) -> list[dict[str, str]]:
+        return [{**_at(replica.did), "rse": rse_id} for replica, rse_id in self._rse_ids(replicas).items()]
 
     def _among(self, source: str, dids: Collection[Did]) -> set[Did]:
         """Returns those of `dids` that `source` has."""

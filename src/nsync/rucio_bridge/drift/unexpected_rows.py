@@ -11,8 +11,8 @@ catalogue shows with all that is in them, foreign RSEs, and PUBLIC open data.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any, Callable, Optional
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Callable, Optional, Union
 
 from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy import Row, select, text
@@ -60,8 +60,8 @@ def group_of(fact: Fact, rse_ids: Mapping[Rse, str]) -> RowGroup:
 
 def groups_of(sheet: Sheet, rse_ids: Mapping[Rse, str]) -> list[RowGroup]:
     """Returns the group of each row that one file of `sheet` has."""
-    links = [(holder.kind, holder.scope) for holder in sheet.parents]
-    replicas = [(fields.REPLICA, rse_ids.get(place.key, "")) for place in sheet.locations]
+    links = [(parent.kind, parent.scope) for parent in sheet.parents]
+    replicas = [(fields.REPLICA, rse_ids.get(location.key, "")) for location in sheet.locations]
     return [(fields.DID, sheet.scope), *links, *replicas]
 
 
@@ -90,8 +90,8 @@ class UnexpectedRows:
             yield self._foreign_rses()
 
     def _foreign_rses(self) -> set[Rse]:
-        """Leaves out those of instances that have ended. nsync deletes no RSE, so one that such an
-        instance has retracted stays here without replicas."""
+        """Returns the RSEs of other instances in this Rucio, except those of instances that have
+        ended. nsync deletes no RSE, so one that they have retracted stays here without replicas."""
         ended = {instance.name for instance in self.tx.charter.instances if instance.is_closed}
         foreign = (rse.fact for rse in self.rows.all_rses() if ORIGIN in rse.attributes and not rse.deleted)
         return {rse for rse in foreign if rse.instance not in ended}
@@ -120,33 +120,38 @@ class UnexpectedRows:
     # ---- attachments, constituents, replicas
 
     def _links(self, scope: ScopeRows, counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
+        """Yields the attachments and constituents of the parents in one scope, if there are others
+        than the catalogue has. In a scope that is not shared, only shown parents count."""
         for kind, table in LINKS.items():
             group, rows = (kind, scope.scope), scope.source(table.name, "c")
             if self._count(rows, scope.values) != counts.get(group, 0):
-                yield from self._facts(group, rows if scope.scope in self.shared else _of_shown(rows), scope.values)
+                source = rows if scope.scope in self.shared else _of_shown(rows)
+                yield from self._links_beside_sheets(group, source, scope.values)
 
     def _own_replicas(self, scopes: Sequence[ScopeRows], counts: Mapping[RowGroup, int]) -> Iterator[Collection[Fact]]:
-        """Reads them scope by scope, since a shared RSE holds private files too."""
+        """Yields the replicas of shown files at each shared RSE that has others than the catalogue.
+        It counts and reads scope by scope, since a shared RSE has private files too."""
         sources = {
             scope: f"{scope.source(REPLICAS.name, 'c')} AND CAST(c.state AS text) IN ({_SHARED_STATES})"
             for scope in scopes
         }
-        found: dict[str, dict[ScopeRows, int]] = defaultdict(dict)
+        row_counts: dict[str, dict[ScopeRows, int]] = defaultdict(dict)
         for scope, rows in sources.items():
             for part in self._parts(f"SELECT {RSE_ID}, count(*) FROM {rows} GROUP BY c.rse_id", scope.values):
                 for rse_id, count in part:
-                    found[rse_id][scope] = count
-        for rse_id in sorted(found.keys() & self.rows.shared_rse_ids()):
-            group = (fields.REPLICA, rse_id)
-            if sum(found[rse_id].values()) != counts.get(group, 0):
-                for scope in found[rse_id]:
-                    rows = _of_shown(f"{sources[scope]} AND {RSE_ID} = :rse")
-                    yield from self._facts(group, rows, {**scope.values, "rse": rse_id})
+                    row_counts[rse_id][scope] = count
+        for rse_id in sorted(row_counts.keys() & self.rows.shared_rse_ids()):
+            if sum(row_counts[rse_id].values()) == counts.get((fields.REPLICA, rse_id), 0):
+                continue
+            for scope in row_counts[rse_id]:
+                rows = _of_shown(f"{sources[scope]} AND {RSE_ID} = :rse")
+                yield from self._replicas_beside_sheets(rse_id, rows, {**scope.values, "rse": rse_id})
 
     def _foreign_replicas(
         self, scopes: Sequence[ScopeRows], counts: Mapping[RowGroup, int]
     ) -> Iterator[Collection[Fact]]:
-        """Reads them RSE by RSE. No private replica belongs there, and each one is a finding."""
+        """Yields the replicas at each foreign RSE that has others than the catalogue. It reads RSE
+        by RSE: no private replica belongs there, so each one is a finding."""
         rows, values = f"{REPLICAS.name} c WHERE c.rse_id = :rse", {}
         if self.scope is not None:
             # With ||, the database cannot start from a scope that has private rows.
@@ -157,56 +162,73 @@ class UnexpectedRows:
                 continue
             group, at_rse = (fields.REPLICA, rse.id), {**values, "rse": rse.id}
             if self._count(rows, at_rse) != counts.get(group, 0):
-                yield from self._facts(group, rows, at_rse)
+                yield from self._replicas_beside_sheets(rse.id, rows, at_rse)
 
-    def _facts(self, group: RowGroup, source: str, values: Mapping[str, Any]) -> Iterator[Collection[Fact]]:
-        """Yields the facts of a group's rows, without those that sheets show. They come in the
-        order of the logs, as in `packed_rows`."""
-        columns = "c.scope, c.name" + ("" if group[0] == fields.REPLICA else ", c.child_scope, c.child_name")
-        *_, scope, name = columns.split(", ")
-        its_did = f"k.scope = {swapped_sql(scope)} AND k.name = {name}"
+    # ---- leaving out what sheets show, so that these rows become no objects
+
+    def _replicas_beside_sheets(self, rse_id: str, source: str, values: Mapping[str, Any]) -> Iterator[list[Replica]]:
+        """Yields in parts the replicas `c` of `source`, all at one RSE, that no sheet shows."""
+        query = self._in_log_order(source, "c.scope, c.name", file="c.")
+        for part in self._parts(query, values):
+            yield self._unshown_replicas(rse_id, part)
+
+    def _links_beside_sheets(
+        self, group: RowGroup, source: str, values: Mapping[str, Any]
+    ) -> Iterator[list[Union[Attachment, Constituent]]]:
+        """Yields in parts the links `c` of `source`, all of one group, that no sheet shows."""
+        query = self._in_log_order(source, "c.scope, c.name, c.child_scope, c.child_name", file="c.child_")
+        for part in self._parts(query, values):
+            yield self._unshown_links(group, part)
+
+    def _in_log_order(self, source: str, columns: str, file: str) -> str:
+        """Returns the query for `columns` of the rows `c` of `source`, followed by the branch and
+        seq of their file, which are NULL unless it is packed. `file` is how the columns begin that
+        name the file. The order of the logs keeps the files of a sheet together."""
+        its_did = f"k.scope = {swapped_sql(f'{file}scope')} AND k.name = {file}name"
         if self.session.connection().dialect.name == "postgresql":
             joined = f"LATERAL (SELECT k.branch, k.seq FROM nsync_did k WHERE {its_did} OFFSET 0) k ON true"
         else:
             joined = f"nsync_did k ON {its_did}"
         rows = f"(SELECT {columns} FROM {source}) c LEFT JOIN {joined}"
-        query = f"SELECT {columns}, k.branch, k.seq FROM {rows} ORDER BY k.branch, k.seq, {columns}"
-        for part in self._parts(query, values):
-            yield self._beside_sheets(group, part)
+        return f"SELECT {columns}, k.branch, k.seq FROM {rows} ORDER BY k.branch, k.seq, {columns}"
 
     @collector_paused()
-    def _beside_sheets(self, group: RowGroup, part: Sequence[Row[Any]]) -> list[Fact]:
-        """Returns the facts of those rows that no sheet shows. A row ends with the scope, name,
-        branch and seq of its file."""
-        (kind, owner), rows = group, list(map(tuple, part))
-        sheets = self._sheets(rows)
-        if kind == fields.REPLICA:
-            rse = self.rows.rses([owner])[owner].fact
-            shown = {
-                (scope, name)
-                for scope, sheet in sheets
-                if any(place.key == rse for place in sheet.locations)
-                for name in sheet.names
-            }
-            return [Replica(Did(external(row[0]), row[1]), rse) for row in rows if row[:2] not in shown]
-        held = {
-            (holder.name, scope, name)
-            for scope, sheet in sheets
-            for holder in sheet.parents
-            if (holder.kind, holder.scope) == group
-            for name in sheet.names
-        }
-        make = Attachment if kind == fields.ATTACHMENT else Constituent
-        return [make(Did(owner, row[1]), Did(external(row[2]), row[3])) for row in rows if row[1:4] not in held]
+    def _unshown_replicas(self, rse_id: str, rows: Sequence[Row[Any]]) -> list[Replica]:
+        rse = self.rows.rses([rse_id])[rse_id].fact
+        in_sheets = set[tuple[str, str]]()
+        for scope, sheet in self._sheets(rows):
+            if any(location.key == rse for location in sheet.locations):
+                in_sheets.update((scope, name) for name in sheet.names)
+        return [
+            Replica(Did(external(scope), name), rse) for scope, name, _, _ in rows if (scope, name) not in in_sheets
+        ]
 
-    def _sheets(self, rows: Collection[tuple[Any, ...]]) -> Iterator[tuple[str, Sheet]]:
-        """Yields the sheets of the packed files in `rows`, each after its scope in Rucio."""
-        packed: dict[str, dict[str, tuple[Any, ...]]] = defaultdict(dict)
-        for row in rows:
-            if row[-1] is not None:
-                packed[row[-4]][row[-3]] = row[-3:]
-        for scope, files in packed.items():
-            yield from ((scope, sheet) for sheet in sheets_of(self.tx, external(scope), files.values()))
+    @collector_paused()
+    def _unshown_links(self, group: RowGroup, rows: Sequence[Row[Any]]) -> list[Union[Attachment, Constituent]]:
+        kind, parent_scope = group
+        children = ((scope, name, branch, seq) for _, _, scope, name, branch, seq in rows)
+        in_sheets = set[tuple[str, str, str]]()
+        for scope, sheet in self._sheets(children):
+            for parent in sheet.parents:
+                if (parent.kind, parent.scope) == group:
+                    in_sheets.update((parent.name, scope, name) for name in sheet.names)
+        link = Attachment if kind == fields.ATTACHMENT else Constituent
+        return [
+            link(Did(parent_scope, parent_name), Did(external(scope), name))
+            for _, parent_name, scope, name, _, _ in rows
+            if (parent_name, scope, name) not in in_sheets
+        ]
+
+    def _sheets(self, files: Iterable[Sequence[Any]]) -> Iterator[tuple[str, Sheet]]:
+        """Yields the sheets of the packed ones among `files`, each after its scope in Rucio. A file
+        is given by that scope, its name, branch and seq, and may come several times."""
+        packed: dict[str, dict[str, tuple[str, int, int]]] = defaultdict(dict)
+        for scope, name, branch, seq in files:
+            if seq is not None:
+                packed[scope][name] = (name, branch, seq)
+        for scope, by_name in packed.items():
+            for sheet in sheets_of(self.tx, external(scope), by_name.values()):
+                yield scope, sheet
 
     # ---- SQL
 
@@ -218,6 +240,6 @@ class UnexpectedRows:
         """Yields the rows of one query in parts. With a query for each part, PostgreSQL would read
         and sort all the rest each time, if a table has no statistics."""
         with using_indexes(self.tx.connection):
-            found = self.tx.connection.execute(text(query).execution_options(stream_results=True), values)
-        with found:
-            yield from found.partitions(ROWS_MAX)
+            result = self.tx.connection.execute(text(query).execution_options(stream_results=True), values)
+        with result:
+            yield from result.partitions(ROWS_MAX)

@@ -211,7 +211,7 @@ def _pairs(grants: Iterable[Grant]) -> str:
 def _has_other_grants(tx: RucioTransaction, shared_scopes: Sequence[str]) -> bool:
     """Tells whether this instance has got or lost a grant that it has not followed yet."""
     shared_now = set(tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
-    passing = set(shared_scopes) - publish_limit.held_scopes(tx.connection)
+    passing = set(shared_scopes) - publish_limit.paused_scopes(tx.connection)
     return shared_now != granted_scopes.shared(tx) | passing or bool(granted_scopes.with_other_replica_grants(tx))
 
 

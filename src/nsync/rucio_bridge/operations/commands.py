@@ -17,7 +17,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_bridge import parked, stale
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
+from nsync.rucio_bridge.capture import audit, granted_scopes, outbox, shared_rses, triggers
 from nsync.rucio_bridge.changed_fields import without_their_record_id
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.drain.statements import disputed_dids
@@ -107,8 +107,8 @@ class Commands:
     def rebuild(self, tx: RucioTransaction, now_ms: int) -> int:
         """Derives the whole catalogue again, and writes the rows of all entries that changed.
         Returns how many those are."""
-        if self.publisher.held_back is not None:  # what users have changed would be overwritten
-            raise ConfigError(f"nothing is rebuilt: {self.publisher.held_back}")
+        if self.publisher.why_blocked is not None:  # what users have changed would be overwritten
+            raise ConfigError(f"nothing is rebuilt: {self.publisher.why_blocked}")
         while self.publisher.poll is not None and self.publisher.poll.sweep(tx, now_ms):
             self.publisher.publish(tx, now_ms, catalogue=False)
         self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written
@@ -133,7 +133,7 @@ class Commands:
             granted_scopes.audit_unparked(tx)
             # The shared DID may have replaced an erased one. Only a drain takes the claim of that
             # one back, which ends their conflict (R3.6).
-            polling.capture_again(tx.connection, disputed_dids(tx), tx.me.name)
+            outbox.capture_again(tx.connection, disputed_dids(tx), tx.me.name)
         failpoint("retry-before-commit")
         return released
 
@@ -165,7 +165,7 @@ def publish_again(tx: RucioTransaction, batch: str) -> int:
     if not own:
         raise ConfigError(f"nothing of {batch!r} was made here and left the namespace; 'nsync diff' lists what did")
     parked.release(tx.session, own)
-    polling.capture_again(tx.connection, own, tx.me.name)
+    outbox.capture_again(tx.connection, own, tx.me.name)
     return len(own)
 
 

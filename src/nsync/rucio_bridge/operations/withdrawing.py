@@ -17,7 +17,7 @@ from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.capture import polling, withdrawal_parts
+from nsync.rucio_bridge.capture import outbox, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.drain.sharing import is_public
@@ -91,7 +91,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
             raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists the withdrawn DIDs")
         without_parent = _show_inherited(tx, did) if _is_inherited(tx, did) else []
         _capture(tx, did)
-        polling.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
+        outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
         # Reopened open data return whole: their state must come before the late attachments (R6.5).
         is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
         if is_large and not without_parent and not tx.rows.reopened([did]):
@@ -179,7 +179,7 @@ def _release_restored_rows(tx: RucioTransaction, did: Did) -> None:
 
 def _capture(tx: RucioTransaction, did: Did) -> None:
     """Lets the next drain read `did`, its replicas, and the links to its parents."""
-    polling.capture_again(tx.connection, {did, *tx.rows.links_of([did])}, tx.me.name)
+    outbox.capture_again(tx.connection, {did, *tx.rows.links_of([did])}, tx.me.name)
 
 
 def _capture_content(tx: RucioTransaction, did: Did) -> None:

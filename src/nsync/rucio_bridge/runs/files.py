@@ -19,6 +19,6 @@ def special(tx: RucioTransaction, topic: RunTopic, names: Sequence[str]) -> set[
         return set()
     dids = [Did(topic.scope, name) for name in names]
     facts = dids if topic.rse is None else [*dids, *topic.facts(names)]
-    found = {*withdrawn.among(tx.connection, dids), *parked.among(tx.session, facts if has_parked else ())}
-    found.update(withheld_value.fact for withheld_value in withheld.of(tx.connection, facts if withholds else ()))
-    return {did_of(fact).name for fact in found}
+    special_facts = {*withdrawn.among(tx.connection, dids), *parked.among(tx.session, facts if has_parked else ())}
+    special_facts.update(row.fact for row in withheld.of(tx.connection, facts if withholds else ()))
+    return {did_of(fact).name for fact in special_facts}

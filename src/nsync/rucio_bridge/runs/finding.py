@@ -48,7 +48,7 @@ class RunFinder:
     def __init__(self, tx: RucioTransaction, drained: DrainedNames) -> None:
         self._tx = tx
         self._drained = drained
-        self._found: list[tuple[RunTopic, bytes]] = []
+        self._changes: list[tuple[RunTopic, bytes]] = []
         """The names and new values of some files, compressed."""
         self._ops: list[bytes] = []
         """The ops for each of these, compressed."""
@@ -66,24 +66,29 @@ class RunFinder:
                 self._take_replicas(outbox, group, rse.fact)
 
     def finish(self, shared: FactSet) -> None:
-        """Makes the ops. Adds the facts to `shared` whose files are there already, and those that
-        no peer would accept."""
-        is_alone = not shared
-        for topic, compressed in self._found:
+        """Makes the ops of all runs. `shared` has what the drain compares fact by fact. A file that
+        is there already is taken out of its runs, and its fact is added there instead. So is a fact
+        whose op no peer would accept."""
+        has_single_facts = bool(shared)  # asked first, since the loop adds to it
+        for topic, compressed in self._changes:
             with collector_paused():
-                values = dict(zip(*codec.load(zstandard.decompress(compressed))))
-                read = () if is_alone else shared.among([Did(topic.scope, name) for name in values])
-                left = [did.name for did in read]
-                for name in left:
+                names, new_values = codec.load(zstandard.decompress(compressed))
+                values = dict(zip(names, new_values))
+                compared_singly = []
+                if has_single_facts:
+                    compared_singly = [did.name for did in shared.among([Did(topic.scope, name) for name in values])]
+                for name in compared_singly:
                     del values[name]
-                shared.update(topic.facts([*left, *self._encode(topic, values)]))
+                refused = self._encode(topic, values)
+                shared.update(topic.facts([*compared_singly, *refused]))
 
     def ops(self) -> Iterator[bytes]:
         """Yields all ops, after `finish`."""
         return (op for part in self._ops for op in codec.load(zstandard.decompress(part)))
 
     def _encode(self, topic: RunTopic, values: Mapping[str, Any]) -> list[str]:
-        """Keeps the ops of a run. Returns the files of those that are refused."""
+        """Stores the ops of a run, and a sample if it adds a replica. Returns the files of the ops
+        that peers would refuse."""
         ops, refused = [], list[str]()
         for names, op in runs.ops_of_run(topic, values):
             try:
@@ -98,15 +103,17 @@ class RunFinder:
         return refused
 
     def _add(self, changed: Mapping[RunTopic, Mapping[str, Any]]) -> None:
+        """Stores the new values by file of each topic, until `finish` makes ops of them."""
         for topic, values in changed.items():
             if values:
-                self._found.append((topic, zstandard.compress(codec.pack([list(values), list(values.values())]), 1)))
+                self._changes.append((topic, zstandard.compress(codec.pack([list(values), list(values.values())]), 1)))
 
-    def _not_plain(self, topic: RunTopic, names: Sequence[str], shown: PackedColumns) -> set[str]:
+    def _left_to_the_drain(self, topic: RunTopic, names: Sequence[str], shown: PackedColumns) -> set[str]:
         """Returns the files of which more is stated about `topic` than is shown, and those that
         this Rucio treats specially."""
-        found = self._tx.catalogue.statements.runs.stated_singly(topic, names) | files.special(self._tx, topic, names)
-        return found.union(*(op.values for op in shown.waiting))
+        stated_singly = self._tx.catalogue.statements.runs.stated_singly(topic, names)
+        special = files.special(self._tx, topic, names)
+        return (stated_singly | special).union(*(op.values for op in shown.waiting))
 
     # ---- columns
 
@@ -118,103 +125,133 @@ class RunFinder:
 
     @collector_paused()
     def _compare_dids(self, scope: str, part: CapturedFiles) -> set[str]:
-        """Adds the runs of one part. Returns their files. The drain reads those without a
-        difference, with their links."""
+        """Adds the runs of one part, and returns their files. The drain reads all other files fact
+        by fact: those that do not fit a run, and those without a difference, with their links."""
         shown = self._tx.catalogue.packed.columns(scope, part.positions, RunTopic(scope))
-        others, changed = _other_identities(shown, part), {}
+        unfit = _other_identities(shown, part)
+        changed: dict[RunTopic, dict[str, Any]] = {}
         for field in COLUMNS:
-            is_private, was = self._tx.private.has(field), shown.column(field)
-            now = [None] * len(was) if is_private else part.columns[field]
-            if was.count(None) == len(was) == now.count(None):
+            is_private, shown_values = self._tx.private.has(field), shown.column(field)
+            # A private column counts as empty, so a value that was shared before is a difference.
+            row_values = [None] * len(shown_values) if is_private else part.columns[field]
+            if _are_all_empty(shown_values, row_values):
                 continue
-            different = _different(shown.names, was, shared_values(field, now))
+            different = _different(shown.names, shown_values, shared_values(field, row_values))
             if is_private or field not in runs.COLUMNS:
-                others.update(different)
+                unfit.update(different)
             elif different:
                 changed[RunTopic(scope, column=field)] = different
         if supports_json(self._tx.session):
-            others |= self._compare_json(shown, part, changed)
-        names = {name for values in changed.values() for name in values}
-        others |= self._not_plain(RunTopic(scope), list(names), shown)
-        self._add({topic: _without(values, others) for topic, values in changed.items()})
-        return names - others
+            unfit |= self._compare_json(shown, part, changed)
+        changed_files = {name for values in changed.values() for name in values}
+        unfit |= self._left_to_the_drain(RunTopic(scope), list(changed_files), shown)
+        # Last, since a file that is unfit for one field must be in no run at all.
+        self._add({topic: _without(values, unfit) for topic, values in changed.items()})
+        return changed_files - unfit
 
     def _compare_json(
         self, shown: PackedColumns, part: CapturedFiles, changed: dict[RunTopic, dict[str, Any]]
     ) -> set[str]:
-        """Adds the JSON keys that differ to `changed`. Returns the files that are not plain."""
-        stated, others = shown.json_keys(), set[str]()
+        """Adds the JSON keys that differ to `changed`. Returns the files that fit no run: they have
+        a private key, too many keys or changes, or a long value."""
+        shown_keys, unfit = shown.json_keys(), set[str]()
         for name, document in zip(shown.names, part.columns[JSON]):
-            if document is None and name not in stated:
+            if document is None and name not in shown_keys:
                 continue
-            was, now = stated.get(name, {}), dict(of_json(self._tx.session, document))
-            different = [field for field in sorted({*was, *now}) if not agree(field, was.get(field), now.get(field))]
-            is_private = any(self._tx.private.has(field.removeprefix(fields.JSON_PREFIX)) for field in (*was, *now))
-            is_small = len(now) <= JSON_KEYS_MAX and len(different) <= CHANGED_KEYS_MAX and runs.are_short(now.values())
+            old, new = shown_keys.get(name, {}), dict(of_json(self._tx.session, document))
+            all_fields = sorted({*old, *new})
+            different = [field for field in all_fields if not agree(field, old.get(field), new.get(field))]
+            is_private = any(self._tx.private.has(field.removeprefix(fields.JSON_PREFIX)) for field in all_fields)
+            is_small = len(new) <= JSON_KEYS_MAX and len(different) <= CHANGED_KEYS_MAX and runs.are_short(new.values())
             if is_private or not is_small:
-                others.add(name)
+                unfit.add(name)
                 continue
             for field in different:
-                changed.setdefault(RunTopic(shown.scope, column=field), {})[name] = now.get(field)
-        return others
+                changed.setdefault(RunTopic(shown.scope, column=field), {})[name] = new.get(field)
+        return unfit
 
     # ---- replicas
 
     def _take_replicas(self, outbox: OutboxReader, group: OutboxGroup, rse: Rse) -> None:
+        """Finds the runs of replicas at one of this instance's RSEs. If the RSE is not shared, its
+        rows are not read, and so each replica that is shown there counts as gone."""
+        if rse.instance != self._tx.me.name:
+            return
         topic, rows = RunTopic(external(group.local_scope), rse=rse), self._tx.rows
-        if rse.instance == self._tx.me.name:
-            local = rows.rse_of(rse)
-            local = local if local is not None and local.id in rows.shared_rse_ids() else None
-            for part in outbox.files(group, local and local.id):
-                outbox.done(group, self._compare_replicas(topic, part, local and rows.path_rule(local)))
+        local = rows.rse_of(rse)
+        if local is not None and local.id not in rows.shared_rse_ids():
+            local = None
+        for part in outbox.files(group, None if local is None else local.id):
+            rule = None if local is None else rows.path_rule(local)
+            outbox.done(group, self._compare_replicas(topic, part, rule))
 
     @collector_paused()
     def _compare_replicas(self, topic: RunTopic, part: CapturedFiles, rule: Optional[PathRule]) -> set[str]:
-        """Adds the run of one part. Returns the files about whose replica all is said then."""
+        """Adds the run of one part. Returns the files about whose replica all is said then. `rule`
+        gives the paths at the RSE, and is None if that is not shared."""
         shown = self._tx.catalogue.packed.columns(topic.scope, part.positions, topic)
         names, states = shown.names, part.columns["state"]
         paths = [None] * len(names) if rule is None else _paths(rule, topic.scope, names, part)
         different = _different(names, shown.shown(topic), paths)
-        others = self._not_plain(topic, names, shown) | self._not_allowed(topic, different)
+
+        unfit = self._left_to_the_drain(topic, names, shown) | self._not_allowed(topic, different)
         if replica_marks.has_unconfirmed(self._tx.connection):
             unconfirmed = replica_marks.unconfirmed_among(self._tx.rows, topic.facts(list(different)))
-            others.update(did_of(replica).name for replica in unconfirmed)
-        others.update(name for name, state in zip(names, states) if state in _OTHER_STATES and name in different)
+            unfit.update(did_of(replica).name for replica in unconfirmed)
+        # A run says only that a replica is available or gone.
+        unfit.update(name for name, state in zip(names, states) if state in _OTHER_STATES and name in different)
         if not self._tx.charter.is_home(self._tx.me, topic.scope):
-            others.update(name for name in _other_identities(shown, part) if different.get(name))
-        self._add({topic: _without(different, others)})
-        return set(names) - others
+            # The file here may only have the name of the shared one, and then it is no copy of it.
+            unfit.update(name for name in _other_identities(shown, part) if different.get(name))
+
+        self._add({topic: _without(different, unfit)})
+        return set(names) - unfit
 
     def _not_allowed(self, topic: RunTopic, paths: Mapping[str, Optional[str]]) -> set[str]:
-        """Returns the files about whose replicas this instance may not state that. Rights differ
-        only between Asserts and Retracts, and by the prefixes of grants."""
+        """Returns the files for whose replicas this instance may not state `paths`. None stands for
+        a Retract.
+
+        Rights differ only between Asserts and Retracts, and by the prefixes of grants. So the files
+        are sorted into kinds by these, and the rules are asked for one file of each kind.
+        """
         rulings, me = self._tx.catalogue.rulings, self._tx.me
         prefixes = sorted({grant.grant.prefix for grant in rulings.grants_to(me, topic.scope)} - {""})
-        kinds = {name: (path is None, *map(name.startswith, prefixes)) for name, path in paths.items()}
-        samples = dict(zip(kinds.values(), kinds))
-        keys = zip(samples.items(), map(key_of, topic.keys(list(samples.values()))))
-        refused = {kind for (kind, name), key in keys if not rulings.may_say(me, key, kind[0], paths[name])}
-        return {name for name, kind in kinds.items() if kind in refused} if refused else set()
+        kind_of = {name: (path is None, *map(name.startswith, prefixes)) for name, path in paths.items()}
+        sample_of = dict(zip(kind_of.values(), kind_of))
+        sample_names = list(sample_of.values())
+        forbidden_kinds = set()
+        for name, key in zip(sample_names, map(key_of, topic.keys(sample_names))):
+            if not rulings.may_say(me, key, paths[name] is None, paths[name]):
+                forbidden_kinds.add(kind_of[name])
+        if not forbidden_kinds:
+            return set()
+        return {name for name, kind in kind_of.items() if kind in forbidden_kinds}
 
 
 def _paths(rule: PathRule, scope: str, names: Sequence[str], part: CapturedFiles) -> list[Optional[str]]:
-    """Returns the path of each replica that is available, and has the size of its file."""
+    """Returns the path of each file's replica; None unless that is available and has the size of
+    its file."""
     rows = zip(names, part.columns["state"], part.columns["bytes"], part.columns["path"])
-    there = {name: path for name, state, size, path in rows if state == _AVAILABLE and size is not None}
-    hashed = [name for name, path in there.items() if not path] if rule.is_hashed else []
-    found = dict(zip(hashed, hashed_paths(swapped(scope), hashed)))
-    found.update((name, rule.path(scope, name, path)) for name, path in there.items() if name not in found)
-    return [found.get(name) or None for name in names]
+    stored_paths = {name: path for name, state, size, path in rows if state == _AVAILABLE and size is not None}
+    # Hashed paths are computed together, which is faster than by the rule.
+    hashed = [name for name, path in stored_paths.items() if not path] if rule.is_hashed else []
+    paths = dict(zip(hashed, hashed_paths(swapped(scope), hashed)))
+    paths.update((name, rule.path(scope, name, path)) for name, path in stored_paths.items() if name not in paths)
+    return [paths.get(name) or None for name in names]
 
 
 def _other_identities(shown: PackedColumns, part: CapturedFiles) -> set[str]:
     """Returns the files whose rows have not exactly the size and the checksums that are shown."""
-    found = set[str]()
+    differing = set[str]()
     for field in fields.FILE_IDENTITY:
-        was, now = shown.column(field), part.columns[field]
-        if not was.count(None) == len(was) == now.count(None):
-            found.update(_different(shown.names, was, shared_values(field, now)))
-    return found
+        shown_values, row_values = shown.column(field), part.columns[field]
+        if not _are_all_empty(shown_values, row_values):
+            differing.update(_different(shown.names, shown_values, shared_values(field, row_values)))
+    return differing
+
+
+def _are_all_empty(shown_values: Sequence[Any], row_values: Sequence[Any]) -> bool:
+    return shown_values.count(None) == len(shown_values) == row_values.count(None)
 
 
 def _different(names: Sequence[str], was: Sequence[Any], now: Sequence[Any]) -> dict[str, Any]:

@@ -25,11 +25,11 @@ from nsync.store.sql.gc_pause import collector_paused
 
 
 def sort_out(tx: RucioTransaction, is_captured: bool, is_private: Callable[[Collection[Fact]], object]) -> None:
-    """Lists the facts of the runs among the catalogue's changes, unless all can be written as runs,
-    as far as that can be known before.
+    """Decides how the runs among the catalogue's changes are written. If any of them has a file
+    that cannot be written as a run, all are turned into single facts.
 
-    `is_captured`: they were just read from the rows here. `is_private` tells whether facts lie in a
-    private scope of this Rucio.
+    `is_captured` says that they were just read from the rows here, so that nothing is to be
+    written. `is_private` tells whether facts lie in a private scope of this Rucio.
     """
     runs = tx.catalogue.changes.runs
     for run in runs:
@@ -54,9 +54,10 @@ def replicas(tx: RucioTransaction) -> Iterator[ChangedEntries]:
 
 @collector_paused()
 def _replicas_in(run: ChangedRun) -> ChangedEntries:
-    (names, paths), found = run.columns(), ChangedEntries()
-    found.update(zip(run.topic.facts(names), [path and ReplicaEntry(path) for path in paths]))
-    return found
+    names, paths = run.columns()
+    entries = ChangedEntries()
+    entries.update(zip(run.topic.facts(names), [path and ReplicaEntry(path) for path in paths]))
+    return entries
 
 
 def _fits(
@@ -66,32 +67,46 @@ def _fits(
     values: Sequence[Any],
     is_private: Callable[[Collection[Fact]], object],
 ) -> bool:
+    """Tells whether a run can be written as it is, as far as that is known without its rows."""
+    if run.origin == tx.me.name:
+        return False  # own values come back to a restored database, and not all are written
+    # If the extreme values fit Rucio's column, all other_columns do.
     stated = [value for value in values if value is not None] if run.topic.column is not None else []
-    meta = tuple((str(run.topic.column), value) for value in (extremes(stated) if stated else ()))
-    return not (
-        run.origin == tx.me.name  # own values come back to a restored database, and not all are written
-        or metadata.metadata_problem(DidEntry(fields.Identity(fields.FILE), "", None, None, None, meta=meta))
-        or is_private([Did(run.topic.scope, names[0])])
-    )
+    meta = tuple((str(run.topic.column), value) for value in extremes(stated)) if stated else ()
+    if metadata.metadata_problem(DidEntry(fields.Identity(fields.FILE), "", None, None, None, meta=meta)):
+        return False
+    return not is_private([Did(run.topic.scope, names[0])])  # all files have one scope
 
 
 @collector_paused()
 def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
-    (scope, column, _), (names, values, sizes, *checksums) = run.topic, run.columns()
-    local, texts = internal(scope), [[value and value.hex() for value in checksum] for checksum in checksums]
+    """Writes one run of a column or a JSON key. Returns False if a file has no row, or one with
+    another size or checksum: that is a local file which only has the same name."""
+    scope, column = run.topic.scope, str(run.topic.column)
+    local_scope = internal(scope)
+    names, values, sizes, *checksums = run.columns()
+    identities = [sizes, *map(_as_hex, checksums)]
+
     if run.topic.is_json:
-        if len(_SAME_FILES.rows(tx.connection, list(zip(names, sizes, *texts)), scope=local)) != len(names):
+        same_files = _SAME_FILES.rows(tx.connection, list(zip(names, *identities)), scope=local_scope)
+        if len(same_files) != len(names):
             return False
-        metadata.write_json(tx.session, {Did(scope, name): {str(column): value} for name, value in zip(names, values)})
+        metadata.write_json(tx.session, {Did(scope, name): {column: value} for name, value in zip(names, values)})
         return True
-    values = [value and value.hex() for value in values] if column == "guid" else values
-    if _changing_files(column).run(tx.connection, list(zip(names, values, sizes, *texts)), scope=local) != len(names):
+
+    stored_values = _as_hex(values) if column == "guid" else values
+    rows = list(zip(names, stored_values, *identities))
+    if _changing_files(column).run(tx.connection, rows, scope=local_scope) != len(names):
         return False
-    if column in metadata.OF_FILES:
-        _changing_attachments(column).run(tx.connection, list(zip(names, values)), scope=local)
-    if column == "events":
-        metadata.add_up_events(tx.session, [(local, name) for name in names])
+    if column in metadata.OF_FILES:  # Rucio copies these into the attachments of a file
+        _changing_attachments(column).run(tx.connection, list(zip(names, stored_values)), scope=local_scope)
+    if column == "events":  # after the attachments, from which the sums are taken
+        metadata.add_up_events(tx.session, [(local_scope, name) for name in names])
     return True
+
+
+def _as_hex(values: Sequence[Any]) -> Sequence[Any]:
+    return [value and value.hex() for value in values]
 
 
 _IDENTITY = ("bytes bigint", "adler32", "md5")
@@ -110,8 +125,10 @@ def _changing_attachments(column: str) -> BoundQuery:
     return _changing("contents", column, "t.child_scope = :scope AND t.child_name = s.name")
 
 
-def _changing(table: str, column: str, found: str, *others: str) -> BoundQuery:
+def _changing(table: str, column: str, is_its_row: str, *other_columns: str) -> BoundQuery:
     return BoundQuery(
-        ("name", metadata.bound_column(column), *others),
-        lambda sql: sql.update(table, f"{column} = {metadata.column_value(sql, column)}, updated_at = :now", found),
+        ("name", metadata.bound_column(column), *other_columns),
+        lambda sql: sql.update(
+            table, f"{column} = {metadata.column_value(sql, column)}, updated_at = :now", is_its_row
+        ),
     )
