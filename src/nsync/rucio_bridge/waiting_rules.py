@@ -30,7 +30,7 @@ def postpone(tx: RucioTransaction, stage: Stage) -> None:
     filled = {Did(external(scope), name) for scope, name in attached - stage.new_collections}
     if not filled:
         return
-    lagging_scopes = tx.backlog.held_up(tx.catalogue, (did.scope for did in filled))
+    lagging_scopes = tx.backlog.blocked_scopes(tx.catalogue, (did.scope for did in filled))
     if not lagging_scopes:
         return
     waiting = _under_rules(tx, {did for did in filled if did.scope in lagging_scopes})

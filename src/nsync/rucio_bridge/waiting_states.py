@@ -36,7 +36,7 @@ def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[
     becoming_public = _becoming_public(targets, rows)
     if not becoming_public:
         return
-    lagging_scopes = tx.backlog.held_up(tx.catalogue, (did.scope for did in becoming_public))
+    lagging_scopes = tx.backlog.blocked_scopes(tx.catalogue, (did.scope for did in becoming_public))
     if not lagging_scopes:
         return
 
