@@ -1,8 +1,8 @@
 """Stores what a node has still to apply before it shows new data to readers (R7.21).
 
 A log that is applied only in part may publish what its rest takes back. So while the log of an
-instance lags, nothing becomes public in the scopes in which that instance writes. The node keeps
-this record (`rucio_bridge.catching_up`); other writers and Rucio's servers read it.
+instance lags, nothing becomes public in the scopes in which that instance writes. The node
+maintains this record (`rucio_bridge.catching_up`); other writers and Rucio's servers read it.
 """
 
 from __future__ import annotations
@@ -63,23 +63,23 @@ class StoredBacklog(NamedTuple):
         lagging = self.lagging(catalogue.branches)
         if not lagging:
             return set()
-        asked, charter, found = set(scopes), catalogue.charter, set[str]()
+        asked, charter, blocked = set(scopes), catalogue.charter, set[str]()
         for instance in filter(None, map(charter.by_author, lagging)):
             granted = catalogue.rulings.granted_scopes(instance)
-            found.update(scope for scope in asked if scope in granted or charter.is_home(instance, scope))
-        return found
+            blocked.update(scope for scope in asked if scope in granted or charter.is_home(instance, scope))
+        return blocked
 
     def grown(self, catalogue: Catalogue, collections: Collection[Did]) -> set[Did]:
         """Returns those of `collections` whose content a lagging log has changed."""
         lagging = self.lagging(catalogue.branches)
         if not lagging or not collections:
             return set()
-        found = set()
+        grown = set()
         for did, positions in catalogue.statements.last_links_to(collections).items():
             dots = map(catalogue.branches.dot, positions)
             if any(_is_new(lagging, dot.author, dot.seq) for dot in dots):
-                found.add(did)
-        return found
+                grown.add(did)
+        return grown
 
     def has_changed(self, catalogue: Catalogue, did: Did) -> bool:
         """Tells whether a lagging log has said anything about a DID since it lags."""
@@ -93,14 +93,14 @@ class StoredBacklog(NamedTuple):
         if not self.lags:
             return set()
         grown, lagging = self.grown(catalogue, set(map(did_of, links))), self.lagging(catalogue.branches)
-        doubtful = [link for link in links if did_of(link) in grown]
-        slots = catalogue.slots(doubtful) if doubtful else {}
-        found = set()
-        for link in doubtful:
+        in_grown = [link for link in links if did_of(link) in grown]
+        slots = catalogue.slots(in_grown) if in_grown else {}
+        new = set()
+        for link in in_grown:
             dots = [slot.dot for slot in slots.get(link, ()) if not slot.retract]
             if dots and all(_is_new(lagging, dot.author, dot.seq) for dot in dots):
-                found.add(link)
-        return found
+                new.add(link)
+        return new
 
     def seconds_left(self, applied_ops: int, known_ops: int, now_ms: int) -> Optional[int]:
         """Estimates by the speed so far; None if there is none yet."""

@@ -37,18 +37,20 @@ def upgrade(connection: Connection, drop: Collection[str] = ()) -> None:
 
 def _losses(connection: Connection) -> dict[str, str]:
     """Returns what counts here and would be void, each with a text that says how to keep it."""
-    held = documents.in_effect_without_anchor(connection)
-    if held is None:
+    in_effect = documents.in_effect_without_anchor(connection)
+    if in_effect is None:
         return {}
-    known, losses = documents.known(connection), {}
-    earlier = documents.without_anchor(connection, known)  # what waiting documents change is not due to the upgrade
-    line, version = known.charter_chain(), held.charter_chain()[-1]
-    if version not in line and earlier.charter_chain() != line:
+    by_new_rules, losses = documents.known(connection), {}
+    by_old_rules = documents.without_anchor(
+        connection, by_new_rules
+    )  # what waiting documents change is not due to the upgrade
+    line, version = by_new_rules.charter_chain(), in_effect.charter_chain()[-1]
+    if version not in line and by_old_rules.charter_chain() != line:
         losses[version.hex()] = (
             f"The charter in effect, {version.hex()}, is on another line than your organisation, and may be forged. To"
             " keep it, run 'nsync join INVITATION' with a new invitation of a member that follows it."
         )
-    branches, before, after = Branches(connection, held.charter()), earlier.charter(), known.charter()
+    branches, before, after = Branches(connection, in_effect.charter()), by_old_rules.charter(), by_new_rules.charter()
     for instance in branches.charter.instances:
         for key in instance.keys:
             has_signed = key.ends != () and bool(branches.of(key.author))

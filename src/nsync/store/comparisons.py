@@ -1,4 +1,4 @@
-"""Keeps for each public collection whether it is complete in this Rucio, and why not (R7.9).
+"""Stores for each public collection whether it is complete in this Rucio, and why not (R7.9).
 
 The node compares, and the commands only read the results. So they take as long with a million files
 as with none. A result is valid only until something in the collection changes: then it is due
@@ -42,7 +42,7 @@ WITHOUT_BYTES = (LOST, UNREADABLE)
 
 DUE, UNSTATED = "due", "unstated"
 """Why it is not compared: something has changed since, or its home has not stated what it
-holds."""
+contains."""
 
 _ROW = schema.comparison.c
 _IS_FAULTY = (_ROW.due == 0) & _ROW.cause.in_([cause for cause in CAUSES if cause != HIDDEN])
@@ -102,7 +102,8 @@ class Tally(NamedTuple):
 def tally(connection: Connection) -> Tally:
     """Counts all results."""
     causes = select(case((_ROW.due > 0, DUE), else_=_ROW.cause).label("cause")).subquery()
-    counts = {row[0]: row[1] for row in connection.execute(select(causes.c.cause, func.count()).group_by("cause"))}
+    rows = connection.execute(select(causes.c.cause, func.count()).group_by("cause"))
+    counts = {cause: count for cause, count in rows}
     incomplete = tuple((cause, counts[cause]) for cause in CAUSES if cause in counts)
     return Tally(counts.get("", 0), counts.get(DUE, 0), counts.get(UNSTATED, 0), incomplete)
 

@@ -1,4 +1,4 @@
-"""Keeps the documents of the federation in this database, and the charter by which the logs are
+"""Stores the documents of the federation in this database, and the charter by which the logs are
 judged (R5.1).
 
 New documents are stored at once, and the anchor moves with them. They take effect later, when the
@@ -41,8 +41,8 @@ def known(connection: Connection) -> KnownDocuments:
         return KnownDocuments()
     if anchor is not None:
         return _anchored(text, anchor)
-    held = _kept(named_values.read(connection, _READ_BY) or text)
-    return _kept(text).anchored(first_anchor(held, _joined(connection)))
+    in_effect = _parsed(named_values.read(connection, _READ_BY) or text)
+    return _parsed(text).anchored(first_anchor(in_effect, _joined(connection)))
 
 
 def digest(connection: Connection) -> bytes:
@@ -61,18 +61,18 @@ def learn(
     """Stores the new ones of `documents`. Returns whether there are any, and a text for each
     refused one (`KnownDocuments.with_documents`)."""
     before = known(connection)
-    found, refused = before.with_documents(documents, verify, needed)
-    if found.digest == before.digest:
+    after, refused = before.with_documents(documents, verify, needed)
+    if after.digest == before.digest:
         return False, refused
-    store(connection, found)
+    store(connection, after)
     return True, refused
 
 
-def store(connection: Connection, found: KnownDocuments) -> None:
+def store(connection: Connection, documents: KnownDocuments) -> None:
     """Stores documents with their anchor. They must include all that are `known`."""
-    named_values.write(connection, _KNOWN, found.text().encode())
-    named_values.write(connection, _DIGEST, found.digest)
-    if (anchor := found.anchor or first_anchor(found, None)) is not None:
+    named_values.write(connection, _KNOWN, documents.text().encode())
+    named_values.write(connection, _DIGEST, documents.digest)
+    if (anchor := documents.anchor or first_anchor(documents, None)) is not None:
         named_values.write(connection, _ANCHOR, anchor.text().encode())
 
 
@@ -108,12 +108,12 @@ def has_newer(connection: Connection) -> bool:
 def put_in_effect(connection: Connection, organisation: str) -> Charter:
     """Lets all known documents take effect for the organisation that owns this database. Returns
     their charter. Raises ConfigError if none is valid."""
-    found = known(connection)
-    charter = found.charter()
-    assert found.anchor is not None
-    anchor = found.anchor._replace(organisation=organisation).text().encode()
-    named_values.write(connection, _READ_BY, found.text().encode())
-    named_values.write(connection, _HASHES, charter.hash + found.digest)
+    documents = known(connection)
+    charter = documents.charter()
+    assert documents.anchor is not None
+    anchor = documents.anchor._replace(organisation=organisation).text().encode()
+    named_values.write(connection, _READ_BY, documents.text().encode())
+    named_values.write(connection, _HASHES, charter.hash + documents.digest)
     named_values.write(connection, _ANCHOR, anchor)
     named_values.write(connection, _READ_AT, anchor)
     return charter
@@ -128,19 +128,19 @@ def in_effect_without_anchor(connection: Connection) -> Optional[KnownDocuments]
     return None if text is None else _unanchored(text, _joined(connection))
 
 
-def without_anchor(connection: Connection, found: KnownDocuments) -> KnownDocuments:
+def without_anchor(connection: Connection, documents: KnownDocuments) -> KnownDocuments:
     """Returns documents as such a release would read them in this database."""
-    return UnanchoredDocuments(found, _joined(connection))
+    return UnanchoredDocuments(documents, _joined(connection))
 
 
 def store_first_anchor(connection: Connection) -> None:
     """Stores the anchor of such a database. If that changes the charter, the node has to put it in
     effect, like a new document."""
-    found = known(connection)
-    if in_effect_without_anchor(connection) is not None and found.anchor is not None:
-        store(connection, found)
-        if found.charter().hash == hash_in_effect(connection):
-            put_in_effect(connection, found.anchor.organisation)
+    documents = known(connection)
+    if in_effect_without_anchor(connection) is not None and documents.anchor is not None:
+        store(connection, documents)
+        if documents.charter().hash == hash_in_effect(connection):
+            put_in_effect(connection, documents.anchor.organisation)
 
 
 def _joined(connection: Connection) -> Optional[Anchor]:
@@ -152,21 +152,21 @@ def _joined(connection: Connection) -> Optional[Anchor]:
 
 
 @lru_cache(maxsize=4)
-def _kept(text: bytes) -> KnownDocuments:
+def _parsed(text: bytes) -> KnownDocuments:
     """Returns documents that this database has stored. Their signatures were checked before."""
     return KnownDocuments.read(text.decode(), lambda *_: True)
 
 
 @lru_cache(maxsize=4)
 def _anchored(text: bytes, anchor: bytes) -> KnownDocuments:
-    return _kept(text).anchored(Anchor.read(anchor.decode()))
+    return _parsed(text).anchored(Anchor.read(anchor.decode()))
 
 
 @lru_cache(maxsize=4)
 def _unanchored(text: bytes, joined: Optional[Anchor]) -> KnownDocuments:
-    return UnanchoredDocuments(_kept(text), joined)
+    return UnanchoredDocuments(_parsed(text), joined)
 
 
 @lru_cache(maxsize=4)
-def _charter(found: KnownDocuments) -> Charter:
-    return found.charter()
+def _charter(documents: KnownDocuments) -> Charter:
+    return documents.charter()

@@ -5,7 +5,7 @@ Each table of results is also the queue of its job:
     mark   The transaction that changes something adds 1 to the column `due` of the rows concerned.
     take   The job reads the due rows that have waited longest, and works on them without a lock.
     save   A short transaction stores the results. A row that was marked since it was taken stays
-           due, behind the others, so a busy collection holds up no other one.
+           due, behind the others, so a busy collection blocks no other one.
 
 Taking writes nothing, so nothing is lost when a node is killed. What the results mean is left to
 `store.comparisons` and `preservation.copies.tables`.
@@ -162,7 +162,7 @@ def recount(connection: Connection, digests: Collection[str]) -> None:
 
 
 def recount_checked(connection: Connection, keys: Iterable[Any]) -> None:
-    """Marks the datasets whose checks or holds are among these keys of statements."""
+    """Marks the datasets whose checks or hold states are among these keys of statements."""
     digests = (checks.digest_in(key) or holds.digest_in(key) for key in keys)
     recount(connection, {digest for digest in digests if digest})
 

@@ -1,4 +1,4 @@
-"""Keeps the feed of changes: for each change of the catalogue, which facts it concerned (ADR 36).
+"""Stores the feed of changes: for each change of the catalogue, which facts it concerned (ADR 36).
 
 A record is written in the transaction that makes the change, with one statement. It lists single
 facts by their keys, and sheets and runs by their positions in the logs.
@@ -24,7 +24,7 @@ from nsync.core.catalogue.inventory import InventorySum, is_compared, values_as_
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import Identity
-from nsync.core.namespace.keys import Did, Fact, fact_of, key_bytes, key_of
+from nsync.core.namespace.keys import Did, Fact, did_of, fact_of, key_bytes, key_of
 from nsync.core.namespace.sheets import Sheet
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -33,7 +33,7 @@ from nsync.store.sql import direct
 from nsync.store.sql.queries import chunks
 
 FEED_BYTES_MAX = 64 << 20
-"""How much of the feed is kept: about 300 000 small changesets."""
+"""How much of the feed is stored: about 300 000 small changesets."""
 RECORD_BYTES_MAX = FEED_BYTES_MAX // 4
 """A larger record says only that all must be read again."""
 ROW_BYTES = 100
@@ -62,17 +62,17 @@ class FeedCursor(NamedTuple):
     @classmethod
     def read(cls, text: str) -> FeedCursor:
         """Reads what `str` makes. Raises ValueError."""
-        found = re.fullmatch(r"\ufeff?\s*([0-9]{1,18})-([0-9a-f]{16})\s*", text) if isinstance(text, str) else None
-        if found is None:
+        match = re.fullmatch(r"\ufeff?\s*([0-9]{1,18})-([0-9a-f]{16})\s*", text) if isinstance(text, str) else None
+        if match is None:
             raise ValueError(f"since={text!r} is not a valid cursor; give the cursor of a change, or None to read all")
-        return cls(int(found[1]), bytes.fromhex(found[2]))
+        return cls(int(match[1]), bytes.fromhex(match[2]))
 
     def __str__(self) -> str:
         return f"{self.ends_at}-{self.token.hex()}"
 
 
 class DidShare(NamedTuple):
-    """Holds what an inventory takes from a shown DID (R7.9)."""
+    """What an inventory takes from a shown DID (R7.9)."""
 
     identity: Identity
     metadata: bytes
@@ -168,19 +168,27 @@ def row_of_changes(catalogue: Catalogue, name: str, instance: Optional[str], wit
 
 
 def _before(changes: Changes) -> Optional[list[Any]]:
-    """Returns `FeedRecord.before`, if all holds that it promises."""
-    count = sum(map(changes.count, (fields.DID, fields.ATTACHMENT, fields.CONSTITUENT)))
-    if not changes.is_exact or count + sum(sheet.size for sheet in changes.sheets) > BEFORE_FACTS_MAX:
-        return None
-    if any(len(sheet.indexes) < sheet.size for sheet in changes.sheets):
-        return None
-    if any(run.topic.rse is None for run in changes.runs):
+    """Returns `FeedRecord.before`; None if these changes are not as it promises."""
+    if not _can_say_before(changes):
         return None
     shares: dict[Did, Optional[DidShare]] = {}
     for kind, key, whole, was in changes.as_stored():
-        if kind == fields.DID and isinstance(did := key_of(codec.load(whole or key)), Did) and did not in shares:
+        if kind != fields.DID:
+            continue
+        did = did_of(codec.load(whole or key))
+        if did not in shares:  # of a DID that is listed twice, the first row has the entry before
             shares[did] = None if was is None else DidShare.of(did, entry_from_wire(did, codec.load(was)))
     return [(did.scope, did.name, share) for did, share in shares.items() if share is not None]
+
+
+def _can_say_before(changes: Changes) -> bool:
+    """Tells whether the changes are few enough, and are all that `FeedRecord.before` promises."""
+    listed_count = sum(map(changes.count, (fields.DID, fields.ATTACHMENT, fields.CONSTITUENT)))
+    if not changes.is_exact or listed_count + sum(sheet.size for sheet in changes.sheets) > BEFORE_FACTS_MAX:
+        return False
+    all_files_are_new = all(len(sheet.indexes) == sheet.size for sheet in changes.sheets)
+    runs_are_about_replicas = all(run.topic.rse is not None for run in changes.runs)
+    return all_files_are_new and runs_are_about_replicas
 
 
 def add_facts(connection: Connection, name: str, facts: Collection[Fact]) -> None:
@@ -242,6 +250,7 @@ def next_after(connection: Connection, cursor: Optional[FeedCursor]) -> Optional
         row = connection.execute(later.order_by(_FEED.ends_at).limit(1)).first()
         if row is None:
             return None
+        # The record begins at the cursor, unless records between them were deleted.
         if row.ends_at == cursor.ends_at + ROW_BYTES + len(row.body):
             return FeedCursor(row.ends_at, row.token), FeedRecord(*codec.load(row.body))
     reason = "the cursor is too old, or the database was restored or replaced"

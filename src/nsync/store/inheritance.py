@@ -84,14 +84,15 @@ class Inheritance:
         return self._may_pass[scopes]
 
     def publish_grants(self, scope: str) -> list[tuple[str, str]]:
-        """Returns the instance and the prefix of each grant of `publish` that holds in a scope."""
+        """Returns the instance and the prefix of each grant of `publish` that is in effect in a
+        scope."""
         home = self.charter.home(scope)
-        found = set()
+        grants = set()
         for recorded in () if home is None else self._tx.branches.grants_of(home, scope):
             grant = recorded.grant
             if PUBLISH in grant.verbs and not recorded.revocations:
-                found.add((grant.to, grant.prefix))
-        return sorted(found)
+                grants.add((grant.to, grant.prefix))
+        return sorted(grants)
 
     def _signed_or_allowed(self, links: set[AnyLink]) -> set[AnyLink]:
         """Leaves out what local users have put into foreign collections without a grant."""
@@ -101,16 +102,17 @@ class Inheritance:
         return {link for link in links if link in shown or self._may_attach(link)}
 
     def _by_will_of_home(self, links: set[AnyLink]) -> set[AnyLink]:
+        """Returns those links between two homes that the child's home has made or allowed."""
         possible = {link for link in links if self.may_pass(did_of(link).scope, link.child.scope)}
-        found = set()
+        passing = set()
         for link, makers in self._makers(possible).items():
             if any(self._may_publish(maker, link.child) for maker in makers):
-                found.add(link)
+                passing.add(link)
         # A child that was never shared is a local row, whatever its scope is. The drain decides
         # whether it may leave, and lists it as withheld if not.
-        local = {link for link in links - found if self._may_attach(link)}
+        local = {link for link in links - passing if self._may_attach(link)}
         never_shared = self._never_shared({link.child for link in local})
-        return found | {link for link in local if link.child in never_shared}
+        return passing | {link for link in local if link.child in never_shared}
 
     def _never_shared(self, dids: set[Did]) -> set[Did]:
         catalogue = self._tx.catalogue
@@ -124,13 +126,13 @@ class Inheritance:
             return {}
         catalogue = self._tx.catalogue
         reader, slots = SlotReader(catalogue.rulings), catalogue.slots(links)
-        found = {}
+        makers = {}
         for link in links:
             authors = [self.charter.by_author(slot.dot.author) for slot in reader.standing(link, slots.get(link, ()))]
             if not authors and self._may_attach(link):
                 authors = [self._me]
-            found[link] = [author for author in authors if author is not None]
-        return found
+            makers[link] = [author for author in authors if author is not None]
+        return makers
 
     def _may_attach(self, link: ContentLink) -> bool:
         return self._me is not None and self._tx.catalogue.rulings.may_say(self._me, link, False, True)
@@ -147,18 +149,18 @@ class Inheritance:
 
 
 def children_by_parent(links: Iterable[ContentLink]) -> dict[Did, set[Did]]:
-    """Returns what each parent holds through these links."""
-    held: dict[Did, set[Did]] = {}
+    """Returns what each parent contains through these links."""
+    children: dict[Did, set[Did]] = {}
     for link in links:
-        held.setdefault(did_of(link), set()).add(link.child)
-    return held
+        children.setdefault(did_of(link), set()).add(link.child)
+    return children
 
 
-def reached_from(roots: Iterable[Did], held: Mapping[Did, set[Did]]) -> set[Did]:
-    """Returns `roots` with all that they hold, at any depth."""
-    found: set[Did] = set()
+def reached_from(roots: Iterable[Did], children: Mapping[Did, set[Did]]) -> set[Did]:
+    """Returns `roots` with all that they contain, at any depth."""
+    reached: set[Did] = set()
     level = set(roots)
     while level:
-        found |= level
-        level = {child for parent in level for child in held.get(parent, ())} - found
-    return found
+        reached |= level
+        level = {child for parent in level for child in children.get(parent, ())} - reached
+    return reached

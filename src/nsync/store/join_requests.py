@@ -1,7 +1,7 @@
-"""Keeps invitations, and the requests of those who want to join by them (`nsync invite`, `nsync
+"""Stores invitations, and the requests of those who want to join by them (`nsync invite`, `nsync
 join`, `nsync approve`).
 
-They are kept in this database only. A request has no effect: a member who approves it signs the
+They are stored in this database only. A request has no effect: a member who approves it signs the
 next charter.
 """
 
@@ -30,11 +30,13 @@ REQUESTS_MAX = 16
 def invite(connection: Connection, secret: bytes, now_ms: int) -> None:
     """Lets organisations ask with `secret` for seven days. Raises ConfigError if there are too many
     invitations."""
-    found = _read(connection, now_ms)
-    if len(found) >= INVITATIONS_MAX:
-        raise ConfigError(f"{len(found)} invitations are valid already; each one can be used by several organisations")
-    found[_name(secret)] = {"until_ms": now_ms + VALID_MS, "requests": {}}
-    _write(connection, found)
+    invitations = _read(connection, now_ms)
+    if len(invitations) >= INVITATIONS_MAX:
+        raise ConfigError(
+            f"{len(invitations)} invitations are valid already; each one can be used by several organisations"
+        )
+    invitations[_name(secret)] = {"until_ms": now_ms + VALID_MS, "requests": {}}
+    _write(connection, invitations)
 
 
 def encode(secret: bytes, request: JoinRequest) -> bytes:
@@ -46,29 +48,29 @@ def ask(connection: Connection, data: bytes, now_ms: int) -> str:
     """Stores a request, and returns the name of its organisation. Raises NotAuthorised without an
     invitation, and ConfigError if this organisation cannot join.
 
-    An earlier request under that name stays. Otherwise any holder of the invitation could replace
+    An earlier request under that name stays. Otherwise anybody with the invitation could replace
     it after an operator has compared its key.
     """
-    found = _read(connection, now_ms)
+    invitations = _read(connection, now_ms)
     with config_error_if_malformed("the request"):
         asked = json.loads(data)
-        invitation = found.get(_name(bytes.fromhex(asked["secret"])))
+        invitation = invitations.get(_name(bytes.fromhex(asked["secret"])))
         request = JoinRequest({**asked["organisation"]}, str(asked["url"]))
         name = str(request.organisation["name"])
     if invitation is None:
         raise NotAuthorised("the invitation is unknown here, or older than seven days")
-    known = documents.known(connection)
-    if known.member(name) is not None:
+    known_documents = documents.known(connection)
+    if known_documents.member(name) is not None:
         raise ConfigError(
             f"{name} is in the charter already; another organisation needs another name. If it is yours, ask for a"
             " new invitation"
         )
-    check_applicant(known, request)
+    check_applicant(known_documents, request)
     content = digest(json.dumps(request.organisation, sort_keys=True).encode("ascii"))
     invitation["requests"][content.hex()] = [*request]
     if len(invitation["requests"]) > REQUESTS_MAX:
         raise ConfigError(f"this invitation was used for {REQUESTS_MAX} requests already; ask for a new one")
-    _write(connection, found)
+    _write(connection, invitations)
     return name
 
 
@@ -85,9 +87,9 @@ def _name(secret: bytes) -> str:
 
 
 def _read(connection: Connection, now_ms: int) -> dict[str, Any]:
-    found = json.loads(named_values.read(connection, _INVITATIONS) or b"{}")
-    return {name: request for name, request in found.items() if request["until_ms"] > now_ms}
+    invitations = json.loads(named_values.read(connection, _INVITATIONS) or b"{}")
+    return {name: invitation for name, invitation in invitations.items() if invitation["until_ms"] > now_ms}
 
 
-def _write(connection: Connection, found: dict[str, Any]) -> None:
-    named_values.write(connection, _INVITATIONS, json.dumps(found).encode())
+def _write(connection: Connection, invitations: dict[str, Any]) -> None:
+    named_values.write(connection, _INVITATIONS, json.dumps(invitations).encode())

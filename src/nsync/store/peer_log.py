@@ -41,17 +41,17 @@ it refers to are here."""
 
 
 class _Verified(NamedTuple):
-    """Holds a batch of frames whose signatures were checked."""
+    """A batch of frames whose signatures were checked."""
 
     frames: Sequence[bytes]
     charter: Charter
     segments: Sequence[Segment]
     refused: Sequence[Refusal]
-    """Why the other frames hold no valid segments."""
+    """Why the other frames contain no valid segments."""
 
 
 class PeerLog:
-    """Keeps the logs in one database for peers. Its methods block, so call them outside of the
+    """Serves the logs in one database to peers. Its methods block, so call them outside of the
     event loop. Get it from `Namespace.log`."""
 
     def __init__(self, engine: Engine, charter: Charter, verify: Verify) -> None:
@@ -100,24 +100,24 @@ class PeerLog:
     def learn(self, texts: Sequence[str]) -> bool:
         """Stores documents that a peer sent, and tells whether one of them is new. Logs a warning
         for each refused one."""
-        found, refused = [], []
+        decoded, malformed = [], []
         for text in texts:
             try:
-                found.append(decode(text))
+                decoded.append(decode(text))
             except ConfigError as error:
-                refused.append(str(error))
+                malformed.append(str(error))
         with self.guard(True), writing(self.engine) as connection:  # this needs no charter
             is_new, reasons = documents.learn(
-                connection, found, lambda: self._transaction(connection).unknown_authors()
+                connection, decoded, lambda: self._transaction(connection).unknown_authors()
             )
-            left_out = {document.digest for document in found} - documents.texts(connection).keys() if reasons else ()
+            left_out = {document.digest for document in decoded} - documents.texts(connection).keys() if reasons else ()
         self._refused = dict.fromkeys(left_out, time.monotonic() + REFUSED_DOCUMENT_S)
-        for reason in (*refused, *reasons):
+        for reason in (*malformed, *reasons):
             LOG.warning("refused a charter or manifest that a peer sent: %s", reason)
         return is_new
 
     def ask_to_join(self, request: bytes, now_ms: int) -> None:
-        """Keeps the request of an organisation that has an invitation. Raises NotAuthorised, or
+        """Stores the request of an organisation that has an invitation. Raises NotAuthorised, or
         ConfigError."""
         with self.guard(True), writing(self.engine) as connection:
             organisation = join_requests.ask(connection, request, now_ms)

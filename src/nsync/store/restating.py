@@ -34,7 +34,7 @@ class WayBack(NamedTuple):
     ends: Mapping[AuthorId, Sequence[Place]]
     """The last valid positions of each key that is revoked now, or at other positions."""
     signed_here: bool
-    """Whether only what this database has signed is kept and stated again."""
+    """Whether only what this database has signed stays valid and is stated again."""
 
     def revoke_in(self, entry: dict[str, Any], me: Instance) -> None:
         """Revokes the keys in the manifest's entry of `me`."""
@@ -50,15 +50,15 @@ def plan(tx: Transaction, me: Instance, now_ms: int, signed_here: bool = False) 
     ends: dict[AuthorId, list[Place]] = {}
     voided = set()
     for key in me.keys:
-        places, is_cut = set(), False
+        last_valid, is_cut = set(), False
         for end in _valid_ends(branches, key.author, signed_here and key.ends is None):
             if (ahead := _first_on_path(branches, end, all_ahead)) is not None:
                 voided.add(ahead)
                 end, is_cut = LogPosition(ahead.position.branch, ahead.position.seq - 1), True
             if (last := deps.last_end(branches, end)) is not None:
-                places.add(Place(last.dep.seq, last.dep.hash))
+                last_valid.add(Place(last.dep.seq, last.dep.hash))
         if is_cut or key.ends is None:
-            ends[key.author] = sorted(places)
+            ends[key.author] = sorted(last_valid)
     return WayBack(min(voided, key=lambda ahead: ahead.stamp), ends, signed_here) if voided else None
 
 
@@ -67,8 +67,8 @@ def apply_own(tx: Transaction, way: WayBack) -> Iterator[Applied]:
     one, so that its rows can be written. Raises ConfigError."""
     if way.signed_here:
         return
-    others = {branch.author for branch in tx.branches.by_id.values()} - way.ends.keys()
-    while (applied := tx.apply_next(STAMP_MAX, others)) is not None:
+    other_authors = {branch.author for branch in tx.branches.by_id.values()} - way.ends.keys()
+    while (applied := tx.apply_next(STAMP_MAX, other_authors)) is not None:
         yield applied
     for author, reason in tx.waiting_reasons(STAMP_MAX).items():
         if author in way.ends:
@@ -79,6 +79,7 @@ def restate(tx: Transaction, way: WayBack, charter: Charter, key: SigningKey, no
     """Adopts the `charter` that revokes the keys, and signs with the new `key` all that is void by
     it. Returns how many changesets these are. `Catalogue.changes` then has the net result, which is
     empty unless a thief's branch has become void."""
+    # These are read before the new charter cuts the logs.
     old_ends = [
         end
         for author in way.ends
@@ -87,9 +88,13 @@ def restate(tx: Transaction, way: WayBack, charter: Charter, key: SigningKey, no
     # An entry of that list must not be younger than the statement that it stands for.
     withdrawn.date_back(tx.connection, stamps.signing_ms(tx.connection, now_ms))
     catalogue = tx.catalogue
+    # The revocation hides entries that the new changesets show again. Only the difference to this
+    # copy is a change.
     catalogue.tables.save_copy()
     tx.adopt(charter)
     void = _void_changesets(tx.branches, old_ends)
+    # A revocation names its grant by segment and seq, and both differ once the grant is stated
+    # again.
     moved: dict[Revoke, Revoke] = {}
     for changeset in void:
         ops = (_with_moved_grant(op, moved) for op in _ops(tx, changeset))
@@ -134,7 +139,7 @@ _Changeset = tuple[_Segment, ...]
 
 def _void_changesets(branches: Branches, ends: Sequence[LogPosition]) -> list[_Changeset]:
     """Returns the void changesets that lead to `ends`, each after those that it had seen."""
-    found = set()
+    changesets = set()
     for end in ends:
         segments = []
         for part in path_to(branches.by_id, end):
@@ -144,10 +149,10 @@ def _void_changesets(branches: Branches, ends: Sequence[LogPosition]) -> list[_C
                 header = stamps.header_at(branches, LogPosition(branch.id, seq))
                 segments.append(_Segment(branch.id, header))
                 if header.commit:
-                    found.add(tuple(segments))
+                    changesets.add(tuple(segments))
                     segments = []
                 seq = header.last + 1
-    return sorted(found, key=lambda changeset: (changeset[-1].header.stamp, changeset[-1].branch))
+    return sorted(changesets, key=lambda changeset: (changeset[-1].header.stamp, changeset[-1].branch))
 
 
 def _ops(tx: Transaction, changeset: _Changeset) -> Iterator[bytes]:
@@ -160,7 +165,9 @@ def _seen_by(tx: Transaction, changeset: _Changeset) -> list[LogPosition]:
     all that this instance has signed since: it may have stated a grant again."""
     branches, (last_branch, last) = tx.branches, changeset[-1]
     seen = [LogPosition(*item) for item in branches.closure([LogPosition(last_branch, last.last)]).items()]
-    with_void = {tx.charter.name_of(branches.by_id[one.branch].author) for one in seen if not branches.counts(one)}
+    with_void = {
+        tx.charter.name_of(branches.by_id[position.branch].author) for position in seen if not branches.counts(position)
+    }
     with_void.discard(tx.charter.name_of(last.author))
     heads = (branch for branch in tx.heads().values() if tx.charter.name_of(branch.author) in with_void)
     return [*seen, *(LogPosition(branch.id, branch.applied) for branch in heads)]

@@ -1,4 +1,4 @@
-"""Keeps the key with which this instance's Rucio servers sign tokens for its users (R9.1).
+"""Stores the key with which this instance's Rucio servers sign tokens for its users (R9.1).
 
 The signing key of the instance never leaves the node. So the node makes a second key, the token
 key, and signs a certificate for it. It replaces the token key every 12 hours. Rucio's servers read
@@ -22,7 +22,7 @@ RENEW_S = LIFETIME_S // 2
 """How long before its end a token key is replaced. So the servers still have a valid key when
 the node is down for half a day."""
 
-_KEPT, _PURPOSE, _TIME_BYTES = "token key", "token-key", 8
+_NAME, _PURPOSE, _TIME_BYTES = "token key", "token-key", 8
 CERTIFICATE_BYTES = ID_BYTES + PUBLIC_BYTES + _TIME_BYTES + SIGNATURE_BYTES
 
 
@@ -35,7 +35,7 @@ class Certificate(NamedTuple):
 
 
 class TokenKey(NamedTuple):
-    """Holds a token key with its certificate."""
+    """A token key with its certificate."""
 
     seed: bytes
     certificate: bytes
@@ -52,7 +52,7 @@ class TokenKey(NamedTuple):
 
 def load(connection: Connection) -> Optional[TokenKey]:
     """Returns the stored token key, also if it has ended; None if the node has never run here."""
-    value = named_values.read(connection, _KEPT)
+    value = named_values.read(connection, _NAME)
     return None if value is None else TokenKey(value[:PUBLIC_BYTES], value[PUBLIC_BYTES:])
 
 
@@ -67,7 +67,7 @@ def renew(connection: Connection, author: AuthorId, sign: Callable[[str, bytes],
         return
     key = SigningKey.generate()
     said = author + key.public + (now_s + LIFETIME_S).to_bytes(_TIME_BYTES, "big")
-    named_values.write(connection, _KEPT, key.seed + said + sign(_PURPOSE, said))
+    named_values.write(connection, _NAME, key.seed + said + sign(_PURPOSE, said))
 
 
 def read_certificate(charter: Charter, certificate: bytes, now_s: int, leeway_s: int) -> Optional[Certificate]:

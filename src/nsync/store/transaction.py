@@ -1,7 +1,7 @@
 """Reads and changes the logs and the catalogue in one transaction: stores segments, applies
 changesets, and publishes own ones (R4.2-R4.4).
 
-This takes two steps, each with its own commit. `store` keeps verified segments, so nothing that was
+This takes two steps, each with its own commit. `store` saves verified segments, so nothing that was
 acknowledged is lost. `apply_next` applies the next changeset whose deps are applied. It updates the
 index, the pasts, the catalogue and the head in the caller's transaction. With the bridge, the same
 transaction writes Rucio's rows. An own changeset takes the same way, in one transaction.
@@ -131,10 +131,10 @@ class Transaction:
     def store(self, segments: Sequence[Segment]) -> Receipt:
         """Stores those of `segments` that continue their logs, or replace damaged ones.
         `decode_batch` must have checked them."""
-        others = damage.replace_damaged(self.connection, self.branches, segments)
-        receipt = SegmentWriter(self.connection, self.branches).store(others)
+        new_segments = damage.replace_damaged(self.connection, self.branches, segments)
+        receipt = SegmentWriter(self.connection, self.branches).store(new_segments)
         failpoint("log-segment-stored")
-        return receipt._replace(stored=receipt.stored + len(segments) - len(others))
+        return receipt._replace(stored=receipt.stored + len(segments) - len(new_segments))
 
     # ---- applying
 
@@ -173,6 +173,7 @@ class Transaction:
                 self._waiting.refuse(changeset.branch, str(error))
                 continue
             self.applying = author
+            # Only a void changeset gets here before its time. Nothing may depend on it (`deps`).
             if changeset.stamp.ms > now_ms + AHEAD_MS_MAX:
                 for branch in {branch for branch, _ in changeset.segments}:
                     note_early(self.connection, branch)
@@ -182,14 +183,14 @@ class Transaction:
     def waiting_reasons(self, now_ms: int) -> dict[bytes, str]:
         """Returns why changesets wait: for each log whose next changeset is here but not applied,
         the name of this changeset and what it waits for."""
-        found = {}
+        reasons = {}
         for changeset in self._waiting.complete():
             reason = self._waiting.waits_for(changeset, now_ms)
             if reason is not None:
                 author = changeset.branch.author
                 first, last = _span(changeset)
-                found[author] = f"changeset {self.charter.name_of(author)} {first}-{last} {reason}"
-        return found
+                reasons[author] = f"changeset {self.charter.name_of(author)} {first}-{last} {reason}"
+        return reasons
 
     def unknown_authors(self) -> set[bytes]:
         """Returns the authors that complete changesets wait for, and that no document here
@@ -367,15 +368,15 @@ class Transaction:
 
     def _choose_deps(self, end: Optional[LogPosition], seen: Sequence[ChangesetEnd]) -> list[Dep]:
         """Returns the maximal ones of `seen` that the log up to `end` had not seen (R4.1). If a
-        header cannot hold all of them, the next segment names the rest."""
+        header has no room for all of them, the next segment names the rest."""
         before = self.branches.closure([end] if end is not None else [])
-        fresh = [head for head in seen if not has_seen(before, head.position)]
+        unseen = [head for head in seen if not has_seen(before, head.position)]
         # A head need not be named if another one has seen it.
-        pasts = {head: self.branches.closure([head.position]) for head in fresh}
+        pasts = {head: self.branches.closure([head.position]) for head in unseen}
         covered = {
-            head for head in fresh for other, past in pasts.items() if other != head and has_seen(past, head.position)
+            head for head in unseen for other, past in pasts.items() if other != head and has_seen(past, head.position)
         }
-        return sorted(head.dep for head in fresh if head not in covered)[:DEPS_MAX]
+        return sorted(head.dep for head in unseen if head not in covered)[:DEPS_MAX]
 
 
 def _span(changeset: StoredChangeset) -> tuple[int, int]:

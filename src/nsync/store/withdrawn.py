@@ -1,4 +1,4 @@
-"""Keeps the DIDs that the operator of their home has taken out of the shared namespace (R7.10).
+"""Stores the DIDs that the operator of their home has taken out of the shared namespace (R7.10).
 
 The list is local, and no drain or audit changes it.
 """
@@ -26,10 +26,10 @@ def has_any(connection: Connection) -> bool:
 
 def among(connection: Connection, dids: Collection[Did]) -> set[Did]:
     """Returns those of `dids` that are withdrawn."""
-    found: set[Did] = set()
+    withdrawn: set[Did] = set()
     for named in among_dids(connection, schema.withdrawn, dids) if dids and has_any(connection) else ():
-        found.update(Did(*row) for row in connection.execute(select(_ROW.scope, _ROW.name).where(named)))
-    return found
+        withdrawn.update(Did(*row) for row in connection.execute(select(_ROW.scope, _ROW.name).where(named)))
+    return withdrawn
 
 
 def listing(connection: Connection) -> Iterator[tuple[Did, int]]:

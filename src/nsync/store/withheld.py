@@ -1,4 +1,4 @@
-"""Keeps what this Rucio holds for shared data and cannot share, each with its reason (R7.8).
+"""Lists what this Rucio has for shared data and cannot share, each with its reason (R7.8).
 
 The drain writes the rows of a fact anew whenever it reads the fact. So they go as soon as the cause
 is removed.
@@ -99,20 +99,20 @@ def codes(connection: Connection) -> set[str]:
     """Returns the codes that any row has."""
     if is_known_empty(connection, schema.withheld):
         return set()
-    found = (select(_WITHHELD.code).where(_WITHHELD.code == code).limit(1).scalar_subquery() for code in FIXES)
-    return set(connection.execute(select(*found)).one()) - {None}
+    one_of_each = (select(_WITHHELD.code).where(_WITHHELD.code == code).limit(1).scalar_subquery() for code in FIXES)
+    return set(connection.execute(select(*one_of_each)).one()) - {None}
 
 
-def count(connection: Connection, wanted: Collection[str]) -> int:
+def count(connection: Connection, codes: Collection[str]) -> int:
     """Returns how many rows have one of these codes, up to COUNT_MAX."""
-    rows = select(_WITHHELD.id).where(_WITHHELD.code.in_(wanted)).limit(COUNT_MAX).subquery()
+    rows = select(_WITHHELD.id).where(_WITHHELD.code.in_(codes)).limit(COUNT_MAX).subquery()
     return connection.execute(select(func.count()).select_from(rows)).scalar_one()
 
 
-def listing(connection: Connection, wanted: Collection[str] = tuple(FIXES), size: int = 1000) -> Iterator[Withheld]:
+def listing(connection: Connection, codes: Collection[str] = tuple(FIXES), size: int = 1000) -> Iterator[Withheld]:
     """Yields the rows with one of these codes, the oldest first. It reads `size` of them at
     once."""
-    query, after = select(schema.withheld).where(_WITHHELD.code.in_(wanted)).order_by(_WITHHELD.id).limit(size), 0
+    query, after = select(schema.withheld).where(_WITHHELD.code.in_(codes)).order_by(_WITHHELD.id).limit(size), 0
     while rows := connection.execute(query.where(_WITHHELD.id > after)).all():
         yield from map(_withheld, rows)
         after = rows[-1].id
@@ -135,10 +135,10 @@ def in_collection(connection: Connection, did: Did, most: int) -> list[Withheld]
     return list(map(_withheld, connection.execute(query.order_by(_WITHHELD.key).limit(most))))
 
 
-def add(connection: Connection, found: Iterable[Withheld]) -> None:
+def add(connection: Connection, withheld: Iterable[Withheld]) -> None:
     """Adds rows."""
     names = ("key", "whole", "field", "code", "reason")
-    if rows := [dict(zip(names, (*key_columns(row.fact), row.field, row.code, row.reason))) for row in found]:
+    if rows := [dict(zip(names, (*key_columns(row.fact), row.field, row.code, row.reason))) for row in withheld]:
         connection.execute(insert(schema.withheld), rows)
 
 

@@ -15,7 +15,7 @@ from nsync.core.charter.charter import Instance, Organisation
 from nsync.core.charter.permissions import WAITING
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Key, Replica, fact_of, key_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Key, Replica, fact_of, key_of
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -61,39 +61,43 @@ def owes_acknowledgement(state: Catalogue, me: Instance) -> bool:
 def requested_closes(state: Catalogue, me: Instance) -> list[bytes]:
     """Returns the ops by which `me` closes collections of its organisation that others have
     closed, if they are still open here and it has not seen those closes yet (R5.6)."""
+    close_keys = _waiting_closes(state, me)
+    entries = state.entries({key.fact for key in close_keys})
+    already_closed = {did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.closed}
+    if already_closed:
+        already_closed -= _reopened_by_grantees(state, me, close_keys)
+    return [encode_op([Assert(key, True)]) for key in sorted(close_keys) if key.fact not in already_closed]
+
+
+def _waiting_closes(state: Catalogue, me: Instance) -> set[Attribute]:
+    """Returns the key `closed` of each collection of `me` whose close by a grantee waits."""
+    # Only the last statement on each branch counts, since the grantee may have reopened it since.
     last_ops: dict[tuple[int, Any], tuple[LogPosition, DecodedOp]] = {}
-    for position, op in (found for positions in _unseen_by(state, me) for found in state.statements.ops(positions)):
-        last_ops.update(
-            {
-                (position.branch, key): (position, op)
-                for key in op.values
-                if key[:2] == (fields.ATTRIBUTE, fields.CLOSED)
-            }
-        )
-    asked: set[Any] = set()
+    for positions in _unseen_by(state, me):
+        for position, op in state.statements.ops(positions):
+            for wire in op.values:
+                if wire[:2] == (fields.ATTRIBUTE, fields.CLOSED):
+                    last_ops[position.branch, key_of(wire)] = (position, op)
+
+    close_keys = set()
     for (_, key), (position, op) in last_ops.items():
-        ruling = state.rulings.ruling(key_of(key), state.statements.slot_of(key, position, op))
-        if op.values[key] is True and ruling.validity == WAITING and state.rulings.charter.is_home(me, key[3]):
-            asked.add(key_of(key))
-    closed = {
-        did
-        for did, entry in state.entries({key.fact for key in asked}).items()
-        if isinstance(entry, DidEntry) and entry.closed
-    }
-    if closed:
-        closed -= _reopened_by_grantees(state, me, asked)
-    return [encode_op([Assert(key, True)]) for key in sorted(asked) if key.fact not in closed]
+        ruling = state.rulings.ruling(key, state.statements.slot_of(key, position, op))
+        is_waiting_close = op.values[key] is True and ruling.validity == WAITING
+        _, _, _, scope, *_ = key  # after the tag, the field and the tag of the fact
+        if is_waiting_close and state.rulings.charter.is_home(me, scope):
+            close_keys.add(key)
+    return close_keys
 
 
 def _reopened_by_grantees(state: Catalogue, me: Instance, close_keys: Collection[Key]) -> set[Fact]:
-    """Returns the collections whose last word is a grantee's reopening. Open data are shown as
+    """Returns the collections whose last statement is a grantee's reopening. Open data are shown as
     closed all the same, but only a close of the home accepts their new content (R6.5)."""
-    reader, found = SlotReader(state.rulings), set()
+    reader, reopened = SlotReader(state.rulings), set()
     for key, slots in state.slots(close_keys).items():
         last = reader.maximal(slots)
         if last and not any(slot.value or reader.organisation(slot.dot.author) == me.organisation for slot in last):
-            found.add(fact_of(key))
-    return found
+            reopened.add(fact_of(key))
+    return reopened
 
 
 def _unseen_by(state: Catalogue, me: Instance, most: Optional[int] = None) -> Iterator[list[LogPosition]]:
@@ -102,15 +106,20 @@ def _unseen_by(state: Catalogue, me: Instance, most: Optional[int] = None) -> It
     if query_cache.is_known_empty(state.connection, schema.decider):
         return
     seen = state.branches.seen_by(state.charter.organisation(me.organisation) or me)
-    for branch in (branch for branch in state.branches.by_id.values() if branch.applied > seen.get(branch.id, 0)):
+    for branch in state.branches.by_id.values():
+        last_seen = seen.get(branch.id, 0)
+        if branch.applied <= last_seen:
+            continue
         query = select(_DECIDER.seq).where(
-            _DECIDER.home == me.organisation, _DECIDER.branch == branch.id, _DECIDER.seq > seen.get(branch.id, 0)
+            _DECIDER.home == me.organisation, _DECIDER.branch == branch.id, _DECIDER.seq > last_seen
         )
         if positions := [LogPosition(branch.id, seq) for seq in state.connection.execute(query.limit(most)).scalars()]:
             yield positions
 
 
 def _waits_for_order(state: Catalogue, position: LogPosition, op: DecodedOp) -> bool:
+    """Tells whether an acknowledgement would change the effect of an op: one of its statements
+    waits, or it claims an identity or a unique name of a DID that has a conflict."""
     keys = [key_of(key) for key in op.values]
     if any(state.rulings.ruling(key, state.statements.slot_of(key, position, op)).validity == WAITING for key in keys):
         return True
@@ -121,13 +130,13 @@ def _waits_for_order(state: Catalogue, position: LogPosition, op: DecodedOp) -> 
 # ---- what a third instance knows while others wait for their home
 
 
-def waits_for_another(state: Catalogue, me: Instance, holder: Optional[Instance], home: Optional[Organisation]) -> bool:
-    """Tells whether another instance has made statements that another home has yet to
-    acknowledge."""
-    if holder is None or home is None or holder.name == me.name or home.name in (me.organisation, holder.organisation):
+def waits_for_another(state: Catalogue, me: Instance, other: Optional[Instance], home: Optional[Organisation]) -> bool:
+    """Tells whether the instance `other` has made statements that `home` has yet to acknowledge,
+    where `me` is a third party to both."""
+    if other is None or home is None or other.name == me.name or home.name in (me.organisation, other.organisation):
         return False
     seen = state.branches.seen_by(home)
-    for branch in state.branches.all_of(holder):
+    for branch in state.branches.all_of(other):
         is_unseen = (_DECIDER.home == home.name, _DECIDER.branch == branch.id, _DECIDER.seq > seen.get(branch.id, 0))
         if state.connection.execute(select(_DECIDER.seq).where(*is_unseen).limit(1)).first() is not None:
             return True
@@ -138,10 +147,11 @@ def ops_since_waiting(state: Catalogue, me: Instance, author: bytes, seqs: range
     """Returns those of an author's ops that are about the scopes of a home for which it waits."""
     if query_cache.is_known_empty(state.connection, schema.decider):
         return []
-    holder = state.charter.by_author(author)
-    parties = (me.organisation, holder and holder.organisation)
-    third = [home for home in state.charter.organisations if home.name not in parties]
-    homes = {name: home for home in third for name in (home.name, only_revokes(home.name))}
+    instance = state.charter.by_author(author)
+    parties = (me.organisation, instance and instance.organisation)
+    third_parties = [home for home in state.charter.organisations if home.name not in parties]
+    # An op is listed under the name of its home, or under `only_revokes`.
+    homes = {name: home for home in third_parties for name in (home.name, only_revokes(home.name))}
     if not homes:
         return []
     query = select(_DECIDER.home, _DECIDER.branch, _DECIDER.seq).where(
@@ -150,15 +160,17 @@ def ops_since_waiting(state: Catalogue, me: Instance, author: bytes, seqs: range
         _DECIDER.seq.between(seqs[0], seqs[-1]),
     )
     rows = state.connection.execute(query).all()
-    awaited = {name for name in {row.home for row in rows} if waits_for_another(state, me, holder, homes[name])}
+    awaited = {name for name in {row.home for row in rows} if waits_for_another(state, me, instance, homes[name])}
     return [LogPosition(row.branch, row.seq) for row in rows if row.home in awaited]
 
 
 def retracted_by_holders(state: Catalogue, replicas: Collection[Replica]) -> set[Key]:
-    """Returns the replicas about which the last word of their own instance is a retraction."""
-    found: set[Key] = set()
+    """Returns the replicas about which the last statement of their own instance is a retraction."""
+    retracted: set[Key] = set()
     for holder in state.charter.instances:
-        if its := [replica for replica in replicas if replica.rse.instance == holder.name]:
+        if its_replicas := [replica for replica in replicas if replica.rse.instance == holder.name]:
             branches = {branch.id for branch in state.branches.all_of(holder)}
-            found.update(key for key, slot in state.statements.newest_on(branches, its).items() if slot.retract)
-    return found
+            retracted.update(
+                key for key, slot in state.statements.newest_on(branches, its_replicas).items() if slot.retract
+            )
+    return retracted

@@ -86,8 +86,8 @@ class Catalogue:
 
     # ---- what `derive` asks
 
-    def slots(self, wanted: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
-        return self.statements.slots(wanted)
+    def slots(self, keys: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
+        return self.statements.slots(keys)
 
     def about(self, dids: Collection[Did]) -> Mapping[Did, DidStatements]:
         return self.statements.about(dids)
@@ -96,9 +96,10 @@ class Catalogue:
         return self._entries(self.names.without_new(facts))
 
     def _entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
-        found = self.tables.entries(facts)
-        others = [fact for fact in facts if fact not in found]
-        return {**found, **self.packed.entries(others)} if others else found
+        """Returns the stored entries of `facts`, and for the rest those of packed files."""
+        stored = self.tables.entries(facts)
+        not_stored = [fact for fact in facts if fact not in stored]
+        return {**stored, **self.packed.entries(not_stored)} if not_stored else stored
 
     def conflicts(self, facts: Collection[Fact]) -> dict[Fact, list[Conflict]]:
         """Returns the conflicts of each of `facts`, sorted."""
@@ -114,17 +115,14 @@ class Catalogue:
         An attachment can be hidden because one of its ends is missing, or by a rule. Only a rule
         leaves a conflict.
         """
-        found = self.tables.attachment_conflicts(home_statements.keys())
+        late = self.tables.attachment_conflicts(home_statements.keys())
         closed = {did: slots for did, slots in home_statements.items() if slots is not None}
         for did, last_ops in self.statements.last_links_to(closed).items():
             before = [LogPosition(slot.dot.branch, slot.dot.seq - 1) for slot in closed[did]]
             # Most often the home has attached all on the branch on which it closes.
-            if not all(
-                any(position.branch == last.branch and position.seq >= last.seq for position in before)
-                for last in last_ops
-            ):
-                found |= self.statements.unseen_attachments(did, self.branches.closure(before))
-        return found
+            if not all(_is_reached(last, before) for last in last_ops):
+                late |= self.statements.unseen_attachments(did, self.branches.closure(before))
+        return late
 
     def claimants(self, names: Collection[UniqueName]) -> Iterable[Did]:
         return self.statements.claimants(names)
@@ -150,7 +148,8 @@ class Catalogue:
         runs, self.changes.runs = self.changes.runs, []
         positions = {position for run in runs for position in run.positions}
         for run in runs:
-            facts = run.topic.facts(run.columns()[0])
+            names, *_ = run.columns()
+            facts = run.topic.facts(names)
             before = self.packed.entries_of(facts, without=positions) if run.topic.rse is None else {}
             was = [codec.pack(before[fact]) if before else None for fact in facts]
             self.changes.put([(fact.tag, *long_keys.key_columns(fact), entry) for fact, entry in zip(facts, was)])
@@ -162,14 +161,14 @@ class Catalogue:
         yield from self.tables.pages(scope, most)
         yield from self.packed.pages(scope, most)
 
-    def values(self, wanted: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
+    def values(self, keys: Collection[Key]) -> Mapping[Key, Sequence[Slot]]:
         """Returns the effective slots of each key that has any, with large values (R3.8)."""
-        return large_fields.slots_of(self, SlotReader(self.rulings), wanted)
+        return large_fields.slots_of(self, SlotReader(self.rulings), keys)
 
-    def waiting_statements(self, instance: Instance, wanted: Collection[Key]) -> dict[Key, Slot]:
-        """Returns the last statement of `instance` about each of `wanted`, if it waits for the
+    def waiting_statements(self, instance: Instance, keys: Collection[Key]) -> dict[Key, Slot]:
+        """Returns the last statement of `instance` about each of `keys`, if it waits for the
         home."""
-        last_statements = self.statements.last_statements(instance, wanted)
+        last_statements = self.statements.last_statements(instance, keys)
         return {
             key: slot for key, slot in last_statements.items() if self.rulings.ruling(key, slot).validity == WAITING
         }
@@ -178,21 +177,26 @@ class Catalogue:
         """Returns those of `statements` that would not be void if `instance` made them now."""
         rulings = self.rulings
         return [
-            s
-            for s in statements
-            if rulings.may_say(instance, s.key, isinstance(s, Retract), None if isinstance(s, Retract) else s.value)
+            statement
+            for statement in statements
+            if rulings.may_say(
+                instance,
+                statement.key,
+                isinstance(statement, Retract),
+                None if isinstance(statement, Retract) else statement.value,
+            )
         ]
 
     def history(self, key: Key) -> list[tuple[LocatedStatement, Optional[Ruling]]]:
         """Returns every applied statement about `key` as `Statements.history` does, with those that
         name a large value of it. The text of a large value is read only while it is in effect."""
-        found = self.statements.history(key)
+        statements = self.statements.history(key)
         if isinstance(key, Attribute) and large_values.can_be_large(key.field):
             texts = {slot.dot: slot for slot in self.values([key]).get(key, ())}
             for statement, ruling in self.statements.history(Attribute(key.fact, large_values.large_field(key.field))):
                 slot = texts.get(statement.slot.dot, statement.slot._replace(value="a large value"))
-                found.append((statement._replace(slot=slot), ruling))
-        return sorted(found, key=lambda pair: pair[0].slot.order)
+                statements.append((statement._replace(slot=slot), ruling))
+        return sorted(statements, key=lambda pair: pair[0].slot.order)
 
     def explain(self, key: Key) -> Explanation:
         """Explains what the catalogue shows about `key`: every statement and its effect, the rule
@@ -207,3 +211,8 @@ class Catalogue:
             self.entries(entries_needed(key)),
             self.conflicts([fact]).get(fact, []),
         )
+
+
+def _is_reached(position: LogPosition, ends: Iterable[LogPosition]) -> bool:
+    """Tells whether one of `ends` lies at or after `position` on the same branch."""
+    return any(end.branch == position.branch and end.seq >= position.seq for end in ends)

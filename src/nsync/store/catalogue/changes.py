@@ -53,7 +53,7 @@ _Listed = tuple[bytes, Optional[bytes], Optional[bytes]]
 
 
 class ChangedEntries(dict[Fact, Optional[Entry]]):
-    """Holds facts with their entries; None for a fact that is not shown."""
+    """Facts with their entries; None for a fact that is not shown."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -102,7 +102,7 @@ class ChangedRun(NamedTuple):
 
 
 class Changes:
-    """Holds the lists of one transaction. Make one for each changeset: a new one is empty."""
+    """The lists of one transaction. Make one for each changeset: a new one is empty."""
 
     def __init__(self, connection: Connection, entries: ReadEntries) -> None:
         """`entries` reads the entries that are shown now."""
@@ -114,7 +114,7 @@ class Changes:
         self._full: dict[int, list[tuple[int, int]]] = {}
         """The start and length of each full part in `_file`."""
         self._part_facts = PART_FACTS
-        self._known: dict[bytes, tuple[Fact, Optional[Entry]]] = {}
+        self._cached: dict[bytes, tuple[Fact, Optional[Entry]]] = {}
         """Facts and their entries by their keys, while all lists together are one part."""
         self.sheets: list[SheetFiles] = []
         """The new files that came in sheets, and are shown as these state them. Their facts
@@ -141,7 +141,7 @@ class Changes:
     def put(self, facts: Sequence[ChangedFact]) -> None:
         """Adds facts in their stored form, each with its list. Call it whenever entries have
         changed."""
-        self._known = {}
+        self._cached = {}
         self._append(facts)
 
     @collector_paused()
@@ -155,7 +155,7 @@ class Changes:
 
     def add_differences(self) -> None:
         """Adds the facts whose entries differ from the saved copy (`CatalogueTables.save_copy`)."""
-        self._known = {}
+        self._cached = {}
         with self.connection.execute(_DIFFERENCES) as rows:
             self._append(
                 (kind, key, whole, was if kind == fields.DID else None)
@@ -165,7 +165,7 @@ class Changes:
 
     def keys_in_parts(self) -> Iterator[list[bytes]]:
         """Yields the bytes of the keys in all lists."""
-        full = (self._load(*place) for places in self._full.values() for place in places)
+        full = (self._load(*span) for spans in self._full.values() for span in spans)
         last = [listed for part in self._last.values() for listed in part]
         for part in chain(full, [last] if last else []):
             yield sorted(whole or key for key, whole, _ in part)
@@ -173,7 +173,7 @@ class Changes:
     def as_stored(self) -> Iterator[ChangedFact]:
         """Yields the facts of all lists in the form that `put` takes."""
         for list_ in self._counts:
-            full = (self._load(*place) for place in self._full.get(list_, ()))
+            full = (self._load(*span) for span in self._full.get(list_, ()))
             for part in chain(full, [self._last.get(list_, [])]):
                 yield from ((list_, *listed) for listed in part)
 
@@ -189,31 +189,37 @@ class Changes:
     def _part(self, list_: int, after: int) -> tuple[ChangedEntries, int]:
         """Returns the next part of a list, and the number of its last fact."""
         number, start = divmod(after, self._part_facts)
-        full = self._full.get(list_, ())
-        listed = (self._load(*full[number]) if number < len(full) else self._last[list_])[start:]
-        if sum(self._counts.values()) > self._part_facts or self._full:
-            known = self._read(listed)
-        else:
-            known = self._known
-            known.update(self._read([item for last in self._last.values() for item in last if item[0] not in known]))
-        found = ChangedEntries()
-        for key, _, was in listed:
-            fact, entry = known[key]
-            if was is not None and fact not in found:
-                found.before[fact] = entry_from_wire(fact, codec.load(was))
-            found[fact] = entry
-        return found, after + len(listed)
+        full_parts = self._full.get(list_, ())
+        whole_part = self._load(*full_parts[number]) if number < len(full_parts) else self._last[list_]
+        rows = whole_part[start:]
+        facts_by_key = self._facts_with_entries(rows)
+        part = ChangedEntries()
+        for key, _, was in rows:
+            fact, entry = facts_by_key[key]
+            if was is not None and fact not in part:  # of a fact that is listed twice, the first row counts
+                part.before[fact] = entry_from_wire(fact, codec.load(was))
+            part[fact] = entry
+        return part, after + len(rows)
 
-    def _read(self, listed: Sequence[_Listed]) -> dict[bytes, tuple[Fact, Optional[Entry]]]:
+    def _facts_with_entries(self, rows: Sequence[_Listed]) -> Mapping[bytes, tuple[Fact, Optional[Entry]]]:
+        """Returns at least the facts of `rows` with their entries, by their keys. While all lists
+        together are one part, it reads them all at once and caches them, which saves queries."""
+        if sum(self._counts.values()) > self._part_facts or self._full:
+            return self._read(rows)
+        unread = [(key, whole, was) for key, whole, was in chain(*self._last.values()) if key not in self._cached]
+        self._cached.update(self._read(unread))
+        return self._cached
+
+    def _read(self, rows: Sequence[_Listed]) -> dict[bytes, tuple[Fact, Optional[Entry]]]:
         """Returns facts with their entries, by their keys."""
-        facts: dict[bytes, Any] = {key: key_of(codec.load(whole or key)) for key, whole, _ in listed}
+        facts: dict[bytes, Any] = {key: key_of(codec.load(whole or key)) for key, whole, _ in rows}
         entries = self._entries(facts.values()) if facts else {}
         return {key: (fact, entries.get(fact)) for key, fact in facts.items()}
 
     def clear(self) -> None:
         """Empties all lists."""
         self.sheets, self.runs, self.is_exact = [], [], True
-        self._counts, self._last, self._full, self._known = {}, {}, {}, {}
+        self._counts, self._last, self._full, self._cached = {}, {}, {}, {}
         if "_file" in vars(self):
             self._file.truncate(0)
 

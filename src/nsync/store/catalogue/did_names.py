@@ -1,4 +1,4 @@
-"""Keeps the names of all DIDs of which there is a statement, and knows which of them are packed.
+"""Stores the names of all DIDs of which there is a statement, and knows which of them are packed.
 
 A file that came in a sheet is packed while its op there, and the runs after it, say all that is
 shown of it. It has one row, with the position of that op, and neither entries nor rows in the
@@ -26,7 +26,7 @@ from nsync.store.sql.long_keys import name_column
 _DID = schema.did.c
 
 CACHED_POSITIONS_MAX = 1 << 14
-"""How many answers about packed files are kept. The same DIDs are asked for again and
+"""How many answers about packed files are cached. The same DIDs are asked for again and
 again."""
 
 _ADD = BoundQuery(
@@ -64,6 +64,7 @@ class DidNames:
         if unread and len(self._positions) + len(unread) > CACHED_POSITIONS_MAX:
             self._forget()
             unread = dids
+        # Each DID counts as new and not packed, until its row says otherwise.
         self._positions.update(dict.fromkeys(unread))
         named = [did.names for did in unread if name_column(did.name) is not None]
         self._new.update(Did(*names) for names in named)
@@ -101,17 +102,20 @@ class DidNames:
     def pack(self, branch: int, sheets: Mapping[int, Sheet]) -> set[int]:
         """Adds the files of sheets, which are given by the number of their first op. Returns the
         numbers of the ops about files that a statement has named before: they are not packed."""
-        by_scope: dict[str, dict[str, int]] = {}
-        for first, sheet in sorted(sheets.items(), reverse=True):  # of two ops about one file, the first stays
-            by_scope.setdefault(sheet.scope, {}).update(zip(sheet.names, count(first)))
-        added = sum(self._add_files(branch, scope, seqs) for scope, seqs in by_scope.items())
+        seqs_by_scope: dict[str, dict[str, int]] = {}
+        # The last sheet comes first, so that of two ops about one file the earlier one stays.
+        for first, sheet in sorted(sheets.items(), reverse=True):
+            seqs_by_scope.setdefault(sheet.scope, {}).update(zip(sheet.names, count(first)))
+        added = sum(self._add_files(branch, scope, seqs) for scope, seqs in seqs_by_scope.items())
         if sheets:
-            self._forget()
+            self._forget()  # the cache may say that these files have no row
         if added == sum(len(sheet.names) for sheet in sheets.values()):
             return set()
-        held = self.packed(Did(scope, name) for scope, seqs in by_scope.items() for name in seqs)
-        stated = {seq for first, sheet in sheets.items() for seq in range(first, first + len(sheet.names))}
-        return stated - {position.seq for position in held.values() if position.branch == branch}
+
+        # Some file had a row already. The rows tell which ops have become those of packed files.
+        packed = self.packed(Did(scope, name) for scope, seqs in seqs_by_scope.items() for name in seqs)
+        all_seqs = {seq for first, sheet in sheets.items() for seq in range(first, first + len(sheet.names))}
+        return all_seqs - {position.seq for position in packed.values() if position.branch == branch}
 
     def _add_files(self, branch: int, scope: str, seqs: Mapping[str, int]) -> int:
         """Adds the rows of those files that have none. Returns how many these are."""
@@ -137,10 +141,10 @@ class DidNames:
         rows = [(did.scope, did.name, types.get(did)) for did in dids if name_column(did.name) is not None]
         if _ADD.run(self.connection, rows) == len(rows):
             return
+        # Some had a row already, which the insert has left as it was.
         for type_ in set(types.values()):
-            for condition in among_dids(
-                self.connection, schema.did, [did for did, did_type in types.items() if did_type == type_]
-            ):
+            of_type = [did for did, did_type in types.items() if did_type == type_]
+            for condition in among_dids(self.connection, schema.did, of_type):
                 differs = _DID.type.is_distinct_from(type_)
                 self.connection.execute(update(schema.did).where(condition, differs).values(type=type_))
 

@@ -47,22 +47,22 @@ class CatalogueTables:
         return dict(query_cache.once_each(self.connection, _ENTRIES, "entries", facts, self._read))
 
     def _read(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
-        wanted = {long_keys.key_column(fact): fact for fact in facts}
-        rows = _stored(self.connection, wanted)
-        return {(fact := wanted[key]): entry_from_wire(fact, codec.load(raw)) for key, raw in rows}
+        facts_by_key = {long_keys.key_column(fact): fact for fact in facts}
+        rows = _stored(self.connection, facts_by_key)
+        return {(fact := facts_by_key[key]): entry_from_wire(fact, codec.load(raw)) for key, raw in rows}
 
     def conflicts(self, facts: Collection[Fact]) -> dict[Fact, list[Conflict]]:
         """Returns the conflicts of each of `facts`, sorted."""
-        found: dict[Fact, list[Conflict]] = {}
+        by_fact: dict[Fact, list[Conflict]] = {}
         if not facts or query_cache.is_known_empty(self.connection, schema.conflict):
-            return found
-        wanted = {long_keys.key_column(fact): fact for fact in facts}
-        for chunk in chunks(sorted(wanted)):
+            return by_fact
+        facts_by_key = {long_keys.key_column(fact): fact for fact in facts}
+        for chunk in chunks(sorted(facts_by_key)):
             query = select(schema.conflict).where(is_among(self.connection, _CONFLICT.key, chunk))
             for row in self.connection.execute(query):
                 conflict = Conflict(*(getattr(row, name) for name in Conflict._fields))
-                found.setdefault(wanted[row.key], []).append(conflict)
-        return {fact: sorted(conflicts) for fact, conflicts in found.items()}
+                by_fact.setdefault(facts_by_key[row.key], []).append(conflict)
+        return {fact: sorted(conflicts) for fact, conflicts in by_fact.items()}
 
     def attachment_conflicts(self, parents: Collection[Did]) -> set[Attachment]:
         """Returns the attachments to `parents` that have a conflict. It reads those to the
@@ -91,8 +91,8 @@ class CatalogueTables:
         prefix = bytes([0x93, fields.DID]) if scope is None else _prefix(fields.DID, scope)
         query = select(_ENTRY.key, _ENTRY.whole).where(_ENTRY.whole.is_not(None), _ENTRY.key > prefix)
         rows = self.connection.execute(query.where(_ENTRY.key < prefix + b"\xff").order_by(_ENTRY.key))
-        found = (did for did in map(long_keys.key_in, rows) if isinstance(did, Did))
-        return [did for did in found if long_keys.name_column(did.name) is None]
+        dids = (did for did in map(long_keys.key_in, rows) if isinstance(did, Did))
+        return [did for did in dids if long_keys.name_column(did.name) is None]
 
     # ---- writing
 
@@ -120,35 +120,46 @@ class CatalogueTables:
     def update(
         self, derived: Derived, before: Mapping[Fact, Entry], conflicts: Mapping[Fact, list[Conflict]]
     ) -> list[ChangedFact]:
-        """Writes what was derived in place of the entries `before` and their `conflicts`. Returns
-        the facts whose entries changed, in the order of their keys."""
-        differ = [
+        """Replaces the entries `before` and their `conflicts` by what was derived. Returns the
+        facts whose entries changed, in the order of their keys."""
+        changed = [
             (fact, *long_keys.key_columns(fact)) for fact, entry in derived.entries.items() if entry != before.get(fact)
         ]
-        differ.sort(key=_key)
-        fresh, moved, gone = [], [], []
-        for fact, key, whole in differ:
-            shown = derived.entries[fact]
-            if shown is None:
-                gone.append(key)
-            elif fact in before:
-                moved.append({"at": key, "now": codec.pack(shown)})
-            else:
-                fresh.append((key, whole, fact, shown))
-        self._insert(fresh)
-        if moved:
-            self.connection.execute(text("UPDATE nsync_entry SET entry = :now WHERE key = :at"), moved)
-        for chunk in chunks(gone):
-            self.connection.execute(delete(schema.entry).where(is_among(self.connection, _ENTRY.key, chunk)))
+        changed.sort(key=_key)
+        self._write_entries(changed, derived.entries, before)
         self._write_names(derived, before)
         self._write_conflicts(derived, conflicts)
-        # Their rows are written next, and for that they need not be read again.
-        written = {fact: derived.entries[fact] for fact, _, _ in differ}
+        # Their rows are written next, and for that they need not be read again. This comes after
+        # the writes, which drop the cached entries.
+        written = {fact: derived.entries[fact] for fact, _, _ in changed}
         query_cache.remember_each(self.connection, _ENTRIES, "entries", written)
         return [
             (fact.tag, key, whole, codec.pack(before[fact]) if fact.tag == fields.DID and fact in before else None)
-            for fact, key, whole in differ
+            for fact, key, whole in changed
         ]
+
+    def _write_entries(
+        self,
+        changed: Iterable[tuple[Fact, bytes, Optional[bytes]]],
+        entries: Mapping[Fact, Optional[Entry]],
+        before: Collection[Fact],
+    ) -> None:
+        """Inserts, updates or deletes the row of each changed fact, which comes with its values of
+        the columns `key` and `whole`."""
+        to_insert, to_update, to_delete = [], [], []
+        for fact, key, whole in changed:
+            entry = entries[fact]
+            if entry is None:
+                to_delete.append(key)
+            elif fact in before:
+                to_update.append({"at": key, "now": codec.pack(entry)})
+            else:
+                to_insert.append((key, whole, fact, entry))
+        self._insert(to_insert)
+        if to_update:
+            self.connection.execute(text("UPDATE nsync_entry SET entry = :now WHERE key = :at"), to_update)
+        for chunk in chunks(to_delete):
+            self.connection.execute(delete(schema.entry).where(is_among(self.connection, _ENTRY.key, chunk)))
 
     def add(self, entries: Mapping[Fact, Entry]) -> None:
         """Adds the entries of files that were packed so far."""
@@ -177,19 +188,19 @@ class CatalogueTables:
                 named.update((fact, *ends_of(fact)))
         self.names.put(types, [fact for fact in named if isinstance(fact, Did) and fact not in before])
 
-    def _write_conflicts(self, derived: Derived, held: Mapping[Fact, list[Conflict]]) -> None:
+    def _write_conflicts(self, derived: Derived, stored: Mapping[Fact, list[Conflict]]) -> None:
         """Replaces the conflicts of every derived fact, if they differ."""
-        moved = {
+        changed = {
             fact
-            for fact, found in derived.conflicts.items()
-            if (found or fact in held) and sorted(found) != held.get(fact, [])
+            for fact, conflicts in derived.conflicts.items()
+            if (conflicts or fact in stored) and sorted(conflicts) != stored.get(fact, [])
         }
-        for chunk in chunks([long_keys.key_column(fact) for fact in moved if fact in held]):
+        for chunk in chunks([long_keys.key_column(fact) for fact in changed if fact in stored]):
             self.connection.execute(delete(schema.conflict).where(is_among(self.connection, _CONFLICT.key, chunk)))
         rows = [
-            (*long_keys.key_columns(fact), *found)
-            for fact in sorted(moved, key=key_bytes)
-            for found in derived.conflicts[fact]
+            (*long_keys.key_columns(fact), *conflict)
+            for fact in sorted(changed, key=key_bytes)
+            for conflict in derived.conflicts[fact]
         ]
         insert_numbered(self.connection, _CONFLICT.id, ("key", "whole", *Conflict._fields), rows)
 
@@ -216,4 +227,5 @@ _NAMES = {fields.SCOPE: 1, fields.DID: 2, fields.ATTACHMENT: 4, fields.CONSTITUE
 
 def _prefix(kind: int, scope: str) -> bytes:
     """Returns the bytes with which all keys of a kind in one scope begin."""
+    # In msgpack, 0x90 + n begins an array of n values: here the tag and the names.
     return bytes([0x90 + _NAMES[kind] + 1, kind]) + codec.pack(scope)

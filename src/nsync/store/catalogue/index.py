@@ -2,7 +2,7 @@
 indexed under it, are stored together.
 
 An op is listed under (node, key) for each of its statements. `node` is a hash of the statement's
-anchor (namespace.keys.anchor_of). Its last bits hold one of four kinds:
+anchor (namespace.keys.anchor_of). Its last bits name one of four kinds:
 
     ITSELF       the fact and its attributes
     LINK         attachments, constituents and replicas that are indexed under it
@@ -40,13 +40,13 @@ _KIND_BITS = 2
 INDEX_COLUMNS = ("node", "key", "branch", "seq")
 
 CACHED_NODES_MAX = 1 << 16
-"""How many names are kept with their hashes. Each file names its dataset and its RSE, so these
+"""How many names are cached with their hashes. Each file names its dataset and its RSE, so these
 are needed again and again."""
 NODES_BYTES_MAX = 8 << 20
 """How many bytes these names may have together. They take about 15 MB of memory for usual
 names, and 60 MB for the worst ones, with four bytes a character."""
 CACHED_DATABASES_MAX = 8
-"""For how many databases the hashes are kept between transactions. A node has one database."""
+"""For how many databases the hashes are cached between transactions. A node has one database."""
 
 
 class IndexKey(NamedTuple):
@@ -66,25 +66,25 @@ class NameHashes:
 
     def node(self, anchor: Any, kind: int = ITSELF) -> int:
         """Returns the node of `anchor`, which is a wire key or the bytes of a name."""
-        found = self._hashes.get(anchor)
-        if found is None:
+        node = self._hashes.get(anchor)
+        if node is None:
             raw = anchor if type(anchor) is bytes else key_bytes(anchor)
             if len(self._hashes) >= CACHED_NODES_MAX or self._bytes + len(raw) > NODES_BYTES_MAX:
                 self._hashes.clear()
                 self._bytes = 0
             self._bytes += len(raw)
             digest = hashlib.blake2b(raw, digest_size=8, key=self._secret).digest()
-            found = self._hashes[anchor] = int.from_bytes(digest, "big") >> 1 + _KIND_BITS << _KIND_BITS
-        return found | kind
+            node = self._hashes[anchor] = int.from_bytes(digest, "big") >> 1 + _KIND_BITS << _KIND_BITS
+        return node | kind
 
     def of_files(self, scope: str, names: Iterable[str]) -> list[int]:
-        """Returns the node of each of many files, and keeps none."""
+        """Returns the node of each of many files, and caches none."""
         start = hashlib.blake2b(key_bytes((fields.DID, scope, ""))[:-1], digest_size=8, key=self._secret)
-        found = []
+        nodes = []
         for name in names:
             (state := start.copy()).update(codec.pack(name))
-            found.append(int.from_bytes(state.digest(), "big") >> 1 + _KIND_BITS << _KIND_BITS)
-        return found
+            nodes.append(int.from_bytes(state.digest(), "big") >> 1 + _KIND_BITS << _KIND_BITS)
+        return nodes
 
     def about(self, key: Any) -> IndexKey:
         """Returns the index key of the statements about `key`."""
@@ -127,7 +127,7 @@ class IndexRows:
     def add(self, seq: int, values: Mapping[Any, Any]) -> None:
         """Adds the rows of an op. `values` maps each wire key to its value; None for a Retract."""
         rows, branch, node = self.rows, self._branch, self._hashes.node
-        linked = set()
+        other_ends = set()
         for key, value in values.items():
             tag = key[0]
             if tag == fields.DID:
@@ -135,19 +135,20 @@ class IndexRows:
             elif tag == fields.ATTACHMENT:
                 parent = node((fields.DID, key[1], key[2]))
                 rows.append((node((fields.DID, key[3], key[4])) | LINK, parent, branch, seq))
-                linked.add(parent)
+                other_ends.add(parent)
             elif tag == fields.REPLICA:
                 rse = node((fields.RSE, key[3], key[4]))
                 rows.append((node((fields.DID, key[1], key[2])) | LINK, rse, branch, seq))
-                linked.add(rse)
+                other_ends.add(rse)
             else:
                 about, *others = self._hashes.of_statement(key, value)
                 rows.append((*about, branch, seq))
-                linked.update(other.node & ~OTHER_END for other in others)
-        rows += [(end | OTHER_END, 0, branch, seq) for end in linked]
+                other_ends.update(other.node & ~OTHER_END for other in others)
+        # An op has one row under each parent or RSE, however many links to it it states.
+        rows += [(end | OTHER_END, 0, branch, seq) for end in other_ends]
 
     def add_ends(self, first: int, sheet: Sheet) -> None:
-        """Adds the rows of a sheet whose first op is at `first`, for all that its files hang on."""
+        """Adds the rows of a sheet whose first op is at `first`, under its parents and RSEs."""
         ends: set[Any] = {(fields.DID, parent.scope, parent.name) for parent in sheet.parents}
         ends |= {(fields.RSE, location.instance, location.rse) for location in sheet.locations}
         self.rows += [(self._hashes.node(end, OTHER_END), len(sheet.names) - 1, self._branch, first) for end in ends]

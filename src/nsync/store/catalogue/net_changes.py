@@ -25,10 +25,11 @@ class NetChanges:
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
-        self._listed: dict[bytes, list[ChangedFact]] = {}
+        self._listings: dict[bytes, list[ChangedFact]] = {}
+        """By the key of each fact, how each changeset that changed it has listed it first."""
 
     def __len__(self) -> int:
-        return len(self._listed)
+        return len(self._listings)
 
     def take(self) -> None:
         """Adds the changes of the changeset that was just applied. Raises NoNetResult."""
@@ -40,17 +41,18 @@ class NetChanges:
         catalogue.list_facts(sheets)
         catalogue.list_runs()
         first_listings: dict[bytes, ChangedFact] = {}
-        for listed in catalogue.changes.as_stored():
-            first_listings.setdefault(listed[1], listed)
-        for key, listed in first_listings.items():
-            self._listed.setdefault(key, []).append(listed)
+        for listing in catalogue.changes.as_stored():
+            _, key, _, _ = listing
+            first_listings.setdefault(key, listing)
+        for key, listing in first_listings.items():
+            self._listings.setdefault(key, []).append(listing)
 
     def put(self) -> list[Fact]:
         """Makes the net result the changes of the catalogue. Returns the facts that may have come
         and gone: a row of such a name need not be theirs. Raises NoNetResult."""
-        repeated = {_fact(listings[0]): listings for listings in self._listed.values() if len(listings) > 1}
+        repeated = {_fact(listings[0]): listings for listings in self._listings.values() if len(listings) > 1}
         entries = self._catalogue.entries(repeated) if repeated else {}
-        net = {key: listings[0] for key, listings in self._listed.items()}
+        net = {key: listings[0] for key, listings in self._listings.items()}
         transient = []
         for fact, listings in repeated.items():
             kind, key, whole, was = listings[0]
@@ -63,8 +65,8 @@ class NetChanges:
         return transient
 
 
-def _fact(listed: ChangedFact) -> Fact:
-    _, key, whole, _ = listed
+def _fact(listing: ChangedFact) -> Fact:
+    _, key, whole, _ = listing
     return key_of(codec.load(whole or key))  # type: ignore[return-value]
 
 

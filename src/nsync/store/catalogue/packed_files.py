@@ -45,8 +45,8 @@ class PackedFiles:
 
     def entries(self, facts: Collection[Fact]) -> dict[Fact, Entry]:
         """Returns the entries of those `facts` that belong to packed files."""
-        found = self.entries_in(self._statements.packed_ops(map(anchor_of, facts)))
-        return {fact: found[fact] for fact in facts if fact in found} if found else found
+        entries = self.entries_in(self._statements.packed_ops(map(anchor_of, facts)))
+        return {fact: entries[fact] for fact in facts if fact in entries} if entries else entries
 
     def entries_of(self, dids: Collection[Did], without: Collection[LogPosition] = ()) -> dict[Fact, Entry]:
         """Returns all entries of the packed files `dids`, as they are `without` these runs."""
@@ -63,17 +63,19 @@ class PackedFiles:
 
     def entries_in(self, packed: PackedOps, without: Collection[LogPosition] = ()) -> dict[Fact, Entry]:
         """Returns the entries that follow from ops in sheets, and from the runs after them."""
-        later: dict[Did, dict[Wire, Any]] = defaultdict(dict)
+        changed_by_runs: dict[Did, dict[Wire, Any]] = defaultdict(dict)
         for position, key, value in self.in_runs({did: position for did, (position, _) in packed.items()}):
             if position not in without:
-                later[anchor_of(key)][key] = value  # type: ignore[index]  # runs are about files
-        found: dict[Fact, Entry] = {}
+                changed_by_runs[anchor_of(key)][key] = value  # type: ignore[index]  # runs are about files
+        entries: dict[Fact, Entry] = {}
         for did, (position, op) in packed.items():
             stated = op.values
-            if did in later:
-                stated = {key: value for key, value in {**stated, **later[did]}.items() if value is not RETRACT}
-            found.update(stated_entries(stated, self.origin(position)))
-        return found
+            if did in changed_by_runs:
+                stated = {
+                    key: value for key, value in {**stated, **changed_by_runs[did]}.items() if value is not RETRACT
+                }
+            entries.update(stated_entries(stated, self.origin(position)))
+        return entries
 
     def in_runs(
         self, files: Mapping[Did, LogPosition], waiting_too: bool = False
@@ -120,12 +122,12 @@ class PackedFiles:
 
     def unpack(self, packed: PackedOps) -> None:
         """Writes the entries and the index rows of packed files, which are then like all others."""
-        said = [(position, op.values) for position, op in packed.values()]
+        stated = [(position, op.values) for position, op in packed.values()]
         in_runs = self.in_runs({did: packed[did][0] for did in packed}, waiting_too=True)
-        said += [(position, {key: value}) for position, key, value in in_runs]
-        for branch in {position.branch for position, _ in said}:
+        stated += [(position, {key: value}) for position, key, value in in_runs]
+        for branch in {position.branch for position, _ in stated}:
             index_rows = IndexRows(self._statements.hashes, branch)
-            for position, values in said:
+            for position, values in stated:
                 if position.branch == branch:
                     index_rows.add(position.seq, values)
             # A run is listed under its RSE already, and so is a sheet with one file.
@@ -133,6 +135,7 @@ class PackedFiles:
             bulk_insert(self._tables.connection, schema.about.name, INDEX_COLUMNS, rows, skip_known=True)
         if packed:
             self._tables.add(self.entries_in(packed))
+            # This comes last: from now on, nothing finds their ops by `nsync_did`.
             self._names.unpack(packed)
 
 
@@ -140,7 +143,7 @@ class PackedFiles:
 
 
 class PackedColumns:
-    """Holds some packed files of one scope. Each column has a value for each of `names`, or
+    """Some packed files of one scope. Each column has a value for each of `names`, or
     None."""
 
     def __init__(
@@ -156,9 +159,9 @@ class PackedColumns:
         self._sheets = list(_sheets_of(reader, sorted(files.values())))
         self.names = [name for sheet in self._sheets for name in sheet.names]
         """The names in the order of their positions."""
-        listed = index.ops(files, scope, about)
-        self.runs = [op for op in listed if not op.waits]
-        self.waiting = [op for op in listed if op.waits]
+        run_ops = index.ops(files, scope, about)
+        self.runs = [op for op in run_ops if not op.waits]
+        self.waiting = [op for op in run_ops if op.waits]
         """The ops of runs that are not in effect."""
         self._later: dict[RunTopic, dict[str, Any]] = defaultdict(dict)
         for op in self.runs:
@@ -170,13 +173,13 @@ class PackedColumns:
 
     def json_keys(self) -> dict[str, dict[str, str]]:
         """Returns the JSON metadata of the files that have any, by field. No sheet states them."""
-        found: dict[str, dict[str, str]] = {}
+        by_name: dict[str, dict[str, str]] = {}
         for topic, values in self._later.items():
             if topic.is_json:
                 for name, value in values.items():
                     if value is not None:
-                        found.setdefault(name, {})[str(topic.column)] = value
-        return found
+                        by_name.setdefault(name, {})[str(topic.column)] = value
+        return by_name
 
     def shown(self, topic: RunTopic) -> list[Any]:
         """Returns the values of a column, or the paths at an RSE."""
@@ -227,17 +230,31 @@ def _with_changes(sheet: Sheet, changed: Mapping[RunTopic, Sequence[Any]]) -> It
     """Yields the sheets that show the files of `sheet` with other values for some topics."""
     topics = [RunTopic(sheet.scope, column=field) for field in (*sheet.same, *sheet.columns)]
     topics += [RunTopic(sheet.scope, rse=location.key) for location in sheet.locations]
-    values = {**{topic: _stated(sheet, topic) for topic in topics if topic not in changed}, **changed}
-    groups: dict[Any, list[int]] = defaultdict(list)
-    for index, lacks in enumerate(zip(*([value is None for value in column] for column in changed.values()))):
-        groups[lacks].append(index)
-    for indexes in groups.values():
-        names = [sheet.names[index] for index in indexes]
-        its = {topic: tuple([column[index] for index in indexes]) for topic, column in values.items()}
-        paths = {topic.rse: column for topic, column in its.items() if topic.rse and column[0] is not None}
-        hashed = tuple(hashed_paths(sheet.scope, names)) if paths else ()
-        locations = [
-            Location(rse.instance, rse.rse, None if paths[rse] == hashed else paths[rse]) for rse in sorted(paths)
-        ]
-        columns = {topic.column: column for topic, column in its.items() if topic.column is not None}
-        yield make_sheet(sheet.scope, sheet.parents, locations, names, columns)
+    values = {topic: _stated(sheet, topic) for topic in topics if topic not in changed}
+    values.update(changed)
+
+    # A sheet has each field and each RSE for all of its files or for none. So files that lack
+    # different topics go into different sheets.
+    by_lacks: dict[tuple[bool, ...], list[int]] = defaultdict(list)
+    lacking_columns = [[value is None for value in column] for column in changed.values()]
+    for index, lacks in enumerate(zip(*lacking_columns)):
+        by_lacks[lacks].append(index)
+    for indexes in by_lacks.values():
+        yield _sheet_of_some(sheet, values, indexes)
+
+
+def _sheet_of_some(sheet: Sheet, values: Mapping[RunTopic, Sequence[Any]], indexes: Sequence[int]) -> Sheet:
+    """Returns the sheet of the files at `indexes`, which all have a value for the same topics."""
+    names = [sheet.names[index] for index in indexes]
+    columns, paths_at = {}, {}
+    for topic, column in values.items():
+        chosen = tuple([column[index] for index in indexes])
+        if topic.column is not None:
+            columns[topic.column] = chosen
+        elif topic.rse is not None and chosen[0] is not None:
+            paths_at[topic.rse] = chosen
+    hashed = tuple(hashed_paths(sheet.scope, names)) if paths_at else ()
+    locations = []
+    for rse, paths in sorted(paths_at.items()):
+        locations.append(Location(rse.instance, rse.rse, None if paths == hashed else paths))
+    return make_sheet(sheet.scope, sheet.parents, locations, names, columns)

@@ -1,4 +1,4 @@
-"""Keeps the version of the rules by which the catalogue was derived, and finds what newer rules
+"""Stores the version of the rules by which the catalogue was derived, and finds what newer rules
 show differently."""
 
 from __future__ import annotations
@@ -49,19 +49,21 @@ def is_outdated(connection: Connection) -> bool:
 def outdated_keys(connection: Connection, statements: Statements) -> set[Any]:
     """Returns the keys that must be derived again because the rules are newer, and records that the
     caller does it. Raises ConfigError if only a rebuild helps."""
-    known = named_values.read(connection, RULES_VERSION)
-    if known == _CURRENT:
+    stored = named_values.read(connection, RULES_VERSION)
+    if stored == _CURRENT:
         return set()
-    if known is not None and known not in _EARLIER:
+    if stored is not None and stored not in _EARLIER:
         raise ConfigError(
             "the catalogue is behind the logs, or was derived by the merge rules of another nsync;"
             " run 'nsync bridge rebuild'"
         )
     mark_current(connection)
-    if known is None:
+    if stored is None:
         return set()
-    advised = connection.execute(select(_CONFLICT.key, _CONFLICT.whole).where(_CONFLICT.rule == identity.RULE))
-    return {*map(long_keys.key_in, advised), *_with_fields(connection, statements, _EARLIER[known])}
+    identity_conflicts = connection.execute(
+        select(_CONFLICT.key, _CONFLICT.whole).where(_CONFLICT.rule == identity.RULE)
+    )
+    return {*map(long_keys.key_in, identity_conflicts), *_with_fields(connection, statements, _EARLIER[stored])}
 
 
 def note_large_values(connection: Connection, keys: Iterable[Any]) -> None:

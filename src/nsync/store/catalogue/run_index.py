@@ -31,7 +31,7 @@ BLOCK_OPS_MAX = 128
 """How many ops one block may have. To read one of its files then takes 10 ms. Later changes
 unpack the files."""
 CACHED_BLOCKS_MAX = 1 << 12
-"""How many blocks are kept with their ops. The same files are asked for again and again."""
+"""How many blocks are cached with their ops. The same files are asked for again and again."""
 
 _WAITS = 1
 """Marks the key of an op without effect. No hash has this bit."""
@@ -41,7 +41,7 @@ Block = tuple[int, int]
 
 
 class RunOp(NamedTuple):
-    """Holds an op of a run."""
+    """An op of a run."""
 
     position: LogPosition
     topic: RunTopic
@@ -67,33 +67,38 @@ class RunIndex:
     def blocks(self, files: Iterable[LogPosition]) -> dict[Block, dict[LogPosition, int]]:
         """Returns the ops of each block in which one of these packed files lies, each with the key
         of its topic."""
-        wanted = blocks_of(files)
-        if len(self._blocks) + len(wanted) > CACHED_BLOCKS_MAX and not wanted <= self._blocks.keys():
+        blocks = blocks_of(files)
+        if len(self._blocks) + len(blocks) > CACHED_BLOCKS_MAX and not blocks <= self._blocks.keys():
             self._blocks.clear()
-        unread = {self._node(block): block for block in wanted if block not in self._blocks}
+        unread = {self._node(block): block for block in blocks if block not in self._blocks}
         self._blocks.update((block, {}) for block in unread.values())
         for node, key, branch, seq in self._rows(unread, RUNS, RUNS):
             self._blocks[unread[node]][LogPosition(branch, seq)] = key
-        return {block: self._blocks[block] for block in wanted}
+        return {block: self._blocks[block] for block in blocks}
 
     def positions(self, files: Iterable[LogPosition], about: Optional[RunTopic] = None) -> dict[LogPosition, bool]:
         """Returns the ops that may be about these packed files, each with whether it waits. `about`
         limits them to those about its RSE, or to those about columns."""
-        wanted = None if about is None else self._key(about)
-        listed = (pair for ops in self.blocks(files).values() for pair in ops.items())
-        return {position: bool(key & _WAITS) for position, key in listed if wanted in (None, key & ~_WAITS)}
+        topic_key = None if about is None else self._key(about)
+        keyed_ops = (pair for ops in self.blocks(files).values() for pair in ops.items())
+        return {position: bool(key & _WAITS) for position, key in keyed_ops if topic_key in (None, key & ~_WAITS)}
 
     def ops(self, files: Mapping[str, LogPosition], scope: str, about: Optional[RunTopic] = None) -> list[RunOp]:
         """Returns what runs have said about these packed files of one scope, the oldest op
         first."""
-        found, waits = [], self.positions(files.values(), about)
+        waits = self.positions(files.values(), about)
+        run_ops, stamps = [], {}
         for position, op in self._reader.ops(waits):
             topic = topic_of(next(iter(op.values)))
             assert topic is not None, "only ops of runs are listed"
-            if topic.scope == scope:
-                values = {name: value for name, value in topic.by_name(op.values).items() if name in files}
-                found += [(op.stamp, RunOp(position, topic, values, waits[position]))] if values else []
-        return [op for _, op in sorted(found, key=lambda pair: (pair[0], pair[1].position))]
+            if topic.scope != scope:
+                continue
+            # An op is listed for a whole block, so it may be only about neighbours of these files.
+            values = {name: value for name, value in topic.by_name(op.values).items() if name in files}
+            if values:
+                run_ops.append(RunOp(position, topic, values, waits[position]))
+                stamps[position] = op.stamp
+        return sorted(run_ops, key=lambda run_op: (stamps[run_op.position], run_op.position))
 
     def add(self, ops: Sequence[tuple[RunOp, Collection[Block]]]) -> None:
         """Lists new ops under their blocks, and under their RSEs."""
@@ -117,8 +122,9 @@ class RunIndex:
         itself, about one of its fields, or about its replica at the RSE of `topic`."""
         nodes = dict(zip(self.hashes.of_files(topic.scope, names), names))
         if topic.rse is None:
-            return {nodes[row[0]] for row in self._rows(nodes, ITSELF, ITSELF)}
+            return {nodes[node] for node, _, _, _ in self._rows(nodes, ITSELF, ITSELF)}
         rse = self.hashes.node(topic.rse)
+        # The keys of the replica and of its state, as `NameHashes.about` makes them.
         keys = (rse, rse ^ self.hashes.node(fields.STATE.encode()))
         rows = self._rows(nodes, ITSELF, LINK)
         return {nodes[node & ~LINK] for node, key, *_ in rows if node in nodes or (node & LINK and key in keys)}

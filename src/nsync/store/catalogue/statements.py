@@ -23,7 +23,7 @@ from nsync.core.charter.charter import Instance
 from nsync.core.charter.permissions import EFFECTIVE, Ruling, Rulings
 from nsync.core.log.branches import OPEN, LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Key, anchor_of, key_of
+from nsync.core.namespace.keys import Did, Key, anchor_of, did_of, fact_of, key_of
 from nsync.crdt import Dot, Slot, earliest_per_instance, latest_per_instance
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
@@ -37,9 +37,13 @@ from nsync.store.sql.watch import BY_KEY
 
 _ABOUT = schema.about.c
 
+PAGE_OPS_MIN, PAGE_OPS_MAX = 8, 4096
+"""How many older statements about one key are read at first, and at most. The pages grow, because
+most often one of the first statements is valid."""
+
 
 class LocatedStatement(NamedTuple):
-    """Holds a statement and its position."""
+    """A statement and its position."""
 
     position: LogPosition
     slot: Slot
@@ -80,24 +84,25 @@ class Statements:
 
     # ---- slots and claims
 
-    def slots(self, wanted: Collection[Key]) -> dict[Key, list[Slot]]:
+    def slots(self, keys: Collection[Key]) -> dict[Key, list[Slot]]:
         """Returns the effective slots of each key that has any. If the same instance has answered
         one on another branch, it is left out."""
-        wanted = set(wanted)
-        ends = self._ends(_AT_KEY, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
-        return self._newest_slots(ends, wanted.__contains__)[0]
+        keys = set(keys)
+        ends = self._ends(_AT_KEY, list(map(self.hashes.about, keys)), map(anchor_of, keys))
+        slots, _ = self._newest_slots(ends, keys.__contains__)
+        return slots
 
     def about(self, dids: Collection[Did]) -> dict[Did, DidStatements]:
         """Returns the valid statements about each DID, and about what is indexed under it."""
-        found: dict[Any, dict[Key, Sequence[Slot]]] = {did: {} for did in dids}
-        nodes = [(node | ITSELF, node | LINK) for node in map(self.hashes.node, found)]
-        ends = self._ends("a.node IN (s.x, s.y)", nodes, found)
-        newest, oldest = self._newest_slots(ends, lambda key: anchor_of(key) in found)
+        by_did: dict[Any, dict[Key, Sequence[Slot]]] = {did: {} for did in dids}
+        nodes = [(node | ITSELF, node | LINK) for node in map(self.hashes.node, by_did)]
+        ends = self._ends("a.node IN (s.x, s.y)", nodes, by_did)
+        newest, oldest = self._newest_slots(ends, lambda key: anchor_of(key) in by_did)
         for key, slots in newest.items():
-            found[anchor_of(key)][key] = slots
+            by_did[anchor_of(key)][key] = slots
         return {
             did: DidStatements(slots, self._claims(did, oldest.get(did, {}), slots.get(did, ())))
-            for did, slots in found.items()
+            for did, slots in by_did.items()
         }
 
     def _claims(self, did: Did, oldest: Mapping[int, int], slots: Sequence[Slot]) -> Sequence[Slot]:
@@ -114,9 +119,9 @@ class Statements:
         the oldest one too. `anchors` has the DIDs that the index keys are about: packed files are
         not in the index."""
         columns = "DISTINCT a.branch, max(a.seq), CASE a.key WHEN 0 THEN min(a.seq) ELSE max(a.seq) END"
-        rows = self._listed(columns, match, index_keys, "GROUP BY a.node, a.key, a.branch")
-        found = {LogPosition(branch, seq) for branch, newest, oldest in rows for seq in {newest, oldest}}
-        return found | self.of_packed(anchors)
+        rows = self._index_rows(columns, match, index_keys, "GROUP BY a.node, a.key, a.branch")
+        indexed = {LogPosition(branch, seq) for branch, newest, oldest in rows for seq in {newest, oldest}}
+        return indexed | self.of_packed(anchors)
 
     def of_packed(self, anchors: Iterable[Any]) -> set[LogPosition]:
         """Returns the ops in sheets and runs that may be about the packed files among `anchors`."""
@@ -133,25 +138,28 @@ class Statements:
     ) -> tuple[dict[Key, list[Slot]], dict[Key, dict[int, int]]]:
         """Reads the ops `ends` backwards. Returns for each wanted key the newest valid statement on
         each branch, and the least seq at which the key was met on each branch."""
-        found: dict[Key, list[Slot]] = {}
-        met: dict[Key, dict[int, int]] = {}
+        slots_by_key: dict[Key, list[Slot]] = {}
+        least_seqs: dict[Key, dict[int, int]] = {}
         branches, ruling = self._branches, self._rulings.ruling
         for position, op in self.ops(ends, backwards=True):
             branch, seq = position
             counts, dot, segment = branches.counts(position), branches.dot(position), branches.segment_at(position)
             for key in map(key_of, filter(is_wanted, op.values)):
-                seqs = met.setdefault(key, {})
-                if branch not in seqs:
-                    slot: Optional[Slot] = (newest := _slot(key, op, dot, segment))
-                    if not counts or ruling(key, newest).validity != EFFECTIVE:
-                        slot = self._first(key, position, newest=True)
-                    if slot is not None:
-                        found.setdefault(key, []).insert(0, slot)
+                seqs = least_seqs.setdefault(key, {})
+                is_newest_on_branch = branch not in seqs
                 seqs[branch] = seq
-        for key, slots in found.items():
+                if not is_newest_on_branch:
+                    continue
+                slot = _slot(key, op, dot, segment)
+                if counts and ruling(key, slot).validity == EFFECTIVE:
+                    slots_by_key.setdefault(key, []).insert(0, slot)
+                elif (older := self._first(key, position, newest=True)) is not None:
+                    slots_by_key.setdefault(key, []).insert(0, older)
+        # One instance may have several branches or keys, and may have answered itself on another.
+        for key, slots in slots_by_key.items():
             if len(slots) > 1:
-                found[key] = latest_per_instance(slots, branches, self._same)
-        return found, met
+                slots_by_key[key] = latest_per_instance(slots, branches, self._same)
+        return slots_by_key, least_seqs
 
     def _same(self, one: Slot, other: Slot) -> bool:
         """Tells whether one instance made both statements."""
@@ -161,12 +169,12 @@ class Statements:
     def _first(self, key: Key, position: LogPosition, newest: bool) -> Optional[Slot]:
         """Returns the first valid statement from `position` on: backwards for the newest
         statement, forwards for the oldest Assert."""
-        found = self._counts(key, position, newest)
-        if found is not None or not self._rulings.may_count(self._branches.by_id[position.branch].author, key):
-            return found
-        return next(self._others(key, position, newest), None)
+        slot = self._valid_at(key, position, newest)
+        if slot is not None or not self._rulings.may_count(self._branches.by_id[position.branch].author, key):
+            return slot
+        return next(self._valid_from(key, position, newest), None)
 
-    def _counts(self, key: Key, position: LogPosition, newest: bool) -> Optional[Slot]:
+    def _valid_at(self, key: Key, position: LogPosition, newest: bool) -> Optional[Slot]:
         """Returns the statement about `key` at `position`, if there is a valid one."""
         op = self.reader.op(position)
         if key not in op.values or not self._branches.counts(position):
@@ -176,58 +184,68 @@ class Statements:
             return None
         return slot if self._rulings.ruling(key, slot).effective else None
 
-    def _others(self, key: Key, position: LogPosition, newest: bool) -> Iterator[Slot]:
-        """Reads the valid statements from `position` on, in order."""
-        index_key, size, last = self.hashes.about(key), 2, position.seq + 1 if newest else position.seq - 1
-        query = select(_ABOUT.seq).where(
-            _ABOUT.node == index_key.node, _ABOUT.key == index_key.key, _ABOUT.branch == position.branch
-        )
-        ordered = query.order_by(_ABOUT.seq.desc() if newest else _ABOUT.seq)
-        packed = {
-            log_position.seq
-            for log_position in self.of_packed([anchor_of(key)])
-            if log_position.branch == position.branch
-        }
-        while True:
-            size = min(size * 4, 4096)
-            page = ordered.where(_ABOUT.seq < last if newest else _ABOUT.seq > last).limit(size)
-            seqs = self._connection.execute(page).scalars().all()
-            end = seqs[-1] if len(seqs) == size else 0 if newest else OPEN
-            between = range(end, last) if newest else range(last + 1, end + 1)
-            positions = [
-                LogPosition(position.branch, seq)
-                for seq in sorted({*seqs, *(number for number in packed if number in between)}, reverse=newest)
-            ]
+    def _valid_from(self, key: Key, start: LogPosition, newest: bool) -> Iterator[Slot]:
+        """Yields the valid statements about `key` on one branch, from `start` on: with `newest` all
+        of them backwards, otherwise the Asserts forwards."""
+        for seqs in self._pages_of_seqs(key, start, backwards=newest):
+            positions = [LogPosition(start.branch, seq) for seq in seqs]
             self.reader.load(positions)
-            yield from (slot for position in positions if (slot := self._counts(key, position, newest)) is not None)
-            if len(seqs) < size:
-                return
-            last = end
+            for position in positions:
+                if (slot := self._valid_at(key, position, newest)) is not None:
+                    yield slot
 
-    def last_statements(self, instance: Instance, wanted: Collection[Key]) -> dict[Key, Slot]:
-        """Returns the newest statement about each of `wanted` that this database has signed for
+    def _pages_of_seqs(self, key: Key, start: LogPosition, backwards: bool) -> Iterator[list[int]]:
+        """Yields the numbers of the ops on one branch that may be about `key`, from `start` on."""
+        index_key = self.hashes.about(key)
+        query = select(_ABOUT.seq).where(
+            _ABOUT.node == index_key.node, _ABOUT.key == index_key.key, _ABOUT.branch == start.branch
+        )
+        # The ops about a packed file are not in the index. Each joins the page that covers its seq.
+        packed_seqs = {seq for branch, seq in self.of_packed([anchor_of(key)]) if branch == start.branch}
+        size = PAGE_OPS_MIN
+        cursor = start.seq + 1 if backwards else start.seq - 1
+        while True:
+            if backwards:
+                page = query.where(_ABOUT.seq < cursor).order_by(_ABOUT.seq.desc())
+            else:
+                page = query.where(_ABOUT.seq > cursor).order_by(_ABOUT.seq)
+            seqs = self._connection.execute(page.limit(size)).scalars().all()
+            is_last_page = len(seqs) < size
+            if backwards:
+                covered = range(0 if is_last_page else seqs[-1], cursor)
+            else:
+                covered = range(cursor + 1, (OPEN if is_last_page else seqs[-1]) + 1)
+            yield sorted({*seqs, *(seq for seq in packed_seqs if seq in covered)}, reverse=backwards)
+            if is_last_page:
+                return
+            cursor, size = seqs[-1], min(size * 4, PAGE_OPS_MAX)
+
+    def last_statements(self, instance: Instance, keys: Collection[Key]) -> dict[Key, Slot]:
+        """Returns the newest statement about each of `keys` that this database has signed for
         `instance`, whether it is valid or not. Other branches of its log are left out: they were
         signed elsewhere."""
-        return self.newest_on({self._branches.own_branch(key.author) for key in instance.keys}, wanted)
+        return self.newest_on({self._branches.own_branch(key.author) for key in instance.keys}, keys)
 
-    def newest_on(self, branches: Collection[Optional[int]], wanted: Collection[Key]) -> dict[Key, Slot]:
-        """Returns the newest statement about each of `wanted` on some branches, valid or not."""
-        wanted = set(wanted)
-        ends = self._ends(_AT_KEY, list(map(self.hashes.about, wanted)), map(anchor_of, wanted))
-        found: dict[Key, Slot] = {}
+    def newest_on(self, branches: Collection[Optional[int]], keys: Collection[Key]) -> dict[Key, Slot]:
+        """Returns the newest statement about each of `keys` on some branches, valid or not."""
+        keys = set(keys)
+        ends = self._ends(_AT_KEY, list(map(self.hashes.about, keys)), map(anchor_of, keys))
+        newest: dict[Key, Slot] = {}
         for position, op in self.ops(position for position in ends if position.branch in branches):
-            for key in map(key_of, wanted.intersection(op.values)):
+            for key in map(key_of, keys.intersection(op.values)):
                 slot = self.slot_of(key, position, op)
-                found[key] = max(slot, found.get(key, slot), key=lambda slot: slot.order)
-        return found
+                newest[key] = max(slot, newest.get(key, slot), key=lambda slot: slot.order)
+        return newest
 
     def last_assert(self, key: Key) -> Optional[Slot]:
         """Returns the newest valid Assert about `key`, also if it was retracted since."""
-        ends = (LogPosition(slot.dot.branch, slot.dot.seq) for slot in self.slots([key]).get(key, ()))
-        found = (next((slot for slot in self._others(key, end, newest=True) if not slot.retract), None) for end in ends)
-        return max(
-            (found_slot for found_slot in found if found_slot is not None), key=lambda slot: slot.order, default=None
-        )
+        asserts = []
+        for last in self.slots([key]).get(key, ()):
+            for slot in self._valid_from(key, LogPosition(last.dot.branch, last.dot.seq), newest=True):
+                if not slot.retract:
+                    asserts.append(slot)
+                    break
+        return max(asserts, key=lambda slot: slot.order, default=None)
 
     def slot_of(self, key: Any, position: LogPosition, op: DecodedOp) -> Slot:
         """Returns the statement about `key` in `op`, which is at `position`."""
@@ -244,19 +262,19 @@ class Statements:
         The sheets `besides` (branch, first seq, number of files - 1) are left out. So are all ops
         after `until` (branch → seq), if it is given.
         """
-        wanted = set(nodes)
-        index_keys = [(self.hashes.node(node, OTHER_END), 0) for node in wanted]
+        ends = set(nodes)
+        index_keys = [(self.hashes.node(node, OTHER_END), 0) for node in ends]
         match = "a.node = s.x"
         if until is not None:
             match += f" AND a.seq <= CASE a.branch {' '.join(f'WHEN {id} THEN {seq}' for id, seq in until.items())} END"
-        rows = (row for row in self._listed("a.branch, a.seq, a.key", match, index_keys) if row not in besides)
-        return (fact for fact in self._links_in(rows) if other_end(fact) in wanted)
+        rows = (row for row in self._index_rows("a.branch, a.seq, a.key", match, index_keys) if row not in besides)
+        return (fact for fact in self._links_in(rows) if other_end(fact) in ends)
 
-    def link_rows(self, holder: Did, after: LinkRow, most: int) -> list[LinkRow]:
-        """Returns the next rows that list ops with links to `holder`. See `links_at`."""
+    def link_rows(self, parent: Did, after: LinkRow, most: int) -> list[LinkRow]:
+        """Returns the next rows that list ops with links to `parent`. See `links_at`."""
         columns = (_ABOUT.key, _ABOUT.branch, _ABOUT.seq)
         query = select(*columns).where(
-            _ABOUT.node == self.hashes.node(holder, OTHER_END), tuple_(*columns) > tuple(after)
+            _ABOUT.node == self.hashes.node(parent, OTHER_END), tuple_(*columns) > tuple(after)
         )
         with using_indexes(self._connection):
             return [LinkRow(*row) for row in self._connection.execute(query.order_by(*columns).limit(most))]
@@ -270,10 +288,10 @@ class Statements:
         """Returns for each of `dids` with links the last op of each branch that states one."""
         nodes = {did: self.hashes.node(did, OTHER_END) for did in dids}
         columns, index_keys = "a.node, a.branch, max(a.seq + a.key)", [(node, 0) for node in nodes.values()]
-        found: dict[int, list[LogPosition]] = {}
-        for node, branch, seq in self._listed(columns, "a.node = s.x", index_keys, "GROUP BY a.node, a.branch"):
-            found.setdefault(node, []).append(LogPosition(branch, seq))
-        return {did: found[node] for did, node in nodes.items() if node in found}
+        by_node: dict[int, list[LogPosition]] = {}
+        for node, branch, seq in self._index_rows(columns, "a.node = s.x", index_keys, "GROUP BY a.node, a.branch"):
+            by_node.setdefault(node, []).append(LogPosition(branch, seq))
+        return {did: by_node[node] for did, node in nodes.items() if node in by_node}
 
     def unseen_attachments(self, parent: Did, seen: Mapping[int, int]) -> set[Any]:
         """Returns every attachment to `parent` with a statement that is not in `seen` (branch →
@@ -294,28 +312,25 @@ class Statements:
 
     def claimants(self, names: Iterable[UniqueName]) -> set[Did]:
         """Returns every DID that claims one of `names` by an effective statement."""
-        wanted = set(names)
-        index_keys = [IndexKey(self.hashes.node(name_node(name), OTHER_END), 0) for name in wanted]
-        ops = self._ops_at(index_keys)
-        keys = {
-            key_of(key)
-            for op in ops
-            for key, value in op.values.items()
-            if value is not RETRACT and claimed_name(key, value) in wanted
-        }
-        slots = self.slots(keys)
-        asking = [
-            key
-            for key in keys
-            if any(not s.retract and claimed_name(key, s.value) in wanted for s in slots.get(key, ()))
-        ]
-        return {key.fact for key in asking}  # type: ignore[union-attr,misc]
+        names = set(names)
+        index_keys = [IndexKey(self.hashes.node(name_node(name), OTHER_END), 0) for name in names]
+        claim_keys = set()
+        for op in self._ops_at(index_keys):
+            for key, value in op.values.items():
+                if value is not RETRACT and claimed_name(key, value) in names:
+                    claim_keys.add(key_of(key))
+        # The index lists every claim ever made. Only the slots say which ones are in effect.
+        dids = set()
+        for key, slots in self.slots(claim_keys).items():
+            if any(not slot.retract and claimed_name(key, slot.value) in names for slot in slots):
+                dids.add(did_of(fact_of(key)))
+        return dids
 
     def history(self, key: Key) -> list[tuple[LocatedStatement, Optional[Ruling]]]:
         """Returns every applied statement about `key`, the oldest first, with its ruling. The
         ruling is None for a statement after the last valid position of a revoked key."""
         positions = [*self.at([self.hashes.about(key)]), *self.of_packed([anchor_of(key)])]
-        found = [
+        statements = [
             LocatedStatement(position, self.slot_of(key, position, op))
             for position, op in self.ops(positions)
             if key in op.values
@@ -325,27 +340,31 @@ class Statements:
                 statement,
                 self._rulings.ruling(key, statement.slot) if self._branches.counts(statement.position) else None,
             )
-            for statement in sorted(found, key=lambda statement: (*statement.slot.order, statement.position.branch))
+            for statement in sorted(
+                statements, key=lambda statement: (*statement.slot.order, statement.position.branch)
+            )
         ]
 
     def at(self, index_keys: Collection[IndexKey]) -> set[LogPosition]:
         """Returns the positions of the ops that are listed under `index_keys`."""
-        return {LogPosition(*row) for row in self._listed("a.branch, a.seq", _AT_KEY, index_keys)}
+        return {LogPosition(*row) for row in self._index_rows("a.branch, a.seq", _AT_KEY, index_keys)}
 
     def _ops_at(self, index_keys: Collection[IndexKey]) -> Iterator[DecodedOp]:
         return (op for _, op in self.ops(self.at(index_keys)))
 
-    def _listed(self, columns: str, match: str, index_keys: Collection[tuple[int, int]], end: str = "") -> list[Any]:
+    def _index_rows(
+        self, columns: str, match: str, index_keys: Collection[tuple[int, int]], end: str = ""
+    ) -> list[Any]:
         """Reads the index rows `a` of `index_keys`. PostgreSQL's statistics may be from a time when
         all rows had the same few nodes, and then it would read the whole index for each index
         key."""
         if not index_keys:
             return []
-        query, found = _index_query(columns, match, end), list[Any]()
+        query, rows = _index_query(columns, match, end), list[Any]()
         with using_indexes(self._connection):  # once for all chunks
             for chunk in chunks(sorted(set(index_keys))):
-                found += query.rows(self._connection, chunk)
-        return found
+                rows += query.rows(self._connection, chunk)
+        return rows
 
 
 @lru_cache(maxsize=64)

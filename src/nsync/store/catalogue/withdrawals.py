@@ -6,7 +6,7 @@ shows it, so it is read from the statements. The index lists these under one com
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable, Sequence
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.catalogue.readings import SlotReader
@@ -21,7 +21,7 @@ from nsync.store.catalogue.index import INDEX_COLUMNS, OTHER_END, IndexKey
 from nsync.store.sql.bulk_insert import bulk_insert
 
 REASON_CHARS_MAX = 255
-"""How long a reason may be. Holders repeat it for each kept row."""
+"""How long a reason may be. Holders repeat it for each leftover row."""
 
 
 class StatedWithdrawal(NamedTuple):
@@ -80,8 +80,8 @@ def in_effect(catalogue: Catalogue) -> dict[Did, StatedWithdrawal]:
 def of(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, StatedWithdrawal]:
     """Returns the withdrawals that name one of `dids`."""
     slots = catalogue.slots(list(map(key, dids))) if dids else {}
-    found = (_read(catalogue, did, slots.get(key(did), ())) for did in dids)
-    return {withdrawal.did: withdrawal for withdrawal in found if withdrawal is not None}
+    withdrawals = (_read(catalogue, did, slots.get(key(did), ())) for did in dids)
+    return {withdrawal.did: withdrawal for withdrawal in withdrawals if withdrawal is not None}
 
 
 def covering(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, StatedWithdrawal]:
@@ -92,29 +92,51 @@ def covering(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, StatedWit
     """
     if not dids or not catalogue.statements.at([_common_key(catalogue)]):
         return {}
-    found: dict[Did, StatedWithdrawal] = {}
-    children: dict[Did, list[Did]] = {}
-    seen, level = set(dids), set(dids)
-    while level:  # upwards, to the withdrawn DIDs
+    ancestry = _walk_up(catalogue, dids)
+    shown = catalogue.entries(ancestry.dids) if ancestry.withdrawals else {}
+    covered = _pass_down(ancestry, shown)
+    return {did: covered[did] for did in dids if did in covered}
+
+
+class _Ancestry(NamedTuple):
+    """Some DIDs with their ancestors, up to the nearest ones that are withdrawn."""
+
+    dids: set[Did]
+    children: dict[Did, list[Did]]
+    """For each ancestor, those of `dids` whose last parent it is."""
+    withdrawals: dict[Did, StatedWithdrawal]
+    """The withdrawals that name one of `dids`."""
+
+
+def _walk_up(catalogue: Catalogue, dids: Collection[Did]) -> _Ancestry:
+    """Follows the last parents of `dids`, level by level, and stops at each withdrawn DID."""
+    ancestry = _Ancestry(set(dids), {}, {})
+    level = set(dids)
+    while level:
         for did, about in catalogue.about(level).items():
             if withdrawal := _read(catalogue, did, about.slots.get(key(did), ())):
-                found[did] = withdrawal
+                ancestry.withdrawals[did] = withdrawal
                 continue
             for parent in _last_parents(catalogue, did, about):
-                children.setdefault(parent, []).append(did)
-        level = children.keys() - seen
-        seen |= level
+                ancestry.children.setdefault(parent, []).append(did)
+        level = ancestry.children.keys() - ancestry.dids
+        ancestry.dids.update(level)
+    return ancestry
 
-    shown = catalogue.entries(seen) if found else {}
-    pending = sorted(found)
-    while pending:  # downwards again, but not through what has stayed shared
+
+def _pass_down(ancestry: _Ancestry, shown: Container[Did]) -> dict[Did, StatedWithdrawal]:
+    """Gives each DID the withdrawal of its parent, unless it has stayed shared. While a withdrawal
+    is not finished, a child that is shown may still be leaving."""
+    covered = dict(ancestry.withdrawals)
+    pending = sorted(covered)
+    while pending:
         parent = pending.pop()
-        for child in children.get(parent, ()):
-            has_stayed = child in shown and found[parent].is_finished
-            if child not in found and not has_stayed:
-                found[child] = found[parent]
+        for child in ancestry.children.get(parent, ()):
+            has_stayed = child in shown and covered[parent].is_finished
+            if child not in covered and not has_stayed:
+                covered[child] = covered[parent]
                 pending.append(child)
-    return {did: found[did] for did in dids if did in found}
+    return covered
 
 
 def _last_parents(catalogue: Catalogue, did: Did, about: DidStatements) -> list[Did]:

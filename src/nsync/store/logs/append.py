@@ -2,12 +2,13 @@
 
 `decode_batch` does the expensive checks without the database. Then `SegmentWriter` finds the branch
 that each segment continues. If another segment already follows at that position, the new one begins
-a branch of its own. The branch that this database signs on holds only its own segments: what others
+a branch of its own. The branch that this database signs on has only its own segments: what others
 send begins another branch, even where it continues the same segment (R4.5).
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Optional
 
@@ -96,7 +97,7 @@ def tip_at(connection: Connection, branches: Mapping[int, Branch], end: LogPosit
 
 
 class _GrowingBranch:
-    """Holds the state of a branch while segments are added to it."""
+    """The state of a branch while segments are added to it."""
 
     def __init__(self, id: int, author: bytes, parent: Optional[int], first: int, tip: Tip) -> None:
         self.id, self.author, self.parent, self.first, self.tip = id, author, parent, first, tip
@@ -108,9 +109,9 @@ class _GrowingBranch:
     def of(cls, row: BranchRow) -> _GrowingBranch:
         """Returns the state of a stored branch."""
         tip = Tip(row.last, row.hash, Stamp(row.stamp_ms, row.stamp_logical), row.open_segments)
-        found = cls(row.id, row.author, row.parent, row.first, tip)
-        found.applied, found.refused, found.new, found.moved = row.applied, row.refused, False, False
-        return found
+        branch = cls(row.id, row.author, row.parent, row.first, tip)
+        branch.applied, branch.refused, branch.new, branch.moved = row.applied, row.refused, False, False
+        return branch
 
 
 class SegmentWriter:
@@ -122,6 +123,8 @@ class SegmentWriter:
         self._branches: dict[bytes, list[_GrowingBranch]] = {}
         self._own: dict[bytes, Optional[int]] = {}
         self._segments: list[RowValues] = []
+        self._unwritten: Counter[int] = Counter()
+        """How many of `_segments` each branch has."""
         self._ops: list[RowValues] = []
         self._new: set[bytes] = set()
         self._next_id = max(branches.by_id, default=0) + 1
@@ -130,17 +133,18 @@ class SegmentWriter:
     def store(self, segments: Sequence[Segment]) -> Receipt:
         """Stores those of `segments` that continue their logs. `decode_batch` must have checked
         them. Known segments do not count."""
-        known = self._known(segments)
-        refused: set[bytes] = set()
+        stored_hashes = self._stored_hashes(segments)
+        refused_authors: set[bytes] = set()
         refusals = []
         for segment in segments:
             author = segment.header.author
-            if segment.hash in known or segment.hash in self._new or author in refused:
+            if segment.hash in stored_hashes or segment.hash in self._new or author in refused_authors:
                 continue
             try:
                 self._append(segment)
             except RejectedSegment as error:
-                refused.add(author)
+                # Its later segments in this batch would only report the gap that this one leaves.
+                refused_authors.add(author)
                 instance = self._stored.charter.by_author(author)
                 code = error.code if isinstance(error, _AcceptedLater) else RefusalCode.INVALID
                 name = instance.name if instance is not None else author.hex()[:12]
@@ -166,8 +170,10 @@ class SegmentWriter:
     # ---- one segment
 
     def _append(self, segment: Segment, is_own: bool = False) -> _GrowingBranch:
+        """Adds a segment to the branch that it continues, in memory. Raises RejectedSegment if it
+        does not continue it rightly, or if too many segments wait there."""
         branch = self._continued(segment, is_own)
-        waiting = sum(1 for row in self._segments if row[0] == branch.id) + self._count_waiting(branch)
+        waiting = self._unwritten[branch.id] + self._count_waiting(branch)
         if waiting >= WAITING_SEGMENTS_MAX:
             refused = self._why_refused(branch)
             if refused is not None:
@@ -181,34 +187,48 @@ class SegmentWriter:
         self._new.add(segment.hash)
         row, ops = rows_of(branch.id, segment)
         self._segments.append(row)
+        self._unwritten[branch.id] += 1
         self._ops += ops
         return branch
 
     def _continued(self, segment: Segment, is_own: bool) -> _GrowingBranch:
         """Returns the branch that `segment` continues, or a new one if another segment already
-        follows there. Raises RejectedSegment for a gap."""
+        follows there. Raises RejectedSegment for a gap, or for too many branches."""
         header = segment.header
         branches = self._branches_of(header.author)
         for branch in branches:
-            if branch.tip.hash == header.prev and (branch.id == self._own[header.author]) is is_own:
+            # What this database signs never shares a branch with what it receives (R4.5).
+            is_own_branch = branch.id == self._own[header.author]
+            if branch.tip.hash == header.prev and is_own_branch == is_own:
                 return branch
-        place = None
-        if header.prev != NO_HASH or header.first != 1:
-            place = self._find(branches, header.first - 1, header.prev)
-            if place is None:
-                ends = max((branch.tip.seq for branch in branches), default=0)
-                raise _AcceptedLater(
-                    RefusalCode.GAP,
-                    f"{segment}: a gap: it continues a segment that is not here; the log here ends at {ends}",
-                )
+
+        fork = self._fork_position(segment, branches)
         if not is_own and len(branches) >= BRANCHES_MAX and not self._is_seen_elsewhere(segment):
             raise RejectedSegment(
                 f"{segment}: its author's log has {BRANCHES_MAX} branches here already; its organisation has to replace"
                 " the key"
             )
-        tip = EMPTY if place is None else tip_at(self._connection, {branch.id: branch for branch in branches}, place)
+        if fork is None:
+            parent, tip = None, EMPTY
+        else:
+            parent, tip = fork.branch, tip_at(self._connection, {branch.id: branch for branch in branches}, fork)
         admit(segment, tip)  # a refused segment begins no branch
-        return self._begin_branch(header.author, None if place is None else place.branch, header.first, tip)
+        return self._begin_branch(header.author, parent, header.first, tip)
+
+    def _fork_position(self, segment: Segment, branches: Sequence[_GrowingBranch]) -> Optional[LogPosition]:
+        """Returns the end of the stored segment that `segment` continues; None if it begins a log.
+        Raises RejectedSegment if that one is not here."""
+        header = segment.header
+        if header.prev == NO_HASH and header.first == 1:
+            return None
+        position = self._find(branches, header.first - 1, header.prev)
+        if position is None:
+            last_seq = max((branch.tip.seq for branch in branches), default=0)
+            raise _AcceptedLater(
+                RefusalCode.GAP,
+                f"{segment}: a gap: it continues a segment that is not here; the log here ends at {last_seq}",
+            )
+        return position
 
     def _is_seen_elsewhere(self, segment: Segment) -> bool:
         """Tells whether another organisation has seen this segment, or one after it: a segment of
@@ -221,13 +241,12 @@ class SegmentWriter:
             .where(_SEGMENT.first > _BRANCH.applied)
         )
         for header in map(decode_header, self._connection.execute(query.where(_BRANCH.author != author)).scalars()):
-            if organisation_of(charter.name_of(header.author)) != organisation_of(charter.name_of(author)) and any(
-                dep.author == author
-                and dep.seq >= segment.header.last
-                and self._find(self._branches_of(author), dep.seq, dep.hash) is None
-                for dep in header.deps
-            ):
-                return True
+            if organisation_of(charter.name_of(header.author)) == organisation_of(charter.name_of(author)):
+                continue
+            for dep in header.deps:
+                may_need_it = dep.author == author and dep.seq >= segment.header.last
+                if may_need_it and self._find(self._branches_of(author), dep.seq, dep.hash) is None:
+                    return True
         return False
 
     # ---- branches
@@ -250,6 +269,7 @@ class SegmentWriter:
         failpoint("intake-headers-written")
         bulk_insert(self._connection, schema.op.name, OP_COLUMNS, self._ops)
         self._segments, self._ops = [], []
+        self._unwritten.clear()
 
     def _find(self, branches: Sequence[_GrowingBranch], last: int, header_hash: bytes) -> Optional[LogPosition]:
         self._write_rows()
@@ -264,15 +284,11 @@ class SegmentWriter:
         """Returns why nothing more of `branch` will ever be applied; None in the normal case."""
         if branch.refused is not None:
             return branch.refused
-        parent = next(
-            (
-                growing_branch
-                for growing_branch in self._branches_of(branch.author)
-                if growing_branch.id == branch.parent
-            ),
-            None,
-        )
-        return self._why_refused(parent) if parent is not None and parent.applied < branch.first - 1 else None
+        for other in self._branches_of(branch.author):
+            # A refusal in the parent matters only if it comes before the fork.
+            if other.id == branch.parent and other.applied < branch.first - 1:
+                return self._why_refused(other)
+        return None
 
     def _count_waiting(self, branch: _GrowingBranch) -> int:
         if branch.tip.seq - branch.applied < WAITING_SEGMENTS_MAX:
@@ -280,22 +296,23 @@ class SegmentWriter:
         query = select(func.count()).where(_SEGMENT.branch == branch.id, _SEGMENT.first > branch.applied)
         return int(self._connection.execute(query).scalar_one())
 
-    def _known(self, segments: Iterable[Segment]) -> set[bytes]:
+    def _stored_hashes(self, segments: Iterable[Segment]) -> set[bytes]:
         """Returns the hashes of those segments that are stored already."""
         firsts: dict[bytes, set[int]] = {}
         for segment in segments:
             firsts.setdefault(segment.header.author, set()).add(segment.header.first)
-        found: set[bytes] = set()
-        for author, wanted in firsts.items():
-            branches = [branch.id for branch in self._stored.of(author) if branch.last >= min(wanted)]
-            for chunk in chunks(sorted(wanted)) if branches else ():
+        hashes: set[bytes] = set()
+        for author, seqs in firsts.items():
+            branches = [branch.id for branch in self._stored.of(author) if branch.last >= min(seqs)]
+            for chunk in chunks(sorted(seqs)) if branches else ():
                 query = select(_SEGMENT.hash).where(
                     _SEGMENT.branch.in_(branches), is_among(self._connection, _SEGMENT.first, chunk)
                 )
-                found.update(self._connection.execute(query).scalars())
-        return found
+                hashes.update(self._connection.execute(query).scalars())
+        return hashes
 
     def _write_branch(self, branch: _GrowingBranch) -> None:
+        """Inserts the row of a new branch, or updates the end of one that has grown."""
         tip = {
             "last": branch.tip.seq,
             "hash": branch.tip.hash,

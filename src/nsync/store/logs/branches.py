@@ -66,7 +66,7 @@ one author."""
 
 
 class BranchRow(NamedTuple):
-    """Holds a row of `nsync_branch`, and where the branch is damaged."""
+    """A row of `nsync_branch`, and where the branch is damaged."""
 
     id: int
     author: bytes
@@ -96,6 +96,15 @@ class BranchRow(NamedTuple):
         return Stamp(self.applied_stamp_ms or 0, self.applied_stamp_logical or 0)
 
 
+class _Step(NamedTuple):
+    """A part of another branch that came into the past of a branch at once."""
+
+    until: int
+    after: int
+    seen_at: Optional[int]
+    """The first seq that had seen it; None for the rest of the other branch, which is unseen."""
+
+
 class Branches:
     """Answers what the rules ask about branches, pasts and grants. Make one for each transaction,
     and call `forget` when the logs have changed."""
@@ -104,10 +113,10 @@ class Branches:
         self._connection = connection
         self.charter = charter
         self._counting: dict[bytes, Mapping[int, int]] = {}
-        self._seen: dict[tuple[int, int], list[tuple[int, int, Optional[int]]]] = {}
-        """Holds, in order, the steps that were read of what one branch saw of another: up to which
-        seq, after which one, and where. So all ops of a changeset share one query."""
-        self._given: dict[str, HomeGrants] = {}
+        self._seen: dict[tuple[int, int], list[_Step]] = {}
+        """The steps that were read of what one branch saw of another, in order. So all ops of a
+        changeset share one query."""
+        self._grants: dict[str, HomeGrants] = {}
         self._unsaved: Optional[dict[int, dict[str, Any]]] = None
         """The changed columns of each branch, within `saving_at_end`."""
 
@@ -115,7 +124,7 @@ class Branches:
         """Forgets what was read, so that it is read again."""
         self._counting.clear()
         self._seen.clear()
-        self._given.clear()
+        self._grants.clear()
         for name in ("by_id", "_by_author", "_newest_grants"):
             self.__dict__.pop(name, None)
 
@@ -124,8 +133,9 @@ class Branches:
     @cached_property
     def by_id(self) -> dict[int, BranchRow]:
         """Returns every branch of every log."""
-        stored, unsaved = sorted(direct.tuples(self._connection, _ALL)), self._unsaved or {}
-        return {row[0]: BranchRow(*row)._replace(**unsaved.get(row[0], {})) for row in stored}
+        stored = map(BranchRow._make, sorted(direct.tuples(self._connection, _ALL)))
+        unsaved = self._unsaved or {}
+        return {branch.id: branch._replace(**unsaved.get(branch.id, {})) for branch in stored}
 
     def change(self, branch: int, **columns: Any) -> None:
         """Writes columns of a stored branch, and forgets what followed from them."""
@@ -151,10 +161,10 @@ class Branches:
 
     @cached_property
     def _by_author(self) -> dict[bytes, list[BranchRow]]:
-        found: dict[bytes, list[BranchRow]] = {}
+        by_author: dict[bytes, list[BranchRow]] = {}
         for branch in self.by_id.values():
-            found.setdefault(branch.author, []).append(branch)
-        return found
+            by_author.setdefault(branch.author, []).append(branch)
+        return by_author
 
     def of(self, author: bytes) -> Sequence[BranchRow]:
         """Returns the branches of `author`'s log."""
@@ -172,21 +182,21 @@ class Branches:
             return branch.first - 1
         return branch.last if branch.damaged is None else branch.damaged - 1
 
-    def find(self, author: bytes, place: Place) -> Optional[LogPosition]:
-        """Returns the position of `place`; None if its segment is not applied here."""
+    def find(self, author: bytes, end: Place) -> Optional[LogPosition]:
+        """Returns the position of `end`; None if its segment is not applied here."""
         for branch in self.of(author):
-            if branch.applied_hash == place.hash and branch.applied == place.seq:
+            if branch.applied_hash == end.hash and branch.applied == end.seq:
                 return LogPosition(branch.id, branch.applied)
-            if branch.first <= place.seq <= branch.applied:
-                row = self.segment_with(LogPosition(branch.id, place.seq))
-                if row is not None and (row.last, row.hash) == (place.seq, place.hash):
-                    return LogPosition(branch.id, place.seq)
+            if branch.first <= end.seq <= branch.applied:
+                row = self.segment_with(LogPosition(branch.id, end.seq))
+                if row is not None and (row.last, row.hash) == (end.seq, end.hash):
+                    return LogPosition(branch.id, end.seq)
         return None
 
-    def missing(self, author: bytes, places: Iterable[Place]) -> list[Place]:
-        """Returns those of `places` that are not applied here. A revocation that names one of them
+    def missing(self, author: bytes, ends: Iterable[Place]) -> list[Place]:
+        """Returns those of `ends` that are not applied here. A revocation that names one of them
         has no effect (`counted_until`)."""
-        return [place for place in places if self.find(author, place) is None]
+        return [end for end in ends if self.find(author, end) is None]
 
     def segment_with(self, position: LogPosition) -> Any:
         """Returns the row of the segment with the op at `position`; None if there is none. Many
@@ -206,8 +216,8 @@ class Branches:
         """Returns the hash of the segment at `position` if another branch of the log has an op with
         the same number. Then the hash may decide between the two (R3.5). Otherwise returns an empty
         value."""
-        others = self.of(self.by_id[position.branch].author)
-        if len(others) == 1 or sum(branch.first <= position.seq <= branch.last for branch in others) == 1:
+        of_author = self.of(self.by_id[position.branch].author)
+        if len(of_author) == 1 or sum(branch.first <= position.seq <= branch.last for branch in of_author) == 1:
             return b""
         return bytes(self.segment_with(position).hash)
 
@@ -216,8 +226,8 @@ class Branches:
     def own_branch(self, author: bytes) -> Optional[int]:
         """Returns the branch on which this database signs as `author`. Nobody else's segments are
         on it. Returns None before the first one is signed."""
-        held = named_values.read(self._connection, _OWN + author.hex()[:22])
-        return None if held is None else int(held)
+        stored = named_values.read(self._connection, _OWN + author.hex()[:22])
+        return None if stored is None else int(stored)
 
     def set_own_branch(self, author: bytes, branch: int) -> None:
         """Lets this database sign as `author` on `branch` from now on."""
@@ -229,15 +239,19 @@ class Branches:
         """Returns the last valid seq on each branch of `author`'s log. A revoked key loses the rest
         of its log only once all its last valid positions are here (R5.1)."""
         if author not in self._counting:
-            key, tree = self.charter.key_of(author), {branch.id: branch for branch in self.of(author)}
-            ends = [self.find(author, end) for end in key.ends] if key is not None and key.ends is not None else None
-            known = None if ends is None else [end for end in ends if end is not None]
-            self._counting[author] = (
-                trees.counted_until(tree, known if known == ends else None)
-                if key is not None
-                else dict.fromkeys(tree, 0)
-            )
+            self._counting[author] = self._read_counted_until(author)
         return self._counting[author]
+
+    def _read_counted_until(self, author: bytes) -> Mapping[int, int]:
+        key = self.charter.key_of(author)
+        tree = {branch.id: branch for branch in self.of(author)}
+        if key is None:
+            return dict.fromkeys(tree, 0)
+        if key.ends is None:
+            return trees.counted_until(tree, None)
+        positions = [self.find(author, end) for end in key.ends]
+        applied = [position for position in positions if position is not None]
+        return trees.counted_until(tree, applied if len(applied) == len(positions) else None)
 
     def counts(self, position: LogPosition) -> bool:
         """Tells whether the op at `position` lies within the valid part of its log."""
@@ -262,15 +276,13 @@ class Branches:
         """Returns the least stamp at which organisation `by` had `dot`, an op of another
         organisation, in its past; None if it has not seen it yet. Only the valid part of its logs
         is used."""
-        places = [
-            (branch.id, self._first_seen_at(branch.id, LogPosition(dot.branch, dot.seq))) for branch in self.all_of(by)
-        ]
-        seen = [
-            LogPosition(id, seen_at)
-            for id, seen_at in places
-            if seen_at is not None and self.counts(LogPosition(id, seen_at))
-        ]
-        return min(map(self._stamp, seen), default=None)
+        first_sightings = []
+        for branch in self.all_of(by):
+            seq = self._first_seen_at(branch.id, LogPosition(dot.branch, dot.seq))
+            if seq is not None:
+                first_sightings.append(LogPosition(branch.id, seq))
+        valid = [position for position in first_sightings if self.counts(position)]
+        return min(map(self._stamp, valid), default=None)
 
     def _stamp(self, position: LogPosition) -> Stamp:
         query = select(_OP.stamp_ms, _OP.stamp_logical).where(_OP.branch == position.branch, _OP.seq <= position.seq)
@@ -280,23 +292,23 @@ class Branches:
         """Returns the first seq of `branch` that has `position` in its past."""
         steps = self._seen.setdefault((branch, position.branch), [])
         at = bisect_left(steps, (position.seq,))
-        if at == len(steps) or steps[at][1] >= position.seq:
+        if at == len(steps) or steps[at].after >= position.seq:  # no cached step includes it
             asked = {"branch": branch, "other": position.branch, "seq": position.seq}
             ((last, before, seen_at),) = direct.tuples(self._connection, _STEP_OF, asked)
-            steps.insert(at, (last or OPEN, before or 0, seen_at))
-        return steps[at][2]
+            steps.insert(at, _Step(last or OPEN, before or 0, seen_at))
+        return steps[at].seen_at
 
     def past(self, position: LogPosition) -> dict[int, int]:
         """Returns what the op at `position` had seen: the last seq of each branch. Its own log
         before it is not listed."""
-        found: dict[int, int] = {}
+        last_seqs: dict[int, int] = {}
         for part in path_to(self.by_id, position):
             # Later steps change nothing about an op that is applied.
             tables = _SEGMENTS if part.seq <= self.by_id[part.branch].applied else _STEPS
             seen = query_cache.once(self._connection, tables, (_PAST, part), partial(self._read_past, part))
             for other, seq in seen.items():
-                found[other] = max(seq, found.get(other, 0))
-        return found
+                last_seqs[other] = max(seq, last_seqs.get(other, 0))
+        return last_seqs
 
     def _read_past(self, part: LogPosition) -> dict[int, int]:
         rows = direct.tuples(self._connection, _PAST, part._asdict())
@@ -355,9 +367,9 @@ class Branches:
 
     def home_grants(self, by: Organisation) -> HomeGrants:
         """Returns the same object for as long as the grants of `by` are the same."""
-        if by.name not in self._given:
-            self._given[by.name] = grants.of(self._connection, by.name, tuple(self._granting_branches(by)))
-        return self._given[by.name]
+        if by.name not in self._grants:
+            self._grants[by.name] = grants.of(self._connection, by.name, tuple(self._granting_branches(by)))
+        return self._grants[by.name]
 
     @cached_property
     def _newest_grants(self) -> dict[int, tuple[int, bytes]]:

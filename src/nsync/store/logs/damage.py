@@ -72,18 +72,20 @@ def list_damage(connection: Connection, charter: Charter) -> list[Damage]:
     )
     rows = connection.execute(query.order_by(_BRANCH.author, _DAMAGED.first)).all()
     records = peer_table.load(connection) if rows else []
-    found = []
+    damages = []
     for author, first, last, reason in rows:
         having = [r.name for r in records if any(head.author == author and head.seq >= last for head in r.heads or ())]
-        found.append(Damage(charter.name_of(author), first, last, reason, tuple(having)))
-    return found
+        damages.append(Damage(charter.name_of(author), first, last, reason, tuple(having)))
+    return damages
 
 
-def record(connection: Connection, found: DamagedSegment) -> None:
+def record(connection: Connection, damaged: DamagedSegment) -> None:
     """Records a damaged segment, so that it is pulled again."""
-    connection.execute(delete(schema.damaged).where(_DAMAGED.branch == found.branch, _DAMAGED.first == found.first))
+    connection.execute(delete(schema.damaged).where(_DAMAGED.branch == damaged.branch, _DAMAGED.first == damaged.first))
     connection.execute(
-        insert(schema.damaged).values(branch=found.branch, first=found.first, last=found.last, reason=found.reason)
+        insert(schema.damaged).values(
+            branch=damaged.branch, first=damaged.first, last=damaged.last, reason=damaged.reason
+        )
     )
 
 
@@ -118,20 +120,24 @@ def _repair(connection: Connection, branches: Branches, segment: Segment) -> boo
 def _fits(connection: Connection, branches: Branches, branch: BranchRow, segment: Segment) -> bool:
     """Tells whether `segment` was signed for the first damaged position of `branch`."""
     header = segment.header
-    if header.first != branch.damaged or _place_before(connection, branch, header.first) != Place(
+    if header.first != branch.damaged or _end_before(connection, branch, header.first) != Place(
         header.first - 1, header.prev
     ):
         return False
+    # It continues the segment before it. It must also be what the next one continues, since its
+    # author may have signed another one for this position.
     if header.last >= branch.last:
         return (header.last, segment.hash) == (branch.last, branch.hash)
     query = select(_SEGMENT.header, _SEGMENT.hash).where(
         _SEGMENT.branch == branch.id, _SEGMENT.first == header.last + 1
     )
     row = connection.execute(query).first()
+    # A next segment that is missing or damaged itself cannot contradict it.
     return row is None or header_hash(row.header) != row.hash or decode_header(row.header).prev == segment.hash
 
 
 def _replace(connection: Connection, branch: BranchRow, segment: Segment) -> None:
+    """Replaces the rows of the first damaged segment. The rest of the damage stays recorded."""
     first, last = segment.header.first, segment.header.last
     connection.execute(delete(schema.segment).where(_SEGMENT.branch == branch.id, _SEGMENT.first.between(first, last)))
     connection.execute(delete(schema.op).where(_OP.branch == branch.id, _OP.seq.between(first, last)))
@@ -161,11 +167,11 @@ def _free_arrival(connection: Connection, branch: int, first: int) -> int:
     return after + 1 if next_taken is None else int(connection.execute(query).scalar_one())
 
 
-def _place_before(connection: Connection, branch: BranchRow, first: int) -> Optional[Place]:
+def _end_before(connection: Connection, branch: BranchRow, first: int) -> Optional[Place]:
     """Returns the end of the segment before `first`, on `branch` or on the one that it
     continues."""
-    holder = branch.id if first > branch.first else branch.parent
-    return BEGINNING if holder is None else read_log.segment_before(connection, holder, first - 1)
+    branch_id = branch.id if first > branch.first else branch.parent
+    return BEGINNING if branch_id is None else read_log.segment_before(connection, branch_id, first - 1)
 
 
 # ---- check
@@ -188,17 +194,16 @@ def check(engine: Engine, charter: Charter, verify: Verify, on_progress: OnProgr
     for branch in branches:
         with engine.connect() as connection:
             checked = _BranchCheck(connection, Branches(connection, charter), branch, verify)
-            found = list(checked.run(lambda ops: on_progress(read + ops, total)))  # noqa: B023
+            damaged_parts = list(checked.run(lambda ops: on_progress(read + ops, total)))  # noqa: B023
         read += branch.last - branch.first + 1
         on_progress(read, total)
         with writing(engine) as connection:
             connection.execute(delete(schema.damaged).where(_DAMAGED.branch == branch.id))
-            for damaged in found:
+            for damaged in damaged_parts:
                 record(connection, damaged)
-            corrected += [
-                f"{charter.name_of(branch.author)}: {what}"
-                for what in ([] if found else _correct_ends(connection, branch.id, checked))
-            ]
+            if not damaged_parts:  # otherwise the check has not found the true end
+                for what in _correct_ends(connection, branch.id, checked):
+                    corrected.append(f"{charter.name_of(branch.author)}: {what}")
     return corrected
 
 
@@ -228,6 +233,8 @@ class _BranchCheck:
             except RejectedSegment as error:
                 reason = reason or str(error)
                 continue
+            # The damage before an intact segment ends here. Of several reasons, the first one is
+            # reported.
             if header.first > self.tip.seq + 1:
                 yield self._damage(header.first - 1, reason)
             elif (header.first - 1, header.prev) != (self.tip.seq, self.tip.hash):
@@ -248,10 +255,8 @@ class _BranchCheck:
         """Returns the header of a stored segment. Raises RejectedSegment if one of its rows is not
         what the author signed."""
         header = decode_header(row.header)
-        if not self._verify(self._key, "segment", row.header, row.signature) or (row.first, row.last) != (
-            header.first,
-            header.last,
-        ):
+        is_signed = self._verify(self._key, "segment", row.header, row.signature)
+        if not is_signed or (row.first, row.last) != (header.first, header.last):
             raise RejectedSegment(read_log.WRONG_HEADER)
         ops = self._ops_of(header)
         segment = Segment(header, row.header, row.signature, tuple(op.raw for op in ops))
@@ -259,17 +264,21 @@ class _BranchCheck:
             missing = header.n - sum(map(count_ops, segment.ops))
             raise RejectedSegment(f"{missing} of its ops are missing" if missing else read_log.WRONG_OPS)
         stamps = {(op.stamp_ms, op.stamp_logical) for op in ops}
-        if tuple(row[1:]) != rows_of(self._branch.id, segment)[0] or stamps != {header.stamp}:
+        expected_row, _ = rows_of(self._branch.id, segment)
+        stored_row = tuple(getattr(row, column) for column in SEGMENT_COLUMNS)
+        if stored_row != expected_row or stamps != {header.stamp}:
             raise RejectedSegment("its row does not match its header")
         return header
 
     def _ops_of(self, header: Header) -> list[Row[Any]]:
-        found, first, last = [], header.first, header.last
+        """Takes the ops of a segment from the stream of all ops. Call it in the order of the
+        segments."""
+        ops, first, last = [], header.first, header.last
         while self._next is not None and self._next.seq <= last:
             if self._next.seq >= first:
-                found.append(self._next)
+                ops.append(self._next)
             self._next = next(self._ops, None)
-        return found
+        return ops
 
     def _read_segments(self) -> Iterator[Row[Any]]:
         here = _SEGMENT.branch == self._branch.id

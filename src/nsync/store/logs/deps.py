@@ -40,21 +40,27 @@ def dependable(
     connection: Connection, branches: Branches, positions: Iterable[LogPosition], now_ms: int
 ) -> list[ChangesetEnd]:
     """Returns for each applied position the last changeset up to it on which one may depend."""
-
-    def limit(branch: BranchRow) -> int:
-        if branch.applied_stamp.ms <= now_ms + AHEAD_MS_MAX:
-            return OPEN
-        early = named_values.read(connection, f"{_EARLY}{branch.id}")
-        return min(branches.counted_until(branch.author)[branch.id], OPEN if early is None else int(early))
-
-    found = set()
+    ends = set()
     for position in positions:
         end = last_end(branches, position)
-        while end is not None and end.position.seq > (seq := limit(branch := branches.by_id[end.position.branch])):
-            end = last_end(branches, LogPosition(branch.id, max(seq, branch.first - 1)))
-        if end is not None:
-            found.add(end)
-    return sorted(found)
+        while end is not None:
+            branch = branches.by_id[end.position.branch]
+            last_allowed = _last_dependable_seq(connection, branches, branch, now_ms)
+            if end.position.seq <= last_allowed:
+                ends.add(end)
+                break
+            # This may lead into the parent branch, which has a limit of its own.
+            end = last_end(branches, LogPosition(branch.id, max(last_allowed, branch.first - 1)))
+    return sorted(ends)
+
+
+def _last_dependable_seq(connection: Connection, branches: Branches, branch: BranchRow, now_ms: int) -> int:
+    """Returns OPEN, unless the stamps of `branch` are ahead. Then it returns the last seq that is
+    valid, and was not applied before its time."""
+    if branch.applied_stamp.ms <= now_ms + AHEAD_MS_MAX:
+        return OPEN
+    early = named_values.read(connection, f"{_EARLY}{branch.id}")
+    return min(branches.counted_until(branch.author)[branch.id], OPEN if early is None else int(early))
 
 
 def last_end(branches: Branches, position: LogPosition) -> Optional[ChangesetEnd]:

@@ -1,4 +1,4 @@
-"""Reads the grants in the logs of an organisation, and keeps them between transactions (R5.2).
+"""Reads the grants in the logs of an organisation, and caches them between transactions (R5.2).
 
 An organisation can have thousands of grants, and a change concerns only those of its scope. So they
 are decoded once, and listed by scope. A transaction reads only where the newest grant and the
@@ -41,7 +41,7 @@ _NEWEST = select(_ENDS, _segment_hash(_ENDS.c.id, _ENDS.c.seq)).where(_ENDS.c.se
 
 
 class GrantingBranch(NamedTuple):
-    """Holds all on which the grants and revocations of one branch depend."""
+    """Everything on which the grants and revocations of one branch depend."""
 
     id: int
     author: bytes
@@ -56,7 +56,7 @@ GrantsVersion = tuple[GrantingBranch, ...]
 
 
 class HomeGrants:
-    """Holds the grants of one organisation, revoked ones included. It never changes."""
+    """The grants of one organisation, revoked ones included. It never changes."""
 
     def __init__(self, version: GrantsVersion, grants: Iterable[RecordedGrant]) -> None:
         self.version = version

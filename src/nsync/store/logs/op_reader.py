@@ -1,4 +1,5 @@
-"""Reads stored ops by position, decodes them, and keeps those of one transaction within a limit."""
+"""Reads stored ops by position, decodes them, and caches those of one transaction within a
+limit."""
 
 from __future__ import annotations
 
@@ -27,7 +28,7 @@ _SHEETS_IN = _OPS_OF_BRANCH.where(
 )
 
 CACHED_OPS_MAX = 1 << 15
-"""How many decoded ops one transaction keeps. One op often has statements about several keys
+"""How many decoded ops one transaction caches. One op often has statements about several keys
 that are asked for."""
 
 OPS_BYTES_MAX = 16 << 20
@@ -38,7 +39,7 @@ SHEET_OP_BYTES = 512
 """How many bytes the op of a file in a sheet is taken to have."""
 
 SHEETS_BYTES_MAX = 16 << 20
-"""How many bytes the sheets that one transaction keeps may take, at SHEET_OP_BYTES for each
+"""How many bytes the sheets that one transaction caches may take, at SHEET_OP_BYTES for each
 file and twice as many for the sheet itself. These are 32,000 files, or 4,000 small datasets."""
 
 BLOCK_OPS = 1024
@@ -54,7 +55,7 @@ RETRACT = None
 
 
 class DecodedOp(NamedTuple):
-    """Holds a decoded op."""
+    """A decoded op."""
 
     stamp: Stamp
     values: Mapping[Any, Any]
@@ -64,7 +65,7 @@ class DecodedOp(NamedTuple):
 
 
 class StoredSheet(NamedTuple):
-    """Holds a sheet, and its position in the log."""
+    """A sheet, and its position in the log."""
 
     branch: int
     first: int
@@ -77,14 +78,14 @@ class StoredSheet(NamedTuple):
 
 
 class _Undecoded(NamedTuple):
-    """Holds a sheet as it is stored, until somebody asks for it."""
+    """A sheet as it is stored, until somebody asks for it."""
 
     stamp: Stamp
     raw: bytes
 
 
 class _SheetCache:
-    """Keeps sheets within SHEETS_BYTES_MAX, and finds them by the position of any of their ops."""
+    """Caches sheets within SHEETS_BYTES_MAX, and finds them by the position of any of their ops."""
 
     def __init__(self) -> None:
         self._sheets: dict[tuple[int, int], Union[StoredSheet, _Undecoded]] = {}
@@ -95,25 +96,25 @@ class _SheetCache:
         """How often a sheet was not found, by branch and block."""
 
     def find(self, position: LogPosition) -> Optional[StoredSheet]:
-        """Returns the sheet with the op at `position`, if it is kept."""
+        """Returns the sheet with the op at `position`, if it is cached."""
         branch, seq = position
         firsts = self._firsts.get(branch, ())
         if not (index := bisect_right(firsts, seq)):
             return None
-        held = self._sheets[branch, (first := firsts[index - 1])]
-        if isinstance(held, _Undecoded):
-            if seq - first >= count_ops(held.raw):
+        cached = self._sheets[branch, (first := firsts[index - 1])]
+        if isinstance(cached, _Undecoded):
+            if seq - first >= count_ops(cached.raw):
                 return None
-            held = self.keep(StoredSheet(branch, first, held.stamp, read_sheet(stored_op(held.raw))))
-        return held if seq - first < len(held.sheet.names) else None
+            cached = self.add(StoredSheet(branch, first, cached.stamp, read_sheet(stored_op(cached.raw))))
+        return cached if seq - first < len(cached.sheet.names) else None
 
-    def keep(self, stored: StoredSheet) -> StoredSheet:
-        """Keeps a decoded sheet, and returns it."""
+    def add(self, stored: StoredSheet) -> StoredSheet:
+        """Caches a decoded sheet, and returns it."""
         self._put(stored.branch, stored.first, stored, (len(stored.sheet.names) + 2) * SHEET_OP_BYTES)
         return stored
 
-    def keep_raw(self, branch: int, first: int, stamp: Stamp, raw: bytes) -> None:
-        """Keeps a sheet as it is stored, unless it is kept already."""
+    def add_raw(self, branch: int, first: int, stamp: Stamp, raw: bytes) -> None:
+        """Caches a sheet as it is stored, unless it is cached already."""
         if (branch, first) not in self._sheets:
             self._put(branch, first, _Undecoded(stamp, raw), len(raw))
 
@@ -136,11 +137,11 @@ class OpReader:
         self._sheets = _SheetCache()
 
     def remember(self, position: LogPosition, op: DecodedOp) -> None:
-        """Keeps an op that is already decoded."""
+        """Caches an op that is already decoded."""
         self._make_room(1)
-        self._keep(position, op)
+        self._cache(position, op)
 
-    def _keep(self, position: LogPosition, op: DecodedOp) -> None:
+    def _cache(self, position: LogPosition, op: DecodedOp) -> None:
         if self._bytes + op.size > OPS_BYTES_MAX:
             self._forget()
         self._bytes += op.size
@@ -167,34 +168,36 @@ class OpReader:
         return self._ops[position]
 
     def load(self, positions: Collection[LogPosition]) -> None:
-        """Reads and keeps the ops at `positions`. If they are too large together, only the last
-        ones are kept, and the others are read when they are needed."""
+        """Reads and caches the ops at `positions`. If they are too large together, only the last
+        ones are cached, and the others are read when they are needed."""
         self._make_room(sum(position not in self._ops for position in positions))
         for chunk in chunks(sorted(set(positions))):
             self._load(chunk)
 
     def _load(self, positions: Sequence[LogPosition]) -> dict[LogPosition, DecodedOp]:
-        found = {position: self._ops[position] for position in positions if position in self._ops}
-        for position, op in self._fetch([position for position in positions if position not in found]):
-            found[position] = op
-            self._keep(position, op)
-        return found
+        ops = {position: self._ops[position] for position in positions if position in self._ops}
+        for position, op in self._fetch([position for position in positions if position not in ops]):
+            ops[position] = op
+            self._cache(position, op)
+        return ops
 
     def ops(self, positions: Iterable[LogPosition], backwards: bool = False) -> Iterator[tuple[LogPosition, DecodedOp]]:
         """Reads any number of ops in the order of their positions, and returns them decoded."""
         for chunk in chunks(sorted(set(positions), reverse=backwards)):
             self._make_room(len(chunk))
-            found = self._load(chunk)
-            yield from [(position, found[position]) for position in chunk]
+            ops = self._load(chunk)
+            yield from [(position, ops[position]) for position in chunk]
 
     def _fetch(self, positions: Collection[LogPosition]) -> Iterator[tuple[LogPosition, DecodedOp]]:
         """Reads the stored ops at `positions`."""
         in_sheets = set(positions)
         unknown = [position for position in in_sheets if self._sheets.find(position) is None]
+        # Of a sheet, only the first op has a row. So each position without a row of its own is in a
+        # sheet.
         parts = (_OPS_AT.rows(self._connection, chunk) for chunk in chunks(sorted(unknown)))
         for branch, seq, ms, logical, raw in chain.from_iterable(parts):
             if is_sheet(raw):
-                self._sheets.keep_raw(branch, seq, Stamp(ms, logical), raw)
+                self._sheets.add_raw(branch, seq, Stamp(ms, logical), raw)
             else:
                 position = LogPosition(branch, seq)
                 in_sheets.remove(position)
@@ -203,8 +206,8 @@ class OpReader:
             yield position, self.sheet_with(position).op(position.seq)
 
     def remember_sheet(self, branch: int, first: int, stamp: Stamp, sheet: Sheet) -> StoredSheet:
-        """Keeps a sheet that is already decoded."""
-        return self._sheets.keep(StoredSheet(branch, first, stamp, sheet))
+        """Caches a sheet that is already decoded."""
+        return self._sheets.add(StoredSheet(branch, first, stamp, sheet))
 
     def sheets_in(self, branch: int, first: int, last: int) -> Iterator[StoredSheet]:
         """Reads the sheets that begin in a part of a branch."""
@@ -216,18 +219,18 @@ class OpReader:
         """Returns the sheet that has the op at `position`.
 
         The second sheet that must be read in one block brings all small ones of that block. Ask in
-        the order of the positions if they are many, since only the last sheets are kept.
+        the order of the positions if they are many, since only the last sheets are cached.
         """
-        if (held := self._sheets.find(position)) is not None:
-            return held
+        if (cached := self._sheets.find(position)) is not None:
+            return cached
         branch, block = position.branch, position.seq // BLOCK_OPS
         self._sheets.misses[branch, block] += 1
         if self._sheets.misses[branch, block] == 2:
             values = {"branch": branch, "first": block * BLOCK_OPS, "last": (block + 1) * BLOCK_OPS - 1}
             for first, ms, logical, raw in self._connection.execute(_SMALL_SHEETS_IN, values).all():
-                self._sheets.keep_raw(branch, first, Stamp(ms, logical), raw)
-            if (held := self._sheets.find(position)) is not None:
-                return held
+                self._sheets.add_raw(branch, first, Stamp(ms, logical), raw)
+            if (cached := self._sheets.find(position)) is not None:
+                return cached
         first, ms, logical, raw = self._connection.execute(_SHEET_WITH, position._asdict()).one()
         return self.remember_sheet(branch, first, Stamp(ms, logical), read_sheet(stored_op(raw)))
 

@@ -1,4 +1,4 @@
-"""Counts what the nsync tables hold: for `nsync status`, logs and tests."""
+"""Counts what the nsync tables contain: for `nsync status`, logs and tests."""
 
 from __future__ import annotations
 
@@ -54,9 +54,9 @@ def status(connection: Connection) -> Status:
     for row in connection.execute(
         select(_BRANCH.author, _BRANCH.last, _BRANCH.applied, _BRANCH.refused).order_by(_BRANCH.author)
     ):
-        held = logs.get(row.author, LogStatus(row.author, 0, 0, None))
+        so_far = logs.get(row.author, LogStatus(row.author, 0, 0, None))
         logs[row.author] = LogStatus(
-            row.author, max(held.stored, row.last), max(held.applied, row.applied), held.refused or row.refused
+            row.author, max(so_far.stored, row.last), max(so_far.applied, row.applied), so_far.refused or row.refused
         )
     return Status(
         tuple(logs.values()),
@@ -168,8 +168,8 @@ def _since(connection: Connection, branches: Iterable[BranchRow]) -> int:
     for branch in branches:
         beginnings.setdefault((branch.parent, branch.first), set()).update({branch.id, branch.parent or branch.id})
     stamps = [
-        sorted(connection.execute(select(_OP.stamp_ms).where(_OP.branch.in_(those), _OP.seq == first)).scalars())
-        for (_, first), those in beginnings.items()
+        sorted(connection.execute(select(_OP.stamp_ms).where(_OP.branch.in_(branch_ids), _OP.seq == first)).scalars())
+        for (_, first), branch_ids in beginnings.items()
     ]
     return min(int(stamp[1]) for stamp in stamps if len(stamp) > 1)
 

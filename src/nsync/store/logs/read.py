@@ -12,7 +12,7 @@ If a segment is damaged here, the log ends before it for everybody who asks (sto
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from typing import Any, NamedTuple, Optional
 
@@ -63,7 +63,7 @@ following ones."""
 
 
 class SegmentRow(NamedTuple):
-    """Holds the row of a segment, and its decoded header."""
+    """The row of a segment, and its decoded header."""
 
     row: Row[Any]
     header: Header
@@ -81,28 +81,28 @@ def heads(connection: Connection, branches: Branches) -> list[Head]:
 
 def unknown(connection: Connection, branches: Branches, theirs: Collection[Head]) -> list[Head]:
     """Returns those of a peer's heads whose segments are not stored here."""
-    found = []
+    unknown_heads = []
     for head in theirs:
         position = _find(connection, branches.of(head.author), Place(head.seq, head.hash))
         if position is None or position.seq > branches.whole_until(branches.by_id[position.branch]):
-            found.append(head)
-    return found
+            unknown_heads.append(head)
+    return unknown_heads
 
 
 def locator(connection: Connection, branches: Branches, author: bytes) -> list[Place]:
     """Returns positions of `author`'s log here: the end of each branch, positions before it at
     doubling distances, and the beginning. Returns [] if there is no log."""
-    found: set[Place] = set()
+    ends: set[Place] = set()
     for branch in branches.of(author):
         end = _end(connection, branches, branch) or BEGINNING
-        found |= {BEGINNING, end}
+        ends |= {BEGINNING, end}
         if end.seq > branch.first:
             for seq, hash in direct.tuples(
                 connection, _DOUBLING, {"branch": branch.id, "first": branch.first, "last": end.seq}
             ):
                 assert seq is not None, "a branch has no holes"
-                found.add(Place(seq, hash))
-    return sorted(found, reverse=True)
+                ends.add(Place(seq, hash))
+    return sorted(ends, reverse=True)
 
 
 def segments_after(
@@ -118,12 +118,16 @@ def segments_after(
     Raises DamagedSegment if a peer would refuse the segment. Signatures are checked only with
     `verify`.
     """
-    stored = [segment for author, places in have.items() for segment in _segments(connection, branches, author, places)]
-    once = {segment.row.hash: segment for segment in stored}
-    found: list[StoredSegment] = []
+    stored = [
+        segment for author, peer_ends in have.items() for segment in _segments(connection, branches, author, peer_ends)
+    ]
+    # Branches share their beginning, so a segment may be read twice. In the order of arrival, each
+    # one comes after the segment that it continues.
+    by_hash = {segment.row.hash: segment for segment in stored}
+    answer: list[StoredSegment] = []
     size = 0
-    for row, header in sorted(once.values(), key=lambda segment: segment.row.arrival):
-        if found and size + row.size > bytes_max:
+    for row, header in sorted(by_hash.values(), key=lambda segment: segment.row.arrival):
+        if answer and size + row.size > bytes_max:
             break
         size += row.size
         ops = signed_ops(connection, row.branch, header)
@@ -131,8 +135,8 @@ def segments_after(
         if verify is not None and key is not None and not verify(key.key, "segment", row.header, row.signature):
             raise DamagedSegment(header.author, row.branch, header.first, header.last, WRONG_HEADER)
         frame = codec.pack((row.header, row.signature, ops))
-        found.append(StoredSegment(header.author, header.first, header.last, frame, header.prev, row.hash))
-    return found
+        answer.append(StoredSegment(header.author, header.first, header.last, frame, header.prev, row.hash))
+    return answer
 
 
 def _end(connection: Connection, branches: Branches, branch: BranchRow) -> Optional[Place]:
@@ -173,38 +177,52 @@ class OpsAhead:
         if not first <= header.first <= header.last < first + len(ops):
             first, ops = header.first, ops_of(self._connection, branch, header.first, header.last + self.OPS_AHEAD)
             self._read[branch] = first, ops
-        found = ops[header.first - first : header.last - first + 1]
-        return found if body_hash(found) == header.body else signed_ops(self._connection, branch, header)
+        its_ops = ops[header.first - first : header.last - first + 1]
+        # The slice is wrong if there is a sheet, which has one row for many numbers.
+        return its_ops if body_hash(its_ops) == header.body else signed_ops(self._connection, branch, header)
 
 
 def _segments(
-    connection: Connection, branches: Branches, author: bytes, places: Sequence[Place]
+    connection: Connection, branches: Branches, author: bytes, peer_ends: Sequence[Place]
 ) -> Iterator[SegmentRow]:
-    """Reads the next segments of each branch of `author`'s log, each one after those that it
-    continues."""
-    log_branches, by_id = branches.of(author), branches.by_id
-    find = cache(partial(_find, connection, log_branches))  # most often the newest place is enough
+    """Reads the next segments of each branch of `author`'s log that a peer with these segments
+    lacks, each one after those that it continues. Raises DamagedSegment."""
+    log_branches = branches.of(author)
+    find = cache(partial(_find, connection, log_branches))  # each branch asks for the same ones
     for branch in log_branches:
         until = branches.whole_until(branch)
         if until < branch.first:
             continue
-        path = path_to(by_id, LogPosition(branch.id, until))
-        known_until = 0 if not places else None
-        for place in sorted(places, reverse=True):
-            if known_until is not None and place.seq <= known_until:
-                break
-            there = find(place)
-            if there is None:
-                shared = [0] if place == BEGINNING else []
-            else:
-                shared = [_last_common_seq(path, path_to(by_id, there))]
-            known_until = max([*shared, known_until] if known_until is not None else shared, default=None)
-        if known_until is not None:  # otherwise the peer gave no position that is stored here
-            rows = list(_path_after(connection, path, known_until, ANSWER_SEGMENTS_MAX))
-            yield from check_rows(rows, author, path, known_until)
-            end = rows[-1].last if rows else known_until
-            if len(rows) < ANSWER_SEGMENTS_MAX and end < until:
-                raise _damage(author, path, end + 1, until, MISSING)
+        path = path_to(branches.by_id, LogPosition(branch.id, until))
+        peer_has_until = _peer_has_until(branches, path, peer_ends, find)
+        if peer_has_until is None:
+            continue
+        rows = list(_path_after(connection, path, peer_has_until, ANSWER_SEGMENTS_MAX))
+        yield from check_rows(rows, author, path, peer_has_until)
+        # `check_rows` finds gaps between rows, but not rows that are missing at the end.
+        read_until = rows[-1].last if rows else peer_has_until
+        if len(rows) < ANSWER_SEGMENTS_MAX and read_until < until:
+            raise _damage(author, path, read_until + 1, until, MISSING)
+
+
+def _peer_has_until(
+    branches: Branches, path: BranchPath, peer_ends: Sequence[Place], find: Callable[[Place], Optional[LogPosition]]
+) -> Optional[int]:
+    """Returns the last seq of `path` that a peer is known to have; None if none of the segments
+    that it names is stored here. A peer that names none has nothing."""
+    if not peer_ends:
+        return 0
+    has_until: Optional[int] = None
+    for end in sorted(peer_ends, reverse=True):
+        if has_until is not None and end.seq <= has_until:
+            break  # no older one can raise it, and each costs a query
+        position = find(end)
+        if position is not None:
+            common_seq = _last_common_seq(path, path_to(branches.by_id, position))
+            has_until = max(common_seq, has_until or 0)
+        elif end == BEGINNING:
+            has_until = 0
+    return has_until
 
 
 def check_rows(rows: Iterable[Row[Any]], author: bytes, path: BranchPath, after: int) -> Iterator[SegmentRow]:
@@ -240,13 +258,13 @@ def _last_common_seq(path: BranchPath, other: BranchPath) -> int:
     return max((min(part.seq, there.seq) for part in path for there in other if part.branch == there.branch), default=0)
 
 
-def _find(connection: Connection, branches: Sequence[BranchRow], place: Place) -> Optional[LogPosition]:
-    """Returns the position of `place`; None if it is not stored here."""
+def _find(connection: Connection, branches: Sequence[BranchRow], end: Place) -> Optional[LogPosition]:
+    """Returns the position of `end`; None if it is not stored here."""
     for branch in branches:
-        if (branch.last, branch.hash) == place or (
-            branch.first <= place.seq < branch.last and segment_before(connection, branch.id, place.seq) == place
+        if (branch.last, branch.hash) == end or (
+            branch.first <= end.seq < branch.last and segment_before(connection, branch.id, end.seq) == end
         ):
-            return LogPosition(branch.id, place.seq)
+            return LogPosition(branch.id, end.seq)
     return None
 
 

@@ -30,13 +30,13 @@ class IneffectiveRevocation(NamedTuple):
         return f"the revocation of the key {self.key.key.hex()} of {self.instance.name} is not in effect: {self.reason}"
 
 
-def not_in_effect(connection: Connection, known: KnownDocuments) -> Iterator[IneffectiveRevocation]:
+def not_in_effect(connection: Connection, documents: KnownDocuments) -> Iterator[IneffectiveRevocation]:
     """Yields the revocations that name a position that is not here, and those that have lapsed."""
-    if not len(known):
+    if not len(documents):
         return
-    branches = Branches(connection, known.charter())
+    branches = Branches(connection, documents.charter())
     for member in branches.charter.organisations:
-        lapsed = {key.key for key in lapsed_revocations(known, member.name)}
+        lapsed = {key.key for key in lapsed_revocations(documents, member.name)}
         for instance in member.instances:
             for key in instance.keys:
                 if key.ends is None and key.key in lapsed:
@@ -46,13 +46,14 @@ def not_in_effect(connection: Connection, known: KnownDocuments) -> Iterator[Ine
                         " rotate' where a node still signs with this key"
                     )
                     yield IneffectiveRevocation(instance, key, reason, fix)
-                elif found := _with_missing_end(branches, member, instance, key):
-                    yield found
+                elif revocation := _with_missing_end(branches, member, instance, key):
+                    yield revocation
 
 
 def _with_missing_end(
     branches: Branches, member: Organisation, instance: Instance, key: InstanceKey
 ) -> Optional[IneffectiveRevocation]:
+    """Describes the revocation of `key` if one of its last valid positions is not applied here."""
     missing = branches.missing(key.author, key.ends or ())
     if not missing:
         return None

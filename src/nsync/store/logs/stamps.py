@@ -2,7 +2,7 @@
 
 | question | answer |
 |---|---|
-| When is this signed? | The earlier of two clocks, since only a late stamp holds up a log. |
+| When is this signed? | The earlier of two clocks, since only a late stamp blocks a log. |
 | Is this stamp wrong? | Only if it is ahead of every clock, since the one here may be behind. |
 """
 
@@ -76,25 +76,25 @@ class StampAhead(NamedTuple):
 def ahead_of(branches: Branches, time_ms: int, instance: Optional[Instance] = None) -> list[StampAhead]:
     """Returns what a node with this time would wait for: in the logs of `instance`, or in all."""
     rows = branches.by_id.values() if instance is None else branches.all_of(instance)
-    found = (_first_after(branches, branch, time_ms + AHEAD_MS_MAX) for branch in rows)
-    return sorted(filter(None, found), key=lambda ahead: ahead.stamp)
+    firsts = (_first_after(branches, branch, time_ms + AHEAD_MS_MAX) for branch in rows)
+    return sorted(filter(None, firsts), key=lambda ahead: ahead.stamp)
 
 
 def _first_after(branches: Branches, branch: BranchRow, limit_ms: int) -> Optional[StampAhead]:
     """Bisects the valid part of a branch, whose stamps ascend."""
     if branch.stamp_ms <= limit_ms or branch.refused:
         return None
-    found, low = None, branch.first
+    first_ahead, low = None, branch.first
     high = seq = min(branches.whole_until(branch), branches.counted_until(branch.author)[branch.id])
     while low <= high:
         header = header_at(branches, LogPosition(branch.id, seq))
         if header.stamp.ms > limit_ms:
             name = branches.charter.name_of(branch.author)
-            found, high = StampAhead(name, LogPosition(branch.id, header.first), header.stamp), header.first - 1
+            first_ahead, high = StampAhead(name, LogPosition(branch.id, header.first), header.stamp), header.first - 1
         else:
             low = header.last + 1
         seq = (low + high) // 2
-    return found
+    return first_ahead
 
 
 def header_at(branches: Branches, position: LogPosition) -> Header:
@@ -103,7 +103,7 @@ def header_at(branches: Branches, position: LogPosition) -> Header:
 
 
 class StampProblem(NamedTuple):
-    """Says what a stamp holds up, and how that ends."""
+    """Says what a stamp blocks, and how that ends."""
 
     text: str
     instance: Optional[str]
@@ -113,26 +113,26 @@ class StampProblem(NamedTuple):
 def problems(connection: Connection, branches: Branches, me: str, now_ms: int, cure: str) -> Iterator[StampProblem]:
     """Yields one problem for each instance with a stamp ahead of the host's time `now_ms`. `cure`
     names what replaces the key of `me`."""
-    suspects = ahead_of(branches, now_ms)
-    wrong = ahead_of(branches, latest_ms(connection, now_ms)) if suspects else []
-    for name in sorted({ahead.instance for ahead in suspects}):
-        first = next(ahead for ahead in (*wrong, *suspects) if ahead.instance == name)
-        found = f"{first}, which is ahead of the clock here"
-        if first not in wrong:
+    ahead_of_host = ahead_of(branches, now_ms)
+    ahead_of_all_clocks = ahead_of(branches, latest_ms(connection, now_ms)) if ahead_of_host else []
+    for name in sorted({ahead.instance for ahead in ahead_of_host}):
+        first = next(ahead for ahead in (*ahead_of_all_clocks, *ahead_of_host) if ahead.instance == name)
+        finding = f"{first}, which is ahead of the clock here"
+        if first not in ahead_of_all_clocks:
             text = (
-                f"{found}. This clock is behind the peers or the database, so changes wait: compare it with the"
+                f"{finding}. This clock is behind the peers or the database, so changes wait: compare it with the"
                 f" correct time. If it is right, the clock of {name} was wrong, and its status says what to do"
             )
             yield StampProblem(text, None)
         elif name == me:
             text = (
-                f"{found}. Until then no peer applies it or any later change. If the clock here is right, {cure}"
+                f"{finding}. Until then no peer applies it or any later change. If the clock here is right, {cure}"
                 " states these changes again with the right time"
             )
             yield StampProblem(text, name)
         else:
             text = (
-                f"{found}. Until then it waits here, with all later changes of {name}. If the clock here is right,"
+                f"{finding}. Until then it waits here, with all later changes of {name}. If the clock here is right,"
                 f" {name} ends this with 'nsync key rotate'"
             )
             yield StampProblem(text, name)

@@ -40,7 +40,7 @@ _NEXT = (
 
 
 class StoredChangeset(NamedTuple):
-    """Holds the next changeset of a branch, with all its segments."""
+    """The next changeset of a branch, with all its segments."""
 
     branch: BranchRow
     segments: list[tuple[BranchRow, Header]]
@@ -64,28 +64,37 @@ class WaitingChangesets:
     def complete(self) -> list[StoredChangeset]:
         """Returns the next changeset of each branch, if all its segments are here and none is
         damaged or refused. The oldest comes first, so no author waits longer than the others."""
-        found = []
+        changesets = []
         for branch in self.branches.by_id.values():
-            segments = self._waiting_before(branch) if branch.applied < branch.last and branch.refused is None else None
-            if segments is not None:
-                for header, commits in self._waiting(branch, branch.last):
-                    segments.append((branch, header))
-                    if commits:
-                        found.append(StoredChangeset(branch, segments))
-                        break
-        return sorted(found, key=lambda changeset: (changeset.stamp, changeset.branch.author, changeset.branch.id))
+            if branch.applied >= branch.last or branch.refused is not None:
+                continue
+            segments = self._waiting_before(branch)
+            if segments is None:
+                continue
+            for header, commits in self._waiting(branch, branch.last):
+                segments.append((branch, header))
+                if commits:
+                    changesets.append(StoredChangeset(branch, segments))
+                    break
+        return sorted(changesets, key=lambda changeset: (changeset.stamp, changeset.branch.author, changeset.branch.id))
 
     def _waiting_before(self, branch: BranchRow) -> Optional[list[tuple[BranchRow, Header]]]:
         """Returns the segments that `branch` continues and that are not applied yet: the beginning
-        of its next changeset. Returns None if they hold more than that beginning."""
-        parent = self.branches.by_id[branch.parent] if branch.parent is not None else None
-        if parent is None or branch.applied >= branch.first or parent.applied >= branch.first - 1:
+        of its next changeset, if the log has forked within that. Returns None if `branch` must
+        wait, since they contain a whole changeset, or are refused or damaged."""
+        if branch.parent is None or branch.applied >= branch.first:
             return []
-        found, waiting = self._waiting_before(parent), list(self._waiting(parent, branch.first - 1))
-        if found is None or parent.refused is not None or any(commits for _, commits in waiting):
+        parent, fork_seq = self.branches.by_id[branch.parent], branch.first - 1
+        if parent.applied >= fork_seq:
+            return []
+        before_parent = self._waiting_before(parent)
+        on_parent = list(self._waiting(parent, fork_seq))
+        if before_parent is None or parent.refused is not None or any(commits for _, commits in on_parent):
             return None
-        whole = bool(waiting) and waiting[-1][0].last == branch.first - 1
-        return [*found, *((parent, header) for header, _ in waiting)] if whole else None
+        headers = [header for header, _ in on_parent]
+        if not headers or headers[-1].last != fork_seq:
+            return None
+        return before_parent + [(parent, header) for header in headers]
 
     def _waiting(self, branch: BranchRow, until: int) -> Iterator[tuple[Header, bool]]:
         """Reads the next segments of `branch` before the first damaged one, and whether each ends a
@@ -100,11 +109,12 @@ class WaitingChangesets:
     def _rows(self, branch: BranchRow) -> Iterator[Row[Any]]:
         """Reads the rows after what is applied. Many may wait, and most changesets have one
         segment. So the first is read alone, and a transaction that applies it reads ahead."""
-        page = self._pages.setdefault(branch.id, (branch.applied, 1))
-        rows: Sequence[Row[Any]] = [row for row in self._page(branch.id, *page) if row.first > branch.applied]
-        if page[0] != branch.applied and not (rows and rows[0].first == branch.applied + 1):
-            page = self._pages[branch.id] = (branch.applied, PAGE_SEGMENTS)
-            rows = self._page(branch.id, *page)
+        after, most = self._pages.setdefault(branch.id, (branch.applied, 1))
+        rows: Sequence[Row[Any]] = [row for row in self._page(branch.id, after, most) if row.first > branch.applied]
+        has_next_row = bool(rows) and rows[0].first == branch.applied + 1
+        if after != branch.applied and not has_next_row:  # the cached page is used up
+            self._pages[branch.id] = (branch.applied, PAGE_SEGMENTS)
+            rows = self._page(branch.id, branch.applied, PAGE_SEGMENTS)
         while rows:
             yield from rows
             rows = self._next(branch.id, rows[-1].first, CHANGESET_SEGMENTS_MAX)
@@ -138,7 +148,7 @@ class WaitingChangesets:
             return [[] for _ in changeset.segments]
         branch, header = changeset.segments[0]
         seen = self.branches.closure([LogPosition(branch.id, header.first - 1)])
-        found = []
+        deps_by_segment = []
         for _, header in changeset.segments:
             positions = {dep: self._find(dep) for dep in header.deps}
             stamps = {
@@ -146,10 +156,11 @@ class WaitingChangesets:
             }
             check_deps(header, stamps, lambda dep, positions=positions: has_seen(seen, positions[dep]))  # type: ignore[misc]
             deps = [position for position in positions.values() if position is not None]
+            # The next segment has seen these deps too, and must not name them again.
             for other, seq in self.branches.closure(deps).items():
                 seen[other] = max(seq, seen.get(other, 0))
-            found.append(deps)
-        return found
+            deps_by_segment.append(deps)
+        return deps_by_segment
 
     def _find(self, dep: Dep) -> Optional[LogPosition]:
         return self.branches.find(dep.author, Place(dep.seq, dep.hash))
@@ -173,5 +184,5 @@ class WaitingChangesets:
 
 
 def has_seen(seen: Mapping[int, int], position: Optional[LogPosition]) -> bool:
-    """Tells whether the past `seen` (branch → seq) holds `position`."""
+    """Tells whether the past `seen` (branch → seq) includes `position`."""
     return position is not None and seen.get(position.branch, 0) >= position.seq

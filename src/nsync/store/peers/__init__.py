@@ -1,1 +1,1 @@
-"""Keeps what a node knows about its peers and about itself, for monitoring."""
+"""Stores what a node knows about its peers and about itself, for monitoring."""

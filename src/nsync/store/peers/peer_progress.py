@@ -62,7 +62,7 @@ def _beyond(heads: Iterable[Head], others: Iterable[Head]) -> int:
 
 
 def _ends(heads: Iterable[Head]) -> dict[bytes, int]:
-    found: dict[bytes, int] = {}
+    last_seqs: dict[bytes, int] = {}
     for head in heads:
-        found[head.author] = max(head.seq, found.get(head.author, 0))
-    return found
+        last_seqs[head.author] = max(head.seq, last_seqs.get(head.author, 0))
+    return last_seqs

@@ -1,5 +1,5 @@
-"""Keeps a record of each peer in the table `nsync_peer`. The node writes it, and the commands read
-it (core.log.heads.PeerRecord).
+"""Stores a record of each peer in the table `nsync_peer`. The node writes it, and the commands read
+it (`nsync.peer_record`).
 
 Heads are stored as the peer reported them, and nothing relies on them. They only lead to a question
 to the peer, or to a line for an operator.
@@ -60,7 +60,9 @@ def load(connection: Connection) -> list[PeerRecord]:
     rows = connection.execute(select(*(_PEER[column] for column in _COLUMNS)).order_by(_PEER.name)).all()
     calls = last_calls(connection) if any(row.failures for row in rows) else {}
     return [
-        PeerRecord(*row)._replace(heads=_heads(row.heads), compared=_word(row.compared), called_ms=calls.get(row.name))
+        PeerRecord(*row)._replace(
+            heads=_heads(row.heads), compared=_status_report(row.compared), called_ms=calls.get(row.name)
+        )
         for row in rows
     ]
 
@@ -72,7 +74,7 @@ def last_calls(connection: Connection) -> dict[str, int]:
 
 
 def save(connection: Connection, records: Iterable[PeerRecord]) -> None:
-    """Replaces all stored records by these. What an operator asked for is kept."""
+    """Replaces all stored records by these. What an operator asked for stays."""
     asked = {row.name: row.reset_ms for row in connection.execute(select(_PEER.name, _PEER.reset_ms))}
     connection.execute(delete(schema.peer))
     rows, calls = [], {}
@@ -88,8 +90,8 @@ def save(connection: Connection, records: Iterable[PeerRecord]) -> None:
 
 def ask_reset(connection: Connection, name: str, now_ms: int) -> None:
     """Asks the node to try the peer `name` now, although it has failed before."""
-    known = connection.execute(update(schema.peer).where(_PEER.name == name).values(reset_ms=now_ms)).rowcount
-    if not known:
+    has_row = connection.execute(update(schema.peer).where(_PEER.name == name).values(reset_ms=now_ms)).rowcount
+    if not has_row:
         empty = {**_row(PeerRecord(name)), "reset_ms": now_ms}
         connection.execute(insert(schema.peer).values(empty))
 
@@ -115,11 +117,11 @@ def _packed(value: Optional[tuple[object, ...]]) -> Optional[bytes]:
     return None if value is None else codec.pack(value)
 
 
-def _word(raw: Optional[bytes]) -> Optional[PeerStatusReport]:
+def _status_report(raw: Optional[bytes]) -> Optional[PeerStatusReport]:
     if raw is None:
         return None
-    word = PeerStatusReport(*codec.load(raw))
-    return word if word.withdrawn is None else word._replace(withdrawn=WithdrawnHoldings(*word.withdrawn))
+    report = PeerStatusReport(*codec.load(raw))
+    return report if report.withdrawn is None else report._replace(withdrawn=WithdrawnHoldings(*report.withdrawn))
 
 
 def _heads(raw: object) -> Optional[tuple[Head, ...]]:

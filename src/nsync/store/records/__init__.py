@@ -1,1 +1,1 @@
-"""Keeps the search index of open data, and searches it with the database's full-text search."""
+"""Maintains the search index of open data, and searches it with the database's full-text search."""

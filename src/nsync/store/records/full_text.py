@@ -42,23 +42,24 @@ def vector_sql(value: str) -> str:
     return f"CAST({exact} AS tsvector) || strip(to_tsvector('english', {to_stem}))"
 
 
-def has(connection: Connection, place: str, choices: Sequence[Sequence[Spelling]]) -> ColumnElement[bool]:
-    """Returns the condition that a record has a spelling of each choice, in one of the RANKS."""
+def has(connection: Connection, rank: str, choices: Sequence[Sequence[Spelling]]) -> ColumnElement[bool]:
+    """Returns the condition that a record has a spelling of each choice, in the column `rank`, one
+    of the RANKS."""
     if connection.dialect.name == "postgresql":
         queries = [_joined("||", map(_tsquery, choice)) for choice in choices]
-        return _ROW[place].bool_op("@@")(_joined("&&", queries))
+        return _ROW[rank].bool_op("@@")(_joined("&&", queries))
     asked = " AND ".join(f"({' OR '.join(map(_fts5_query, choice))})" for choice in choices)
-    return _ROW.id.in_(select(column("rowid")).select_from(table(WORDS)).where(column(place).bool_op("MATCH")(asked)))
+    return _ROW.id.in_(select(column("rowid")).select_from(table(WORDS)).where(column(rank).bool_op("MATCH")(asked)))
 
 
 def _joined(operator: str, queries: Iterable[ColumnElement[Any]]) -> ColumnElement[Any]:
     """Joins them by halves. SQLAlchemy would compile a long chain beyond Python's depth of
     calls."""
-    listed = list(queries)
-    if len(listed) == 1:
-        return listed[0]
-    middle = len(listed) // 2
-    return _joined(operator, listed[:middle]).op(operator)(_joined(operator, listed[middle:])).self_group()
+    parts = list(queries)
+    if len(parts) == 1:
+        return parts[0]
+    middle = len(parts) // 2
+    return _joined(operator, parts[:middle]).op(operator)(_joined(operator, parts[middle:])).self_group()
 
 
 def _tsquery(spelling: Spelling) -> ColumnElement[Any]:

@@ -53,8 +53,8 @@ _ADD = BoundQuery([column.name + (" bigint" if column.name in _NUMBERS else "") 
 
 
 def update(catalogue: Catalogue, entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]) -> None:
-    """Lets the index show `entries` in place of those `before`. The catalogue has them already."""
-    changed = {**_with_other_children(entries, before), **_above_other_states(catalogue, entries, before)}
+    """Lets the index show `entries` instead of those `before`. The catalogue has them already."""
+    changed = {**_with_changed_children(entries, before), **_parents_of_changed_states(catalogue, entries, before)}
     for did, entry in entries.items():
         if isinstance(did, Did) and (now := _indexed(did, entry)) != _indexed(did, before.get(did)):
             changed[did] = now
@@ -109,7 +109,7 @@ def _indexed(did: Did, entry: Optional[Entry]) -> Optional[DidEntry]:
     return entry._replace(closed=None, content="", inventory=None)
 
 
-def _with_other_children(
+def _with_changed_children(
     entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]
 ) -> dict[Did, Optional[DidEntry]]:
     """Returns the records that are containers, and gain or lose a child. An attachment is derived
@@ -125,24 +125,29 @@ def _is_container(entry: Optional[Entry]) -> bool:
     return isinstance(entry, DidEntry) and entry.identity.type == fields.CONTAINER
 
 
-def _above_other_states(
+def _parents_of_changed_states(
     catalogue: Catalogue, entries: Mapping[Fact, Optional[Entry]], before: Mapping[Fact, Entry]
 ) -> dict[Did, Optional[DidEntry]]:
-    """Returns the records that hold a collection whose own state has changed."""
-    changed = []
-    for did, entry in entries.items():
-        was = before.get(did)
-        if not (isinstance(did, Did) and isinstance(entry, DidEntry) and isinstance(was, DidEntry)):
-            continue
-        if entry.identity.type != fields.FILE and entry.opendata != was.opendata:
-            changed.append(did)
-    if not changed:
+    """Returns the records that contain a collection whose own state has changed. That state decides
+    whether they are found by its name (`_children`)."""
+    collections = [
+        fact for fact, entry in entries.items() if isinstance(fact, Did) and _state_differs(before.get(fact), entry)
+    ]
+    if not collections:
         return {}
-    keys = (key for about in catalogue.about(changed).values() for key in about.slots)
-    parents = {key.parent for key in keys if isinstance(key, Attachment)}
+    parents: set[Did] = set()
+    for about in catalogue.about(collections).values():
+        parents.update(key.parent for key in about.slots if isinstance(key, Attachment))
     shown = catalogue.entries(parents)
     records = {parent: _indexed(parent, shown.get(parent)) for parent in parents}
     return {did: entry for did, entry in records.items() if entry is not None}
+
+
+def _state_differs(before: Optional[Entry], now: Optional[Entry]) -> bool:
+    """Tells whether a collection was shown and still is, with another open-data state."""
+    if not isinstance(before, DidEntry) or not isinstance(now, DidEntry):
+        return False
+    return now.identity.type != fields.FILE and now.opendata != before.opendata
 
 
 def _children(catalogue: Catalogue, did: Did, new: Mapping[Did, DidEntry]) -> list[str]:

@@ -39,8 +39,8 @@ class Cursor(NamedTuple):
     @classmethod
     def read(cls, text: str) -> Optional[Cursor]:
         """Returns the cursor that was written as `text`; None if there is none."""
-        found = _CURSOR.fullmatch(text)
-        return found and cls(int(found[1]), int(found[2]), found[3], found[4])
+        match = _CURSOR.fullmatch(text)
+        return match and cls(int(match[1]), int(match[2]), match[3], match[4])
 
 
 def page(
@@ -48,23 +48,34 @@ def page(
 ) -> tuple[list[Row[Any]], Optional[Cursor]]:
     """Returns the next rows of a query on `nsync_record`, and the cursor of the following page if
     there is one. Without words, they are ordered by scope and name."""
-    found: list[tuple[int, Row[Any]]] = []
+    rows: list[Row[Any]] = []
+    ranks: list[int] = []
+    rank_count = len(RANKS) if text.choices else 1
+    for rank in range(after.rank, rank_count):
+        # One row more than the page has tells whether another page follows.
+        in_rank = _in_rank(connection, query, text, rank, after).limit(limit + 1 - len(rows))
+        for row in connection.execute(in_rank):
+            rows.append(row)
+            ranks.append(rank)
+        if len(rows) > limit:
+            last = rows[limit - 1]
+            return rows[:limit], Cursor(ranks[limit - 1], last.title_chars, last.scope, last.name)
+    return rows, None
+
+
+def _in_rank(connection: Connection, query: Select[Any], text: SearchText, rank: int, after: Cursor) -> Select[Any]:
+    """Returns the query for the hits of one rank that come after the cursor, in their order."""
     order = [_ROW.title_chars, _ROW.scope, _ROW.name] if text.choices else [_ROW.scope, _ROW.name]
-    query = query.add_columns(_ROW.title_chars).order_by(*order)
-    for rank in range(after.rank, len(RANKS) if text.choices else 1):
-        wanted = [has_text(connection, text, RANKS[rank])]
-        if rank:
-            wanted.append(~has(connection, RANKS[rank - 1], text.choices))
-        if rank == after.rank and after.name:
-            wanted.append(tuple_(*order) > tuple_(*map(literal, (getattr(after, column.name) for column in order))))
-        if RANKS[rank] == RANKS[-1] and _is_overestimated(text):
-            # This order has no index. So the database finds the hits first, and sorts only them.
-            query = query.order_by(None).order_by(_ROW.title_chars + 0, _ROW.scope, _ROW.name)
-        found += [(rank, row) for row in connection.execute(query.where(*wanted).limit(limit + 1 - len(found)))]
-        if len(found) > limit:
-            rank, last = found[limit - 1]
-            return [row for _, row in found[:limit]], Cursor(rank, last.title_chars, last.scope, last.name)
-    return [row for _, row in found], None
+    conditions = [has_text(connection, text, RANKS[rank])]
+    if rank > 0:  # the column of each rank also has the words of the one before it
+        conditions.append(~has(connection, RANKS[rank - 1], text.choices))
+    if rank == after.rank and after.name:
+        conditions.append(tuple_(*order) > tuple_(*(literal(getattr(after, column.name)) for column in order)))
+    query = query.add_columns(_ROW.title_chars).where(*conditions)
+    if RANKS[rank] == RANKS[-1] and _is_overestimated(text):
+        # This order has no index. So the database finds the hits first, and sorts only them.
+        return query.order_by(None).order_by(_ROW.title_chars + 0, _ROW.scope, _ROW.name)
+    return query.order_by(*order)
 
 
 def _is_overestimated(text: SearchText) -> bool:
@@ -73,12 +84,12 @@ def _is_overestimated(text: SearchText) -> bool:
     return any(len(choice) > 1 or choice[0].is_prefix for choice in text.choices)
 
 
-def has_text(connection: Connection, text: SearchText, place: str = RANKS[-1]) -> ColumnElement[bool]:
-    """Returns the condition that a record has the wanted words in a place, and excluded ones
-    nowhere."""
+def has_text(connection: Connection, text: SearchText, rank: str = RANKS[-1]) -> ColumnElement[bool]:
+    """Returns the condition that a record has the wanted words in the column `rank`, and excluded
+    ones nowhere."""
     conditions = []
     if text.choices:
-        conditions.append(has(connection, place, text.choices))
+        conditions.append(has(connection, rank, text.choices))
     if text.excluded:
         conditions.append(~has(connection, RANKS[-1], [text.excluded]))
     return and_(true(), *conditions)

@@ -42,7 +42,7 @@ def metadata_of(entry: DidEntry) -> dict[str, Any]:
 
 
 def id_of(did: Did) -> int:
-    """Returns the number under which SQLite keeps the words of a record."""
+    """Returns the number under which SQLite stores the words of a record."""
     return int.from_bytes(blake2b(str(did).encode(), digest_size=8).digest(), "big", signed=True)
 
 
@@ -50,21 +50,21 @@ def row_of(did: Did, entry: DidEntry, children: Iterable[str], is_postgresql: bo
     """Returns the value of each column. `children` are the names in a container. JSON is text, and
     words are in the form of `full_text.stored`."""
     document, metadata = document_of(entry), metadata_of(entry)
-    said, keys = describe(document, metadata), RecordKeys(document, metadata)
-    title = said.title.replace("\0", "")[:TITLE_CHARS_MAX]
+    description, keys = describe(document, metadata), RecordKeys(document, metadata)
+    title = description.title.replace("\0", "")[:TITLE_CHARS_MAX]
     its_facets = facets.facets_of(keys)
 
     words = IndexedWords()  # each rank has the words of the one before it too
     facet_values = list(chain(*its_facets.values()))
-    words.add_texts((title or did.name, said.subtitle, *facet_values))
+    words.add_texts((title or did.name, description.subtitle, *facet_values))
     of_facets = (full_text.facet_word(facet, value) for facet, values in its_facets.items() for value in values)
     title_words = full_text.stored([*words.so_far(), *of_facets], is_postgresql)
 
-    words.add_texts(keyword for keyword in said.keywords if keyword not in facet_values)
+    words.add_texts(keyword for keyword in description.keywords if keyword not in facet_values)
     words.add_texts((did.scope, did.name))
     key_words = full_text.stored(words.so_far(), is_postgresql)
 
-    words.add_texts((said.abstract, said.methodology))
+    words.add_texts((description.abstract, description.methodology))
     words.add_names(chain(*facets.software_of(keys).values()))
     words.add_names(creator.name for creator in creators_of(keys))
     words.add_texts(children)
@@ -90,8 +90,8 @@ def row_of(did: Did, entry: DidEntry, children: Iterable[str], is_postgresql: bo
 
 def _file_names(document: dict[str, Any]) -> Iterator[str]:
     """Yields the names of the files that a document lists, without their folders."""
-    listed = document.get("files")
-    for file in listed if isinstance(listed, list) else ():
+    files = document.get("files")
+    for file in files if isinstance(files, list) else ():
         if isinstance(file, dict):
             yield markup.line(stated_name(file) or file.get("uri")).rpartition("/")[2]
 
@@ -103,13 +103,13 @@ def document_keys(document: dict[str, Any]) -> dict[str, list[Any]]:
     Each element of a list counts. A value is also under the last key of its path, `energy`, unless
     the document has that key at its top.
     """
-    found: dict[str, list[Any]] = {}
+    values_by_path: dict[str, list[Any]] = {}
     for key, value in document.items():
-        _collect(found, document, _Path.of(key), key, value)
-    for values in found.values():
+        _collect(values_by_path, document, _Path.of(key), key, value)
+    for values in values_by_path.values():
         if len(values) > 1:  # with the types, since 1 equals True
             values[:] = [value for _, value in dict.fromkeys((type(value), value) for value in values)]
-    return found
+    return values_by_path
 
 
 def index_key(path: str) -> str:
@@ -137,15 +137,17 @@ class _Path(NamedTuple):
         return _Path(key, length, hashed)
 
 
-def _collect(found: dict[str, list[Any]], document: dict[str, Any], path: _Path, last: str, value: Any) -> None:
-    """Adds what is in `value` to `found`. `last` is the last key of `path`."""
+def _collect(
+    values_by_path: dict[str, list[Any]], document: dict[str, Any], path: _Path, last: str, value: Any
+) -> None:
+    """Adds what is in `value` to `values_by_path`. `last` is the last key of `path`."""
     elements = list(_elements(value))
     if plain := [element for element in elements if not isinstance(element, dict)]:
         for key in (path.key,) if last in document else (path.key, index_key(last)):
-            found.setdefault(key, []).extend(plain)
+            values_by_path.setdefault(key, []).extend(plain)
     for element in elements:
         for key, inner in element.items() if isinstance(element, dict) else ():
-            _collect(found, document, path.followed_by(f".{key}"), key, inner)
+            _collect(values_by_path, document, path.followed_by(f".{key}"), key, inner)
 
 
 def _elements(value: Any) -> Iterator[Any]:

@@ -74,16 +74,16 @@ class KeyedSql(NamedTuple):
         kind = "LEFT" if is_outer else "CROSS"
         if not self.is_postgresql:
             return f"{kind} JOIN {table} {alias} ON {on}"
-        found = f"{kind} JOIN {_lateral('*', f'{table} {alias}', on)} {alias}"
-        return f"{found} ON TRUE" if is_outer else found
+        joined = f"{kind} JOIN {_lateral('*', f'{table} {alias}', on)} {alias}"
+        return f"{joined} ON TRUE" if is_outer else joined
 
     def join_first(self, table: str, alias: str, on: str, order: str, most: int, is_outer: bool = False) -> str:
         """Returns the same join with only the first rows in `order`."""
         kind, first = "LEFT" if is_outer else "CROSS", f"FROM {table} {alias} WHERE {on} ORDER BY {order} LIMIT {most}"
         if not self.is_postgresql:
             return f"{kind} JOIN {table} {alias} ON {alias}.rowid IN (SELECT {alias}.rowid {first})"
-        found = f"{kind} JOIN LATERAL (SELECT * {first}) {alias}"
-        return f"{found} ON TRUE" if is_outer else found
+        joined = f"{kind} JOIN LATERAL (SELECT * {first}) {alias}"
+        return f"{joined} ON TRUE" if is_outer else joined
 
     def select(self, columns: str, source: str, on: str) -> str:
         """Returns a query for the rows of `source` that `on` finds for each bound row. `source`
@@ -99,16 +99,16 @@ class KeyedSql(NamedTuple):
         if self.is_postgresql:
             return f"UPDATE {table} SET {assigned} FROM {self._at_addresses(table, on, 'NO KEY UPDATE')}"
         address = ", ".join(f"t.{name} AS address_{name}" for name in key)
-        found = f"SELECT s.*, {address} FROM {self.rows} {self.join(table, 't', on)}"
+        addresses = f"SELECT s.*, {address} FROM {self.rows} {self.join(table, 't', on)}"
         at = " AND ".join(f"{table}.{name} = s.address_{name}" for name in key)
-        return f"UPDATE {table} SET {assigned} FROM ({found}) s WHERE {at}"
+        return f"UPDATE {table} SET {assigned} FROM ({addresses}) s WHERE {at}"
 
     def delete(self, table: str, on: str, key: Sequence[str] = ("rowid",)) -> str:
         """Returns a DELETE of the rows `t` that `on` finds. `key` is that of `update`."""
         if self.is_postgresql:
             return f"DELETE FROM {table} USING {self._at_addresses(table, on, 'UPDATE')}"
-        found = f"SELECT {', '.join(f't.{name}' for name in key)} FROM {self.rows} {self.join(table, 't', on)}"
-        return f"DELETE FROM {table} WHERE ({', '.join(key)}) IN ({found})"
+        addresses = f"SELECT {', '.join(f't.{name}' for name in key)} FROM {self.rows} {self.join(table, 't', on)}"
+        return f"DELETE FROM {table} WHERE ({', '.join(key)}) IN ({addresses})"
 
     def lock(self, table: str, on: str, strength: str) -> str:
         """Returns a query for PostgreSQL that locks and counts the rows `t` which `on` finds."""
@@ -121,10 +121,12 @@ class KeyedSql(NamedTuple):
         return f"CAST({value} AS uuid)" if self.is_postgresql else value
 
     def _at_addresses(self, table: str, on: str, strength: str) -> str:
+        """Returns the source and the condition by which an UPDATE or DELETE goes to the rows that
+        `on` finds. A `ctid` is unique only within one partition, so `tableoid` is compared too."""
         if not table.startswith("nsync_"):  # the write lock guards those
             self.locks.append(self.lock(table, on, strength))
-        found = _lateral("t.tableoid AS part, t.ctid AS address", f"{table} t", on)
-        return f"{self.rows} CROSS JOIN {found} f WHERE {table}.ctid = f.address AND {table}.tableoid = f.part"
+        addresses = _lateral("t.tableoid AS part, t.ctid AS address", f"{table} t", on)
+        return f"{self.rows} CROSS JOIN {addresses} f WHERE {table}.ctid = f.address AND {table}.tableoid = f.part"
 
 
 def _lateral(columns: str, source: str, on: str) -> str:
@@ -172,7 +174,7 @@ class BoundRows:
 
 
 class BoundQuery:
-    """Holds one statement about bound rows. Make it once."""
+    """One statement about bound rows. Make it once."""
 
     def __init__(self, columns: Sequence[str], spell: Callable[[KeyedSql], str], sets_planner: bool = True) -> None:
         """`columns` are those of `BoundRows`. `spell` returns the statement. There, `:now` is the
@@ -199,7 +201,7 @@ class BoundQuery:
     ) -> Iterator[Any]:
         """Runs a query for any number of keys. Yields rows with an attribute for each column.
         `many`: they may not fit into memory at once."""
-        assert not self._sets_planner, "the settings would also hold for what the caller sends between two rows"
+        assert not self._sets_planner, "the settings would also apply to what the caller sends between two rows"
         is_few = len(keys) <= FEW_ROWS
         (query,) = self._with_locks(connection, is_few)
         for chunk in chunks(keys, KEYS_MAX):
@@ -209,8 +211,8 @@ class BoundQuery:
             elif is_few:
                 yield from direct.rows(connection, query, bound)
             else:
-                with connection.execute(query, bound) as found:
-                    yield from chain.from_iterable(found.partitions(FETCHED_ROWS))  # row by row takes twice as long
+                with connection.execute(query, bound) as result:
+                    yield from chain.from_iterable(result.partitions(FETCHED_ROWS))  # row by row takes twice as long
 
     def _execute(
         self, send: Callable[..., T], connection: Connection, rows: Collection[Sequence[Any]], values: dict[str, Any]
@@ -227,7 +229,8 @@ class BoundQuery:
 
     def _with_locks(self, connection: Connection, is_few: bool) -> list[TextClause]:
         """Returns the locking queries, and last the statement. Few and many rows get different
-        texts, since a plan that was kept for few may be from a time when the tables were small."""
+        texts, since a plan that was cached for few may be from a time when the tables were
+        small."""
         form = (connection.dialect.name, is_few)
         if form not in self._statements:
             # A large count makes PostgreSQL compile the query, unless the settings turn JIT off.

@@ -63,16 +63,17 @@ def bulk_insert(
         return _copy(connection, table, columns, rows)
     if len(rows) <= UNSTAGED_ROWS_MAX:
         return _executemany(connection, _insert(table, columns, f"({_placeholders('%s', columns)})", skip_known), rows)
+    # COPY cannot skip rows, so they pass through a temporary table.
     names = ", ".join(columns)
     connection.exec_driver_sql("DROP TABLE IF EXISTS pg_temp.nsync_new")
     connection.exec_driver_sql(
         f"CREATE TEMPORARY TABLE nsync_new ON COMMIT DROP AS SELECT {names} FROM {table} LIMIT 0"
     )
     _copy(connection, "pg_temp.nsync_new", columns, rows, types_of=table)
-    known = connection.exec_driver_sql(
+    result = connection.exec_driver_sql(
         f"INSERT INTO {table} ({names}) SELECT {names} FROM pg_temp.nsync_new ON CONFLICT DO NOTHING"
     )
-    return known.rowcount
+    return result.rowcount
 
 
 def _insert_many(
@@ -114,11 +115,11 @@ def _copy(
     query = f"SELECT {names} FROM {types_of or table} LIMIT 0"
     types = connection.info.get(query)
     if types is None:
-        found = connection.exec_driver_sql(query).cursor.description
-        types = connection.info[query] = ["bytea" if column[1] == _UUID else column[1] for column in found]
+        description = connection.exec_driver_sql(query).cursor.description
+        types = connection.info[query] = ["bytea" if oid == _UUID else oid for _, oid, *_ in description]
     statement = f"COPY {table} ({names}) FROM STDIN (FORMAT BINARY)"
-    if (following := watch.of(connection)) is not None:
-        following.before(connection, statement)  # SQLAlchemy does not see it
+    if (writer := watch.of(connection)) is not None:
+        writer.before(connection, statement)  # SQLAlchemy does not see it
     driver: Any = connection.dialect.dbapi
     cursor: Any = connection.connection.cursor()
     try:

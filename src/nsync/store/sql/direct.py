@@ -73,6 +73,8 @@ def _clause(statement: SqlStatement) -> Any:
 
 
 def _is_direct(connection: Connection) -> bool:
+    """Tells whether a statement may bypass SQLAlchemy: the driver is psycopg, and nobody but
+    nsync's own watch listens to the statements."""
     dialect = connection.dialect
     if dialect.driver != "psycopg" or connection.engine.echo or dialect.dispatch.do_execute:
         return False
@@ -80,7 +82,7 @@ def _is_direct(connection: Connection) -> bool:
 
 
 class _Compiled(NamedTuple):
-    """Holds a statement in the form of the driver."""
+    """A statement in the form of the driver."""
 
     sql: str
     constants: SqlValues
@@ -98,12 +100,14 @@ def _compile(statement: SqlStatement, dialect: Dialect, names: tuple[str, ...], 
 
 
 def _send(connection: Connection, statement: SqlStatement, values: SqlValues, read: Callable[[Any], T]) -> T:
+    """Runs a statement on a cursor of psycopg, and returns what `read` makes of that. It does what
+    SQLAlchemy would: it begins the transaction, tells the watch, and wraps errors."""
     schemas = connection.get_execution_options().get("schema_translate_map") or {}
     sql, constants = _compile(statement, connection.dialect, tuple(values), tuple(schemas.items()))
     if not connection.in_transaction():
         connection.begin()
-    if (following := watch.of(connection)) is not None:
-        following.before(connection, sql)
+    if (writer := watch.of(connection)) is not None:
+        writer.before(connection, sql)
     driver: Any = connection.connection.dbapi_connection
     try:
         with driver.cursor() as cursor:
@@ -113,13 +117,13 @@ def _send(connection: Connection, statement: SqlStatement, values: SqlValues, re
 
 
 def _plain_rows(cursor: Any) -> Sequence[Any]:
-    found: Sequence[Any] = cursor.fetchall()
-    return found
+    rows: Sequence[Any] = cursor.fetchall()
+    return rows
 
 
 def _named_rows(cursor: Any) -> Sequence[Any]:
-    found, result = cursor.fetchall(), cursor.pgresult
-    return list(map(_row_maker(*map(result.fname, range(result.nfields))), found)) if found else []
+    rows, result = cursor.fetchall(), cursor.pgresult
+    return list(map(_row_maker(*map(result.fname, range(result.nfields))), rows)) if rows else []
 
 
 @lru_cache(maxsize=512)

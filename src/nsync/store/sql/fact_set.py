@@ -1,4 +1,4 @@
-"""Holds any number of facts in little memory, and gives them back in parts.
+"""Stores any number of facts in little memory, and gives them back in parts.
 
 A set of more than FEW_FACTS is a private database of SQLite without a name. It stays in memory up
 to CACHE_KIB. Beyond that, SQLite moves it to a file in TMPDIR that nobody else can open, and that
@@ -19,7 +19,7 @@ from nsync.core.namespace.keys import Fact, anchor_of, key_bytes, key_of
 from nsync.errors import ConfigError
 
 FEW_FACTS = 256
-"""How many facts a set holds without a database, which takes longer to open than to fill."""
+"""How many facts a set has without a database, which takes longer to open than to fill."""
 CACHE_KIB = 8192
 PART_FACTS = 4096
 """After how many facts a part ends. To compare one with its row takes up to 8 KB of memory."""
@@ -28,7 +28,7 @@ T = TypeVar("T", bound=Fact)
 
 
 class FactSet:
-    """Holds facts, each once, in the order of the DIDs, RSEs and scopes that they belong to."""
+    """Contains facts, each once, in the order of the DIDs, RSEs and scopes that they belong to."""
 
     def __init__(self, facts: Iterable[Fact] = ()) -> None:
         self._few: set[tuple[bytes, bytes]] = set()
@@ -69,8 +69,8 @@ class FactSet:
     def add_new(self, facts: Iterable[T]) -> list[T]:
         """Adds `facts`, and returns those that were not in this set, in their order."""
         given = list(dict.fromkeys(facts))
-        known = self.among(given)
-        new = [fact for fact in given if fact not in known]
+        present = self.among(given)
+        new = [fact for fact in given if fact not in present]
         self.update(new)
         return new
 
@@ -83,7 +83,7 @@ class FactSet:
 
     def parts(self) -> Iterator[list[Any]]:
         """Yields all facts in parts. A DID is in one part with its replicas, and with its links to
-        the DIDs that hold it."""
+        the DIDs that contain it."""
         part: list[Any] = []
         query = "SELECT * FROM facts ORDER BY anchor, fact"
         ordered = sorted(self._few) if self._database is None else self._database.execute(query)

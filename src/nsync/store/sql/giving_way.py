@@ -31,8 +31,8 @@ _IS_AWAITED = f"""
 
 @contextmanager
 def giving_way(connection: Connection) -> Iterator[None]:
-    """Raises InterruptedError in place of a statement, once another writer waits. The transaction
-    can still be read then, and should end soon."""
+    """Raises InterruptedError instead of sending a statement, once another writer waits. The
+    transaction can still be read then, and should end soon."""
     writer = watch.of(connection)
     assert writer is not None, "it holds the write lock"
     if connection.dialect.name != "postgresql":

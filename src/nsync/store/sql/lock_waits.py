@@ -104,6 +104,7 @@ class Tries:
         if self.paused_s >= self._patience_s:
             return False
         took_s = time.monotonic() - self._began_s
+        # A time-out that names no row was at the lock of a table or a page (`WAIT_SHARE`).
         if not _ROW_ADDRESS.search(str(_lock_timeout(error))):
             self._lost_s += took_s
         # By chance, so that two writers do not meet again. And no shorter than the try, so that

@@ -2,7 +2,7 @@
 may have four times as many.
 
 So a table that is searched by key has two columns. `key` is indexed. `whole` is NULL, except for a
-key that is too long for the index: then it holds the whole key, and `key` holds its beginning and a
+key that is too long for the index: then it has the whole key, and `key` has its beginning and a
 hash. Long keys with the same beginning stay together in the index.
 """
 
@@ -46,6 +46,7 @@ def prefix_bytes(parent: Did) -> int:
 
 def replicas_prefix(scope: str) -> bytes:
     """Returns the first bytes of `key` that are the same for all replicas in `scope`."""
+    # Each of the three empty names takes one byte.
     return key_bytes(Replica(Did(scope, ""), Rse("", "")))[:-3][: KEY_BYTES_MAX + 1 - _HASH_BYTES]
 
 
@@ -55,5 +56,5 @@ def name_column(text: str) -> Optional[str]:
 
 
 def key_in(row: Row[Any]) -> Key:
-    """Returns the key that a row holds."""
+    """Returns the key that a row has."""
     return from_key_bytes(row.key if row.whole is None else row.whole)

@@ -55,7 +55,7 @@ def _glob(pattern: str) -> str:
 
 
 class _Matches(FunctionElement[bool]):
-    """Holds a column, and the pattern for LIKE and for GLOB."""
+    """A column, and the pattern for LIKE and for GLOB."""
 
     inherit_cache = True
     type = Boolean()

@@ -1,4 +1,5 @@
-"""Stores single named values in the table `nsync_kept`."""
+"""Stores single named values in the table `nsync_kept`, whose name has nothing to do with kept
+copies."""
 
 from __future__ import annotations
 
@@ -14,10 +15,10 @@ SHORT_BYTES_MAX = 1024
 """Up to which size a writing transaction reads all values at once. Longer ones, such as the
 documents of the federation, are seldom needed."""
 
-_KEPT = schema.kept.c
-_ONE = select(_KEPT.value).where(_KEPT.name == bindparam("name")).suffix_with(BY_KEY)
-_IS_SHORT = func.length(_KEPT.value) <= literal_column(str(SHORT_BYTES_MAX))  # else it is planned each time
-_SHORT = select(_KEPT.name, case((_IS_SHORT, _KEPT.value))).suffix_with(BY_KEY)
+_VALUES = schema.kept.c
+_ONE = select(_VALUES.value).where(_VALUES.name == bindparam("name")).suffix_with(BY_KEY)
+_IS_SHORT = func.length(_VALUES.value) <= literal_column(str(SHORT_BYTES_MAX))  # else it is planned each time
+_SHORT = select(_VALUES.name, case((_IS_SHORT, _VALUES.value))).suffix_with(BY_KEY)
 
 
 def read(connection: Connection, name: str) -> Optional[bytes]:
@@ -35,6 +36,6 @@ def read(connection: Connection, name: str) -> Optional[bytes]:
 
 
 def write(connection: Connection, name: str, value: bytes) -> None:
-    """Stores `value` under `name`, in place of the old value."""
-    connection.execute(delete(schema.kept).where(_KEPT.name == name))
+    """Stores `value` under `name`, instead of the old value."""
+    connection.execute(delete(schema.kept).where(_VALUES.name == name))
     connection.execute(insert(schema.kept).values(name=name, value=value))

@@ -1,4 +1,4 @@
-"""Keeps one connection to PostgreSQL for the thread that writes Rucio's rows.
+"""Reserves one connection to PostgreSQL for the thread that writes Rucio's rows.
 
 A session prepares a statement after it has run it five times, and loses them all at a ROLLBACK. The
 connections of a pool take turns, and readers end with a ROLLBACK. So there a writer would have each
@@ -33,7 +33,7 @@ _IS_CHECKED = "nsync has checked the sequences"
 
 
 class _Unused(NamedTuple):
-    """Holds the connection between two transactions."""
+    """The connection between two transactions."""
 
     connection: Connection
     closing: ExitStack
@@ -50,7 +50,7 @@ class OwnConnection:
         self._unused: Optional[_Unused] = None
 
     def claim(self) -> None:
-        """Keeps a connection for the calling thread from now on."""
+        """Reserves a connection for the calling thread from now on."""
         if self._engine.dialect.name == "postgresql":
             self._owner = threading.current_thread()
 
@@ -63,10 +63,13 @@ class OwnConnection:
             return
         if self._unused is not None and time.monotonic() - self._unused.since_s > UNUSED_S_MAX:
             self.close()
-        (connection, closing, _), self._unused = self._unused or self._open(), None
+        # It is taken out while it is used, so that a nested call opens another one.
+        connection, closing, _ = self._unused or self._open()
+        self._unused = None
         with closing:
             with _with_sequences(connection):
                 yield connection
+            # This is reached only without an error. `pop_all` saves the connection from `closing`.
             if self._unused is None and not connection.invalidated:
                 self._unused = _Unused(connection, closing.pop_all(), time.monotonic())
 
@@ -79,7 +82,7 @@ class OwnConnection:
             return _Unused(connection, closing.pop_all(), time.monotonic())
 
     def close(self) -> None:
-        """Returns the kept connection to the pool. Its thread must not be in a transaction."""
+        """Returns the reserved connection to the pool. Its thread must not be in a transaction."""
         unused, self._unused = self._unused, None
         if unused is not None:
             unused.closing.close()

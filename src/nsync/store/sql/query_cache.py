@@ -1,7 +1,7 @@
 """Answers a question of a writing transaction from memory if it was asked before.
 
-An answer is kept only where nobody else can change it: in a transaction that sees one moment of the
-database or locks the rows that it relies on, or in the table that the write lock is on. It is
+An answer is cached only where nobody else can change it: in a transaction that sees one moment of
+the database or locks the rows that it relies on, or in the table that the write lock is on. It is
 forgotten when a statement of the transaction may write or lock a table that it depends on
 (`watch`). Elsewhere each question is a query. Callers must not change what they get.
 
@@ -21,12 +21,12 @@ from nsync.store.sql import direct, watch
 from nsync.store.sql.watch import BY_KEY, Tables
 
 ANSWERS_MAX = 512
-"""How many answers of one kind are kept. That is enough for a small changeset, and a large one
+"""How many answers of one kind are cached. That is enough for a small changeset, and a large one
 gains nothing by them."""
 
 LOCKED = frozenset({schema.kept.name})
-"""Names the table of the write lock. Its holder reads no value there that others write without the
-lock."""
+"""Names the table of the write lock. A transaction with that lock reads no value there that others
+write without the lock."""
 
 _OFTEN_EMPTY = (
     *(schema.audit, schema.comparison, schema.conflict, schema.decider, schema.keeping, schema.parked),
@@ -63,20 +63,20 @@ def _verify(question: Hashable, cached: T, read: Callable[[], T]) -> None:
 
 
 def _answers(connection: Connection, tables: Tables) -> Optional[dict[Hashable, Any]]:
-    found = watch.of(connection)
-    if found is None or not (found.sees_one_moment or tables == LOCKED):
+    writer = watch.of(connection)
+    if writer is None or not (writer.sees_one_moment or tables == LOCKED):
         return None
-    return found.answers.setdefault(tables, {})
+    return writer.answers.setdefault(tables, {})
 
 
 def allow(connection: Connection) -> None:
-    """Keeps answers in a short transaction without the write lock too. Its caller accepts that they
-    may be as old as the transaction."""
+    """Caches answers in a short transaction without the write lock too. Its caller accepts that
+    they may be as old as the transaction."""
     watch.begin(connection, sees_one_moment=True)
 
 
 def remembers(connection: Connection, tables: Tables) -> bool:
-    """Tells whether answers that depend on `tables` are kept."""
+    """Tells whether answers that depend on `tables` are cached."""
     return _answers(connection, tables) is not None
 
 
@@ -109,46 +109,49 @@ def once_each(
 ) -> Mapping[K, T]:
     """Returns what `read` finds for `keys`. It gets only the keys that were not asked for before,
     and leaves out those for which there is nothing."""
-    if not keys or len(keys) > ANSWERS_MAX:
-        return read(keys) if keys else {}
-    known = _known_keys(connection, tables, question, len(keys))
-    if _verifications and (cached := [key for key in keys if key in known]):
-        _verify(question, _found(known, cached), lambda: _found(read(cached), cached))
-    if unread := [key for key in keys if key not in known]:
-        found = read(unread)
-        known.update((key, found.get(key)) for key in unread)
-    return _found(known, keys)
+    if not keys:
+        return {}
+    if len(keys) > ANSWERS_MAX:
+        return read(keys)
+    answers = _answers_by_key(connection, tables, question, len(keys))
+    if _verifications and (cached := [key for key in keys if key in answers]):
+        _verify(question, _existing(answers, cached), lambda: _existing(read(cached), cached))
+    if unread := [key for key in keys if key not in answers]:
+        new_answers = read(unread)
+        for key in unread:
+            answers[key] = new_answers.get(key)  # None too, so that a missing key is not read again
+    return _existing(answers, keys)
 
 
 def remember_each(connection: Connection, tables: Tables, question: Hashable, written: Mapping[K, Any]) -> None:
     """Gives `once_each` the answers that the caller has just written; None for a deleted one."""
     if len(written) <= ANSWERS_MAX:
-        _known_keys(connection, tables, question, len(written)).update(written)
+        _answers_by_key(connection, tables, question, len(written)).update(written)
 
 
-def _known_keys(connection: Connection, tables: Tables, question: Hashable, room: int) -> dict[Any, Any]:
+def _answers_by_key(connection: Connection, tables: Tables, question: Hashable, room: int) -> dict[Any, Any]:
     """Returns the answers to `question` by key, with room for this many more."""
-    known: dict[Any, Any] = _cached(connection, tables, question, dict)
-    if len(known) + room > ANSWERS_MAX:
-        known.clear()
-    return known
+    answers: dict[Any, Any] = _cached(connection, tables, question, dict)
+    if len(answers) + room > ANSWERS_MAX:
+        answers.clear()
+    return answers
 
 
-def _found(answers: Mapping[K, Optional[T]], keys: Collection[K]) -> dict[K, T]:
+def _existing(answers: Mapping[K, Optional[T]], keys: Collection[K]) -> dict[K, T]:
     return {key: answer for key in keys if (answer := answers.get(key)) is not None}
 
 
 def is_known_empty(connection: Connection, table: Table) -> bool:
     """Tells whether a query of `table` can be left out, because it has no row. One statement asks
-    for all tables that are often empty. Where answers are not kept, it says no."""
+    for all tables that are often empty. Where answers are not cached, it says no."""
     assert table.name in _NAMES, "add it to _OFTEN_EMPTY"
-    found = watch.of(connection)
-    if found is None or not found.sees_one_moment:
+    writer = watch.of(connection)
+    if writer is None or not writer.sees_one_moment:
         return False
-    if _HAVE_ROWS not in found.answers.get(frozenset({table.name}), ()):
+    if _HAVE_ROWS not in writer.answers.get(frozenset({table.name}), ()):
         for name, has_rows in _have_rows(connection).items():
-            found.answers.setdefault(frozenset({name}), {})[_HAVE_ROWS] = has_rows
-    has_rows = found.answers[frozenset({table.name})][_HAVE_ROWS]
+            writer.answers.setdefault(frozenset({name}), {})[_HAVE_ROWS] = has_rows
+    has_rows = writer.answers[frozenset({table.name})][_HAVE_ROWS]
     if _verifications:
         _verify(f"whether {table.name} has rows", has_rows, lambda: _have_rows(connection)[table.name])
     return not has_rows

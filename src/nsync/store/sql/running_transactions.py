@@ -48,5 +48,5 @@ def sees_all_before(connection: Connection, number: int) -> bool:
 
 
 def sessions_before(connection: Connection, number: int) -> list[str]:
-    """Describes who holds a transaction below `number` open in this database."""
+    """Describes who has a transaction below `number` open in this database."""
     return list(connection.execute(_WHO, {"number": number}).scalars())

@@ -26,8 +26,8 @@ _IN_MEMORY: dict[bytes, Engine] = {}
 
 @contextmanager
 def marked(engine: Engine, mark: bytes) -> Iterator[None]:
-    """Holds `mark`, 8 or more random bytes, during the block. Raises TransportError, OSError or an
-    error of SQLAlchemy unless it was held all the time."""
+    """Sets `mark`, 8 or more random bytes, during the block. Raises TransportError, OSError or an
+    error of SQLAlchemy unless it was set all the time."""
     if engine.dialect.name == "postgresql":
         with engine.connect() as connection:
             _try_lock(connection, mark)
@@ -48,7 +48,7 @@ def marked(engine: Engine, mark: bytes) -> Iterator[None]:
 
 
 def is_marked(engine: Engine, mark: bytes) -> bool:
-    """Tells whether somebody holds `mark` in this database. Raises like `marked`."""
+    """Tells whether somebody has set `mark` in this database. Raises like `marked`."""
     if engine.dialect.name == "postgresql":
         with engine.connect() as connection:
             return not _try_lock(connection, mark)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from sqlalchemy import Connection, Engine
 
 SCHEMA = "nsync_schema"
-"""Names the execution option of an engine that holds the schema of the tables, if they have one."""
+"""Names the execution option of an engine that has the schema of the tables, if they have one."""
 _IS_SINGLE = "nsync_single_statements"
 
 

@@ -120,7 +120,7 @@ class _InMemory(_Interruptible):
     """Is a database in memory. After Ctrl-C, SQLAlchemy replaces the connection that was in use,
     and would so lose all."""
 
-    _is_kept = False
+    _is_reused = False
 
     @classmethod
     def keep_in(cls, engine: Engine) -> None:
@@ -128,20 +128,20 @@ class _InMemory(_Interruptible):
         kept: list[_InMemory] = []
 
         def keep(connection: _InMemory, *_: object) -> None:
-            connection._is_kept = True
+            connection._is_reused = True
             kept.append(connection)
 
         def reuse(*_: object) -> Optional[_InMemory]:
             if not kept:
                 return None
-            kept[0]._is_kept = False
+            kept[0]._is_reused = False
             return kept.pop()
 
         event.listen(engine, "invalidate", keep)
         event.listen(engine, "do_connect", reuse)
 
     def close(self) -> None:
-        if self._is_kept:
+        if self._is_reused:
             self.end_statements()
         else:
             super().close()
@@ -212,12 +212,12 @@ class _FileLock:
         """Returns the lock on `database`, and takes it if this process does not have it yet. Raises
         ConfigError if another process has it."""
         with cls._guard:
-            held = cls._held.get(database)
-            if held is None:
-                held = cls(os.open(f"{database}-nsync.lock", os.O_RDONLY | os.O_CREAT, 0o600))
-                held._take(database)
-                cls._held[database] = held
-            return held
+            lock = cls._held.get(database)
+            if lock is None:
+                lock = cls(os.open(f"{database}-nsync.lock", os.O_RDONLY | os.O_CREAT, 0o600))
+                lock._take(database)
+                cls._held[database] = lock
+            return lock
 
     def _take(self, database: str) -> None:
         try:

@@ -149,6 +149,8 @@ def begin_writing(connection: Connection, snapshot: bool = True, wait_ms: Option
 
 
 def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[int]) -> None:
+    """Sets up the transaction and takes the lock in one round trip. Raises ConfigError if the
+    settings that the same round trip shows are not safe."""
     repeatable_read = connection.info.get(_REPEATABLE_READ, False)
     lock = _LOCK.format(table=_lock_table())
     if not repeatable_read:
@@ -163,16 +165,16 @@ def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[i
         connection.info[_PLANNED_AT] = time.monotonic()
         statements += "; DISCARD PLANS"  # after the lock, since it takes the snapshot
     with connection.exec_driver_sql(statements) as result:
-        ((level,),) = result.cursor.fetchall()
+        ((isolation,),) = result.cursor.fetchall()
         result.cursor.nextset()
-        ((syncs,),) = result.cursor.fetchall()
-    if level != "read committed" and not repeatable_read:
+        ((synchronous_commit,),) = result.cursor.fetchall()
+    if isolation != "read committed" and not repeatable_read:
         raise ConfigError(
-            f"transactions of this database run as {level.upper()}, in which a writer does not see what the"
+            f"transactions of this database run as {isolation.upper()}, in which a writer does not see what the"
             " previous writer committed; set default_transaction_isolation of the role or database, or isolation_level"
             " of the engine, to READ COMMITTED"
         )
-    if syncs == "off":
+    if synchronous_commit == "off":
         raise ConfigError(
             "synchronous_commit of this database is off, so a crash would lose data that peers believe is stored; "
             "set it to on (or local) for the role or the database"
@@ -191,7 +193,7 @@ def begin_writing_late(connection: Connection) -> None:
 @contextmanager
 def reading(engine: Engine) -> Iterator[Connection]:
     """Opens a connection that sees one snapshot of the database while others write. Nothing that it
-    writes is kept."""
+    writes is committed."""
     with engine.connect() as connection:
         if connection.dialect.name == "sqlite":
             connection.exec_driver_sql("BEGIN")
@@ -333,13 +335,18 @@ COMPUTING_S_MAX = 600
 loop."""
 
 IN_TRANSACTION = 2
-"""Holds libpq's status of a session that is idle within a transaction."""
+"""libpq's status of a session that is idle within a transaction."""
 
 
 def begin_keep_alive(connection: Connection, writer: WriterWatch, silence_s_max: float) -> None:
     """Keeps the present transaction of `connection` alive while the calling thread computes."""
-    given = (connection.connection.driver_connection, writer, _clock_of_this_thread(), silence_s_max / SIGNS_PER_LIMIT)
-    threading.Thread(target=_keep_alive, args=given, name="nsync-keep-alive", daemon=True).start()
+    arguments = (
+        connection.connection.driver_connection,
+        writer,
+        _clock_of_this_thread(),
+        silence_s_max / SIGNS_PER_LIMIT,
+    )
+    threading.Thread(target=_keep_alive, args=arguments, name="nsync-keep-alive", daemon=True).start()
 
 
 def _clock_of_this_thread() -> Callable[[], float]:
@@ -349,7 +356,8 @@ def _clock_of_this_thread() -> Callable[[], float]:
 
 
 def _keep_alive(driver: Any, writer: WriterWatch, cpu_s: Callable[[], float], interval_s: float) -> None:
-    """Sends signs of life until the transaction ends."""
+    """Sends signs of life until the transaction ends. All its times but `interval_s` are CPU times
+    of the writer's thread."""
     with suppress(OSError, driver.Error):  # the writer's thread is gone, or will meet this error itself
         statements = writer.statements
         silent_since_s = now_s = cpu_s()
@@ -357,7 +365,9 @@ def _keep_alive(driver: Any, writer: WriterWatch, cpu_s: Callable[[], float], in
             before_s, now_s = now_s, cpu_s()
             if writer.statements != statements:
                 statements, silent_since_s = writer.statements, now_s
-            if now_s - before_s >= CORE_SHARE_MIN * interval_s and now_s - silent_since_s < COMPUTING_S_MAX:
+            is_computing = now_s - before_s >= CORE_SHARE_MIN * interval_s
+            is_endless_loop = now_s - silent_since_s >= COMPUTING_S_MAX
+            if is_computing and not is_endless_loop:
                 _send(driver, writer)
 
 

@@ -74,38 +74,41 @@ class AffectedKeys:
     def add_revoked(self, revocation: LogPosition) -> None:
         """Adds the keys of the statements that become void by a revocation: those of the grantee
         that the revocation has not seen."""
-        dot, charter = self.branches.dot(revocation), self.branches.charter
-        seen, home = self.branches.past(revocation), charter.organisation(organisation_of(charter.name_of(dot.author)))
+        charter, dot = self.branches.charter, self.branches.dot(revocation)
+        seen = self.branches.past(revocation)
+        home = charter.organisation(self._organisation(dot.author))
         if home is None or not self.branches.counts(revocation):
             return
-        for given in self.branches.grants_of(home):
-            grantee = charter.by_name(given.grant.to)
-            if dot in given.revocations and grantee is not None:
-                for branch in self.branches.all_of(grantee):
-                    query = select(_DECIDER.seq).where(
-                        _DECIDER.branch == branch.id, _DECIDER.seq > seen.get(branch.id, 0)
-                    )
-                    query = query.where(_DECIDER.home.in_([home.name, only_revokes(home.name)]))
-                    self._add_keys(
-                        [LogPosition(branch.id, seq) for seq in self.connection.execute(query).scalars()],
-                        given.grant.scope,
-                    )
+        for recorded in self.branches.grants_of(home):
+            grantee = charter.by_name(recorded.grant.to)
+            if dot not in recorded.revocations or grantee is None:
+                continue
+            for branch in self.branches.all_of(grantee):
+                query = select(_DECIDER.seq).where(
+                    _DECIDER.branch == branch.id,
+                    _DECIDER.seq > seen.get(branch.id, 0),
+                    _DECIDER.home.in_([home.name, only_revokes(home.name)]),
+                )
+                unseen = [LogPosition(branch.id, seq) for seq in self.connection.execute(query).scalars()]
+                self._add_keys(unseen, recorded.grant.scope)
 
     def add_recounted(self, before: CountedLogs) -> None:
         """Adds the keys of the statements that become or cease to be valid, and of those that their
         authors decide about."""
         for author, counted_before in before.items():
             counted_now = self.branches.counted_until(author)
-            moved = {
+            changed_ranges = {
                 branch: sorted((seq, counted_now[branch]))
                 for branch, seq in counted_before.items()
                 if seq != counted_now[branch]
             }
-            for branch, (low, high) in moved.items():
+            for branch, (low, high) in changed_ranges.items():
                 branch_row = self.branches.by_id[branch]
                 for some in chunks(range(max(branch_row.first, low + 1), min(high, branch_row.applied) + 1), PART_OPS):
                     self._add_keys([LogPosition(branch, seq) for seq in some])
-            if moved:
+            # These ops may have acknowledged, granted or revoked. So all ops of others in the
+            # scopes of their organisation are judged again.
+            if changed_ranges:
                 home = self._organisation(author)
                 for branch in self.branches.by_id:
                     self._add_keys(self._decided(branch, 0, 1 << 62, [home, only_revokes(home)]))

@@ -74,30 +74,52 @@ class Deriver:
         self._single_files.clear()
 
     def derive(self) -> Iterator[list[ChangedFact]]:
-        """Derives the entries of all changed keys. Returns the facts whose entries changed, in
-        batches. The files of sheets come to `changes` by themselves."""
+        """Derives the entries of all changed keys, sheets and runs. Yields the facts whose entries
+        changed, in batches. The files of sheets come to `changes` by themselves."""
+        # Single statements come first. They include the datasets and RSEs on which it depends
+        # whether the files of a sheet are shown.
         sheet_check = SheetCheck(self.catalogue, self, self.sheets, self._shows_all)
         yield from self._derive_changed(sheet_check)
+        # From here on, `links_to` returns the links in these sheets too.
         sheets, self.sheets = self.sheets, []
         if self._hidden:
             self.changed_keys, self._hidden = self._hidden, set()
             yield from self._derive_changed()
-        not_shown = sheet_check.not_shown() if sheets else ()
+        if sheets:
+            yield from self._derive_sheets(sheets, sheet_check.not_shown())
+        yield from self._derive_runs()
+
+    def _derive_sheets(
+        self, sheets: Sequence[SheetFiles], not_shown: Collection[tuple[int, int]]
+    ) -> Iterator[list[ChangedFact]]:
+        """Adds each sheet that is shown as stated to `changes` as a whole. The files of the others,
+        which `not_shown` names by branch and first seq, go through the rules one by one."""
         for sheet in sheets:
             if (sheet.branch, sheet.first) in not_shown:
                 self._single_files.append(sheet)
                 self.changed_keys.update(key for op in self.catalogue.packed.ops_of(sheet) for key in op.values)
             else:
                 self.catalogue.changes.sheets.append(sheet)
-            if len(self.changed_keys) >= PART_LINKS or (self.changed_keys and sheet is sheets[-1]):
+            if len(self.changed_keys) >= PART_LINKS:
                 yield from self._derive_changed()
-        check, runs, self._runs = RunCheck(self.catalogue), self._runs, []
-        for position, op in self.catalogue.statements.ops(runs):
-            if not (run := run_in(position, op)) or not check.has_rse(run.topic) or check.standing(run) != EFFECTIVE:
+        if self.changed_keys:
+            yield from self._derive_changed()
+
+    def _derive_runs(self) -> Iterator[list[ChangedFact]]:
+        """In a rebuild, derives the keys of those listed runs that are not shown as stated any
+        more: their RSE is hidden, or they are not valid."""
+        check = RunCheck(self.catalogue)
+        positions, self._runs = self._runs, []
+        for position, op in self.catalogue.statements.ops(positions):
+            run = run_in(position, op)
+            is_shown = run is not None and check.has_rse(run.topic) and check.validity(run) == EFFECTIVE
+            if not is_shown:
                 self.changed_keys.update(op.values)
                 yield from self._derive_changed()
 
     def _derive_changed(self, check: Optional[SheetCheck] = None) -> Iterator[list[ChangedFact]]:
+        """Derives and stores `changed_keys` in batches, each followed by the links to the datasets
+        and RSEs that it has changed. Yields the facts whose entries changed."""
         keys, self.changed_keys = set(map(key_of, self.changed_keys)), set()
         rules_version.note_large_values(self.catalogue.connection, keys)
         withdrawals.note_changed(self.catalogue, keys)
@@ -107,6 +129,7 @@ class Deriver:
             if check is not None:
                 check.note(derived)
             yield self._write(derived)
+            # A link that is among the keys of a later batch is derived there.
             keys.difference_update(batch)
             links = (link for link in self.links_to(derived.ends) if link not in derived.entries and link not in keys)
             while part := set(islice(links, PART_LINKS)):
@@ -115,13 +138,14 @@ class Deriver:
     @collector_paused()
     def _write(self, derived: Derived) -> list[ChangedFact]:
         """Stores what was derived. Returns the facts whose entries changed."""
-        known = self.catalogue.names.without_new(derived.entries)
-        before = self.entries([fact for fact in known if fact not in derived.before])
+        with_rows = self.catalogue.names.without_new(derived.entries)
+        before = self.entries([fact for fact in with_rows if fact not in derived.before])
         before.update((fact, entry) for fact, entry in derived.before.items() if entry is not None)
-        changed = [fact for fact in known if derived.entries[fact] != before.get(fact)]
+        changed = [fact for fact in with_rows if derived.entries[fact] != before.get(fact)]
         self._note_hidden([fact for fact in changed if derived.entries[fact] is None and fact.tag in _LINKS])
+        # A packed file has no stored entries. It must get them before they can be updated.
         self._unpack(changed, before)
-        written = self.catalogue.tables.update(derived, before, self.catalogue.conflicts(known))
+        written = self.catalogue.tables.update(derived, before, self.catalogue.conflicts(with_rows))
         record_index.update(self.catalogue, derived.entries, before)
         return written
 
@@ -136,15 +160,13 @@ class Deriver:
     def _unpack(self, changed: Sequence[Fact], before: Collection[Fact]) -> None:
         """Unpacks the files of which something changes that was shown, or that a run has taken
         away."""
-        catalogue, added = (
-            self.catalogue,
-            {fact for fact in changed if fact.tag == fields.REPLICA and fact not in before},
-        )
-        moved = {anchor_of(fact) for fact in changed if fact in before}
-        in_runs = catalogue.packed.in_runs(catalogue.names.packed(map(anchor_of, added)))
-        moved.update(anchor_of(key) for _, key, _ in in_runs if key in added)
-        if packed := catalogue.statements.packed_ops(moved):
-            catalogue.list_runs()
+        catalogue = self.catalogue
+        to_unpack = {anchor_of(fact) for fact in changed if fact in before}
+        new_replicas = {fact for fact in changed if fact.tag == fields.REPLICA and fact not in before}
+        in_runs = catalogue.packed.in_runs(catalogue.names.packed(map(anchor_of, new_replicas)))
+        to_unpack.update(anchor_of(key) for _, key, _ in in_runs if key in new_replicas)
+        if packed := catalogue.statements.packed_ops(to_unpack):
+            catalogue.list_runs()  # it reads the entries before each run, which only a packed file has
             catalogue.packed.unpack(packed)
 
     def _shows_all(self, sheets: Sequence[SheetFiles]) -> bool:
@@ -157,14 +179,14 @@ class Deriver:
         ops = self.catalogue.statements.ops(
             LogPosition(sheet.branch, sheet.first + sheet.indexes[-1]) for sheet in sheets
         )
-        last: Any = {anchor_of(next(iter(op.values))): (position, op) for position, op in ops}
-        keys = {key_of(key) for _, op in last.values() for key in op.values}
-        stated, facts = self.catalogue.packed.entries_in(last), set(map(fact_of, keys))
+        last_files: Any = {anchor_of(next(iter(op.values))): (position, op) for position, op in ops}
+        keys = {key_of(key) for _, op in last_files.values() for key in op.values}
+        stated, facts = self.catalogue.packed.entries_in(last_files), set(map(fact_of, keys))
         derived = derive(self, SlotReader(self.catalogue.rulings), keys)
         # A run may have taken this file from an RSE at which the others still are.
-        left = {fact.rse for fact in facts - stated.keys() if isinstance(fact, Replica)}
+        left_rses = {fact.rse for fact in facts - stated.keys() if isinstance(fact, Replica)}
         is_shown = (derived.entries[fact] == stated.get(fact) and not derived.conflicts[fact] for fact in facts)
-        return all(is_shown) and (not left or left == self.entries(left).keys())
+        return all(is_shown) and (not left_rses or left_rses == self.entries(left_rses).keys())
 
     def add_again(self, branch: int, first: int, last: int) -> None:
         """Adds the keys and sheets of an applied segment, to derive them again."""
@@ -186,6 +208,7 @@ class Deriver:
             return op.values
         index = self.catalogue.statements.runs
         packed = index.packed(run.topic.scope, run.values)
+        # It waits for the home, or was not indexed as a run.
         if index.positions(packed.values()).get(position, True):
             return op.values
         self._runs.append(position)
@@ -197,7 +220,7 @@ class Deriver:
 # Many sheets differ only in their datasets, and in values that no rule compares. They are of one
 # kind. The rules decide about a whole file for each kind, and only about one attachment for each
 # dataset of the other sheets. If either is not shown, they decide about a whole file of each sheet
-# in doubt.
+# that this may concern.
 
 
 PART_SHEETS = 512
@@ -227,9 +250,11 @@ class SheetCheck:
         self._catalogue, self._shows_all = catalogue, shows_all
         self._samples = list(map(self._sample, sheets))
         self._datasets = {edge.parent for sample in self._samples for edge in sample.attachments}
-        self._known = CatalogueUpdate(state, SlotReader(catalogue.rulings))
+        self._datasets_read = CatalogueUpdate(state, SlotReader(catalogue.rulings))
 
     def _sample(self, files: SheetFiles) -> _Sample:
+        """Describes the last file of a sheet. Sheets share a kind only if the home has stated them,
+        so that no grant or revocation can concern just one of them."""
         branches, position = self._catalogue.branches, LogPosition(files.branch, files.first + files.indexes[-1])
         _, _, stamp, sheet = self._catalogue.statements.reader.sheet_with(position)
         file = Did(sheet.scope, sheet.names[files.indexes[-1]])
@@ -240,15 +265,13 @@ class SheetCheck:
         if not (is_valid and branches.counts(position)):
             return _Sample(files, position, {})  # a kind of its own
         archives = tuple(parent for parent in sheet.parents if parent.kind == fields.CONSTITUENT)
-        rses, stated = (
-            tuple((location.instance, location.rse) for location in sheet.locations),
-            frozenset((*sheet.same, *sheet.columns)),
-        )
-        return _Sample(files, (files.branch, sheet.scope, archives, rses, stated), edges)
+        rses = tuple((location.instance, location.rse) for location in sheet.locations)
+        stated_fields = frozenset((*sheet.same, *sheet.columns))
+        return _Sample(files, (files.branch, sheet.scope, archives, rses, stated_fields), edges)
 
     def note(self, derived: Derived) -> None:
-        """Keeps what was just derived of the datasets, so that it is not read again."""
-        self._known.learn(derived, self._datasets)
+        """Caches what was just derived of the datasets, so that it is not read again."""
+        self._datasets_read.learn(derived, self._datasets)
 
     @collector_paused()
     def not_shown(self) -> set[tuple[int, int]]:
@@ -256,16 +279,22 @@ class SheetCheck:
         it when all else is derived."""
         last_of_kind = {sample.kind: sample for sample in self._samples}
         failed = self._failing(list(last_of_kind.values()))
-        others = [sample for sample in self._samples if sample is not last_of_kind[sample.kind]]
-        edges = {edge: slot for sample in others for edge, slot in sample.attachments.items()}
-        shown, kinds = shown_attachments_of_files(self._known, edges), {sample.kind for sample in failed}
-        failed += self._failing(
-            [sample for sample in others if sample.kind in kinds or not shown.issuperset(sample.attachments)]
-        )
+        failed_kinds = {sample.kind for sample in failed}
+
+        unchecked = [sample for sample in self._samples if sample is not last_of_kind[sample.kind]]
+        edges = {edge: slot for sample in unchecked for edge, slot in sample.attachments.items()}
+        shown_edges = shown_attachments_of_files(self._datasets_read, edges)
+        suspect = [
+            sample
+            for sample in unchecked
+            if sample.kind in failed_kinds or not shown_edges.issuperset(sample.attachments)
+        ]
+        failed += self._failing(suspect)
         return {(sample.files.branch, sample.files.first) for sample in failed}
 
     def _failing(self, samples: Sequence[_Sample]) -> list[_Sample]:
-        """Returns those of `samples` of which the rules do not show all that is stated."""
+        """Returns those of `samples` of which the rules do not show all that is stated. A part that
+        fails is halved, until single sheets are left."""
         failed, parts = [], list(chunks(samples, PART_SHEETS))
         while parts:
             some = parts.pop()

@@ -54,26 +54,28 @@ class Indexer:
         if self.statements.hashes is NO_HASHES:
             self.statements.use_hashes(create_name_hashes(self.connection))
         index_rows = IndexRows(self.statements.hashes, branch.id)
-        decided: list[tuple[str, int, int]] = []
+        deciders: list[tuple[str, int, int]] = []
         grants, revocations = [], []
         instance = self.catalogue.charter.name_of(branch.author)
         wires = [(seq, raw, stored_op(raw)) for seq, raw in numbered(ops, header.first, header.n)]
         sheets = {seq: read_sheet(wire) for seq, _, wire in wires if wire[0] == SHEET_KIND}
-        alone = self._pack(branch.id, sheets, instance)
+        # All sheets are packed first, with one statement for each scope. That also tells which of
+        # their files cannot be packed.
+        single_seqs = self._pack(branch.id, sheets, instance)
         for seq, raw, wire in wires:
             if wire[0] == STATEMENTS_KIND:
                 op = read_op(header.stamp, wire, len(raw))
-                decided += self._index_op(LogPosition(branch.id, seq), op, instance, index_rows)
+                deciders += self._index_op(LogPosition(branch.id, seq), op, instance, index_rows)
             elif wire[0] == SHEET_KIND:
                 sheet = self.statements.reader.remember_sheet(branch.id, seq, header.stamp, sheets[seq])
-                for position, op in self._index_sheet(sheet, alone, index_rows):
-                    decided += self._index_op(position, op, instance, index_rows)
+                for position, op in self._index_sheet(sheet, single_seqs, index_rows):
+                    deciders += self._index_op(position, op, instance, index_rows)
             elif wire[0] == GRANT_KIND:
                 grants.append((branch.id, seq))
             elif wire[0] == REVOKE_KIND:
                 revocations.append((branch.id, seq, wire[1], wire[2]))
         bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows), is_plain=True)
-        bulk_insert(self.connection, schema.decider.name, ("home", "branch", "seq"), decided)
+        bulk_insert(self.connection, schema.decider.name, ("home", "branch", "seq"), deciders)
         bulk_insert(self.connection, schema.grant.name, ("branch", "seq"), grants)
         bulk_insert(
             self.connection, schema.revocation.name, ("branch", "seq", "grant_segment", "grant_seq"), revocations
@@ -86,8 +88,9 @@ class Indexer:
         """Indexes one op of `instance`. Returns the rows that say which others decide about it."""
         self.statement_count += len(op.values)
         run = None if self._deriver is None else run_in(position, op)
-        alike = op.values if run is None else dict(islice(op.values.items(), 1))
-        deciders, is_void = who_decides(self.catalogue.charter, alike, instance)
+        # The statements of a run share their scope and RSE, so the first one stands for all.
+        sample = op.values if run is None else dict(islice(op.values.items(), 1))
+        deciders, is_void = who_decides(self.catalogue.charter, sample, instance)
         if self._deriver is not None:
             self.statements.reader.remember(position, op)
         if run is not None:
@@ -108,35 +111,38 @@ class Indexer:
         """Indexes the ops of runs, after all else is derived. The deriver gets the keys of those
         that need the rules."""
         runs, self._runs = self._runs, []
-        for others in RunCheck(self.catalogue).show(runs):
-            index_rows = IndexRows(self.statements.hashes, others[0].branch)
-            for position, op in self.statements.ops(others):
+        for need_rules in RunCheck(self.catalogue).show(runs):
+            index_rows = IndexRows(self.statements.hashes, need_rules[0].branch)
+            for position, op in self.statements.ops(need_rules):
                 self._add(position, op, index_rows, may_be_void=True)
             bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows), is_plain=True)
 
     def _pack(self, branch: int, sheets: Mapping[int, Sheet], instance: str) -> set[int]:
         """Packs the files of the sheets of one segment. Returns the numbers of the ops that are
         indexed one by one: about files that are known already, or about which others may decide."""
-        own, alone = {}, set[int]()
+        to_pack, single_seqs = {}, set[int]()
         for first, sheet in sheets.items():
             if any(who_decides(self.catalogue.charter, sheet.statements(0), instance)):
-                alone.update(range(first, first + len(sheet.names)))
+                single_seqs.update(range(first, first + len(sheet.names)))
             else:
-                own[first] = sheet
-        return alone | self.catalogue.names.pack(branch, own)
+                to_pack[first] = sheet
+        return single_seqs | self.catalogue.names.pack(branch, to_pack)
 
     def _index_sheet(
-        self, stored: StoredSheet, alone: Collection[int], index_rows: IndexRows
+        self, stored: StoredSheet, single_seqs: Collection[int], index_rows: IndexRows
     ) -> Iterator[tuple[LogPosition, DecodedOp]]:
-        """Indexes the packed files of a sheet, and yields those of its ops that are in `alone`."""
+        """Indexes the packed files of a sheet, and yields its ops that are in `single_seqs`."""
         branch, first, _, sheet = stored
         seqs = range(first, first + len(sheet.names))
-        singles = [seq for seq in seqs if seq in alone] if alone else []
-        if packed := [seq - first for seq in seqs if seq not in alone] if singles else range(len(seqs)):
+        singles = [seq for seq in seqs if seq in single_seqs] if single_seqs else []
+        packed_indexes: Sequence[int] = range(len(seqs))
+        if singles:
+            packed_indexes = [seq - first for seq in seqs if seq not in single_seqs]
+        if packed_indexes:
             index_rows.add_ends(first, sheet)
             if self._deriver is not None:
-                self._deriver.sheets.append(SheetFiles(branch, first, len(seqs), packed))
-            self.statement_count += len(packed)
+                self._deriver.sheets.append(SheetFiles(branch, first, len(seqs), packed_indexes))
+            self.statement_count += len(packed_indexes)
         for seq in singles:
             yield LogPosition(branch, seq), stored.op(seq)
 
@@ -146,7 +152,8 @@ class Indexer:
         for position, op in self.statements.ops(self._unjudged):
             for key in op.values:
                 slot = self.statements.slot_of(key, position, op)
-                count += not self.branches.counts(position) or rulings.ruling(key_of(key), slot).validity == VOID
+                if not self.branches.counts(position) or rulings.ruling(key_of(key), slot).validity == VOID:
+                    count += 1
         return count
 
 
@@ -159,15 +166,19 @@ def who_decides(charter: Charter, values: Mapping[Any, Any], instance: str) -> t
     for key, value in values.items():
         fact = key[2:] if key[0] == fields.ATTRIBUTE else key
         if fact[0] == fields.RSE:
-            is_void |= fact[1] != instance
+            _, owner, _ = fact
+            if owner != instance:
+                is_void = True
             continue
-        home = charter.home(fact[1])
+        home = charter.home(fact[1])  # every other fact begins with a scope
         if home is None:
             is_void = True
         elif home.name != own:
             homes.add(home.name)
         if fact[0] == fields.REPLICA:
-            is_void |= fact[3] != instance
+            _, _, _, owner, _ = fact
+            if owner != instance:
+                is_void = True
         elif isinstance(value, str) and claimed_name(key, value) is not None:
             doi_home = charter.doi_home(value)
             if doi_home is not None and doi_home.name != own:

@@ -43,6 +43,7 @@ class _SegmentOps(NamedTuple):
 
 def rebuild(state: Catalogue) -> int:
     """Derives the whole catalogue. Returns how many ops were read."""
+    # These are read before the entries are deleted.
     rses = list(_shown_rses(state))
     state.tables.clear()
     record_index.clear(state.connection)
@@ -67,6 +68,7 @@ def _shown_rses(state: Catalogue) -> Iterator[Key]:
 
 @collector_paused()
 def _derive(deriver: Deriver, until: dict[int, int], part: Sequence[_SegmentOps]) -> int:
+    """Derives one part of the logs, and moves `until` to its end. Returns how many ops it has."""
     for segment in part:
         until[segment.branch] = segment.last
         deriver.add_again(*segment)

@@ -48,28 +48,38 @@ class Updater:
         """Applies `changeset`, whose segments have these `deps`. Returns how many of its statements
         are void. Without `derives`, the catalogue stays as it is until a rebuild."""
         deriver = self.deriver if derives else None
-        void, before, indexer = 0, counted_logs(self.branches), Indexer(self.catalogue, deriver)
+        void_count = 0
+        valid_before, indexer = counted_logs(self.branches), Indexer(self.catalogue, deriver)
         for (branch, header), positions in zip(changeset.segments, deps):
-            self._affected.add_seen(branch, self.branches.extend_past(branch.id, header.first, positions))
+            newly_seen = self.branches.extend_past(branch.id, header.first, positions)
+            self._affected.add_seen(branch, newly_seen)
             ops = self._signed_ops(branch.id, header)
             with collector_paused():
                 indexer.index_segment(branch, header, ops)
-            if ends_part := header.commit or indexer.statement_count >= PART_STATEMENTS:
-                failpoint("log-slots-joined")
-            self._advance(branch, header)
+            ends_part = header.commit or indexer.statement_count >= PART_STATEMENTS
             if ends_part:
-                failpoint("log-head-advanced")
-                if derives:
-                    self.update(before, indexer.revocations)
-                    self._affected.add_seen_runs()
-                    indexer.index_runs()
-                    if self.deriver.changed_keys:
-                        self.deriver.run()
-                else:
-                    rules_version.mark_behind(self.connection)
-                void += indexer.count_void()
-                before, indexer = counted_logs(self.branches), Indexer(self.catalogue, deriver)
-        return void
+                failpoint("log-slots-joined")
+            # The head moves before the rules run, since they know only what is applied.
+            self._advance(branch, header)
+            if not ends_part:
+                continue
+            failpoint("log-head-advanced")
+            if derives:
+                self._derive_part(valid_before, indexer)
+            else:
+                rules_version.mark_behind(self.connection)
+            void_count += indexer.count_void()
+            valid_before, indexer = counted_logs(self.branches), Indexer(self.catalogue, deriver)
+        return void_count
+
+    def _derive_part(self, valid_before: CountedLogs, indexer: Indexer) -> None:
+        """Derives what `indexer` has read. Runs come last: whether one needs the rules depends on
+        what the other statements have left packed and shown."""
+        self.update(valid_before, indexer.revocations)
+        self._affected.add_seen_runs()
+        indexer.index_runs()
+        if self.deriver.changed_keys:
+            self.deriver.run()
 
     def update(self, before: CountedLogs, revocations: Iterable[LogPosition] = ()) -> None:
         """Derives the collected keys, and those that newer rules, `revocations` or revoked keys
@@ -100,16 +110,16 @@ def adopt(state: Catalogue, charter: Charter) -> None:
     whose key was revoked. The cost grows with the number of ops in these logs. If a prefix of
     scopes or DOIs was delegated for the first time, all logs are read.
     """
-    before, old = counted_logs(state.branches, everybody=True), state.branches.charter
+    valid_before, old_charter = counted_logs(state.branches, everybody=True), state.branches.charter
     state.branches.use_charter(charter)
     state.renew_rulings()
     updater = Updater(state)
-    moved = tuple({prefix for prefix, _ in _homes(charter) ^ _homes(old)})
-    if moved:
-        _index_again(updater.deriver, lambda key: (scope_of(key) or "").startswith(moved))
-    if _dois(charter) != _dois(old):
+    moved_prefixes = tuple({prefix for prefix, _ in _homes(charter) ^ _homes(old_charter)})
+    if moved_prefixes:
+        _index_again(updater.deriver, lambda key: (scope_of(key) or "").startswith(moved_prefixes))
+    if _dois(charter) != _dois(old_charter):
         _index_again(updater.deriver, lambda key: bool(key[:2] == (fields.ATTRIBUTE, fields.DOI)))
-    updater.update(before)
+    updater.update(valid_before)
 
 
 def _index_again(deriver: Deriver, concerns: Callable[[Any], bool]) -> None:
