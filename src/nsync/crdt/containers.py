@@ -96,7 +96,7 @@ class Mergeable(Generic[K]):
         self._table: SlotTable[K] = SlotTable(self._writes.replaces)
         self._version: dict[bytes, int] = {}
         self._stamp = ZERO
-        # With a plain dict, each `pop` would walk over the places of all keys popped before.
+        # With a plain dict, each `pop` would walk over the empty slots of all keys popped before.
         self._shown: OrderedDict[K, bytes] = OrderedDict()
         self._become_new_author()
 
@@ -140,9 +140,11 @@ class Mergeable(Generic[K]):
         with self._lock:
             for log in delta._logs:
                 self._check_continues(log)
-            known = {log.author: self._version.get(log.author, 0) for log in delta._logs}
-            writes = [write for log in delta._logs for write in log.writes if write.slot.dot.seq > known[log.author]]
-            return self._apply(writes, {log.author: max(known[log.author], log.last) for log in delta._logs})
+            last_seqs = {log.author: self._version.get(log.author, 0) for log in delta._logs}
+            writes = [
+                write for log in delta._logs for write in log.writes if write.slot.dot.seq > last_seqs[log.author]
+            ]
+            return self._apply(writes, {log.author: max(last_seqs[log.author], log.last) for log in delta._logs})
 
     def _as_delta(self, other: object) -> Delta:
         if isinstance(other, Mergeable):

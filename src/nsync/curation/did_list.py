@@ -61,10 +61,10 @@ class DidFilter(NamedTuple):
 
     def admits(self, listed: ListedDid) -> bool:
         """Tells whether a record has the wanted home, scope and states."""
-        wanted = (self.home, self.scope, self.opendata, self.here)
+        required = (self.home, self.scope, self.opendata, self.here)
         return all(
             value in (None, has)
-            for value, has in zip(wanted, (listed.home, listed.did.scope, listed.opendata, listed.here))
+            for value, has in zip(required, (listed.home, listed.did.scope, listed.opendata, listed.here))
         )
 
 
@@ -85,32 +85,32 @@ class ListedDid(NamedTuple):
     why: str = ""
 
 
-def dids(connection: Connection, charter: Charter, wanted: DidFilter, verdicts: Verdicts) -> Iterator[ListedDid]:
+def dids(connection: Connection, charter: Charter, selection: DidFilter, verdicts: Verdicts) -> Iterator[ListedDid]:
     """Yields the wanted DIDs by scope and name. Call it within one snapshot of the database."""
     catalogue = Transaction(connection, charter).catalogue
-    scopes = catalogue.names.scopes(_DID.type.is_not(None)) if wanted.scope is None else [wanted.scope]
+    scopes = catalogue.names.scopes(_DID.type.is_not(None)) if selection.scope is None else [selection.scope]
     for scope in scopes:
         home = charter.home(scope)
-        name = None if home is None else home.name
-        if wanted.home in (None, name):
-            for entries, batches in _pages(catalogue, scope, wanted):
+        home_name = None if home is None else home.name
+        if selection.home in (None, home_name):
+            for entries, batches in _pages(catalogue, scope, selection):
                 yield from (
                     listed
-                    for listed in _listed(charter, entries, batches, verdicts)
-                    if wanted.here in (None, listed.here)
+                    for listed in _describe(charter, entries, batches, verdicts)
+                    if selection.here in (None, listed.here)
                 )
 
 
-def described(connection: Connection, charter: Charter, wanted: Sequence[Did], verdicts: Verdicts) -> list[ListedDid]:
+def described(connection: Connection, charter: Charter, dids: Sequence[Did], verdicts: Verdicts) -> list[ListedDid]:
     """Returns a few DIDs that the catalogue shows, as the list has them."""
-    found = Transaction(connection, charter).catalogue.entries(wanted)
-    entries = {did: entry for did in wanted if isinstance(entry := found.get(did), DidEntry)}
-    return list(_listed(charter, entries, parked_batches(connection, wanted), verdicts))
+    shown = Transaction(connection, charter).catalogue.entries(dids)
+    entries = {did: entry for did in dids if isinstance(entry := shown.get(did), DidEntry)}
+    return list(_describe(charter, entries, parked_batches(connection, dids), verdicts))
 
 
-def parked_batches(connection: Connection, wanted: Sequence[Did]) -> dict[Did, Batch]:
+def parked_batches(connection: Connection, dids: Sequence[Did]) -> dict[Did, Batch]:
     """Returns the batch of each of a few DIDs that is parked."""
-    keys = sorted(map(key_column, wanted))
+    keys = sorted(map(key_column, dids))
     return _batches(connection, is_among(connection, _PARKED.key, keys)) if keys else {}
 
 
@@ -120,11 +120,11 @@ def can_be_stored(text: str) -> bool:
 
 
 def _pages(
-    catalogue: Catalogue, scope: str, wanted: DidFilter
+    catalogue: Catalogue, scope: str, selection: DidFilter
 ) -> Iterator[tuple[dict[Did, DidEntry], dict[Did, Batch]]]:
     """Yields the wanted DIDs of one scope with their entries, and the batch of each one that is
     parked."""
-    kinds = _DID.type.is_not(None) if wanted.everything else _DID.type.in_(("C", "D"))
+    kinds = _DID.type.is_not(None) if selection.everything else _DID.type.in_(("C", "D"))
     query = select(_DID.name).where(_DID.scope == scope, kinds).order_by(_DID.name).limit(PAGE_DIDS)
     after = ""
     while names := catalogue.connection.execute(query.where(_DID.name > after)).scalars().all():
@@ -134,7 +134,11 @@ def _pages(
         dids = [Did(scope, name) for name in names]
         entries = catalogue.entries(dids)
         yield (
-            {did: entry for did in dids if isinstance(entry := entries[did], DidEntry) and _is_wanted(entry, wanted)},
+            {
+                did: entry
+                for did in dids
+                if isinstance(entry := entries[did], DidEntry) and _is_wanted(entry, selection)
+            },
             batches,
         )
 
@@ -144,16 +148,24 @@ def _batches(connection: Connection, condition: ColumnElement[bool]) -> dict[Did
     return {Did(scope, name): Batch.stored(batch, BatchKind(kind)) for scope, name, batch, kind in rows}
 
 
-def _listed(
+def _describe(
     charter: Charter, entries: Mapping[Did, DidEntry], batches: Mapping[Did, Batch], verdicts: Verdicts
 ) -> Iterator[ListedDid]:
-    found = verdicts(entries)
+    """Yields the row of each DID. That it is parked or hidden goes before its verdict."""
+    verdict_by_did = verdicts(entries)
     for did, entry in entries.items():
-        verdict, batch, home = found.get(did, _UNCHECKED), batches.get(did), charter.home(did.scope)
-        here = verdict.state if batch is None else HIDDEN if batch.kind is BatchKind.HIDDEN else PARKED
-        name, kind = None if home is None else home.name, TYPES[entry.identity.type]
-        yield ListedDid(did, kind, entry.opendata, name, entry.origin, here, verdict.cause, verdict.text)
+        verdict, batch = verdict_by_did.get(did, _UNCHECKED), batches.get(did)
+        if batch is None:
+            here = verdict.state
+        else:
+            here = HIDDEN if batch.kind is BatchKind.HIDDEN else PARKED
+        home = charter.home(did.scope)
+        home_name = None if home is None else home.name
+        did_type = TYPES[entry.identity.type]
+        yield ListedDid(did, did_type, entry.opendata, home_name, entry.origin, here, verdict.cause, verdict.text)
 
 
-def _is_wanted(entry: DidEntry, wanted: DidFilter) -> bool:
-    return wanted.opendata == entry.opendata if wanted.opendata else wanted.everything or entry.opendata is not None
+def _is_wanted(entry: DidEntry, selection: DidFilter) -> bool:
+    if selection.opendata:
+        return entry.opendata == selection.opendata
+    return selection.everything or entry.opendata is not None

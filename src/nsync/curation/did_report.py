@@ -42,7 +42,7 @@ class NoStatements(NsyncError):
 
 
 class DidLog(NamedTuple):
-    """Holds the statements about a DID, in the order of their stamps."""
+    """The statements about a DID, in the order of their stamps."""
 
     did: Did
     statements: list[StatementReport]
@@ -56,13 +56,13 @@ class DidLog(NamedTuple):
 
 
 class DidExplained(NamedTuple):
-    """Holds the explanation of each field of a DID, and why parts of it are parked here."""
+    """The explanation of each field of a DID, and why parts of it are parked here."""
 
     did: Did
     explanations: list[Explanation]
     parked: dict[str, str]
     opendata: Optional[str]
-    """Holds PUBLIC, SUSPENDED, or None."""
+    """PUBLIC, SUSPENDED, or None."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync explain --json` prints."""
@@ -79,7 +79,7 @@ class DidExplained(NamedTuple):
 
 
 class DidStatus(NamedTuple):
-    """Holds which instances have the changes of a DID, and what this instance has of it."""
+    """Says which instances have the changes of a DID, and what this instance has of it."""
 
     did: Did
     instance: str
@@ -133,13 +133,13 @@ def did_in(text: str) -> Did:
 
 
 def _with_doi(tx: RucioTransaction, pasted: str, bare: str) -> Did:
-    if not (found := with_doi(tx.connection, pasted)):
+    if not (records := with_doi(tx.connection, pasted)):
         raise NoStatements(no_doi(tx.connection, pasted))
-    if len(found) > 1:
+    if len(records) > 1:
         raise NoStatements(
-            f"{some_of([*map(str, found)])} have the DOI {bare} in different spellings; name one of them"
+            f"{some_of([*map(str, records)])} have the DOI {bare} in different spellings; name one of them"
         )
-    return found[0]
+    return records[0]
 
 
 def log(did: Did, limit: int) -> DidLog:
@@ -152,13 +152,15 @@ def explain(did: Did, field: Optional[str], limit: int) -> DidExplained:
     """Explains what the catalogue shows of `did`, or of one field of it."""
     with snapshot() as tx:
         history = _history(tx, did, limit)
-        if found := provenance.explain_did(tx.catalogue, did, field, limit):
+        if explanations := provenance.explain_did(tx.catalogue, did, field, limit):
             entry = tx.catalogue.entries([did]).get(did)
             state = entry.opendata if isinstance(entry, DidEntry) else None
-            return DidExplained(did, found, _parked(tx, did, history), state)
+            return DidExplained(did, explanations, _parked(tx, did, history), state)
     stated = sorted({str(key[1]) for key in history.keys if key[2:] == tuple(did)})
-    others = f"; there are statements about {', '.join(stated)}" if stated else ""
-    raise NoStatements(f"there is no statement about the field {field!r} of {did}{others}{hint(field or '', stated)}")
+    other_fields = f"; there are statements about {', '.join(stated)}" if stated else ""
+    raise NoStatements(
+        f"there is no statement about the field {field!r} of {did}{other_fields}{hint(field or '', stated)}"
+    )
 
 
 def status(did: Did, limit: int) -> DidStatus:
@@ -182,6 +184,8 @@ def _history(tx: RucioTransaction, did: Did, limit: int) -> DidHistory:
 
 
 def _why_unknown(tx: RucioTransaction, did: Did) -> str:
+    """Says why no statement about a DID is here: it is withheld, it was never shared, or it has not
+    arrived."""
     for withheld_value in withheld.of(tx.connection, [did]):
         return f"it is withheld: {withheld_value}; {withheld_value.fix}"
     home, missing = tx.charter.home(did.scope), names.no_did(tx.connection, tx.charter, did)
@@ -228,8 +232,8 @@ def _facts(did: Did, history: DidHistory) -> set[Fact]:
 
 
 def _parked(tx: RucioTransaction, did: Did, history: DidHistory) -> dict[str, str]:
-    found = parked.reasons(tx.connection, _facts(did, history))
-    return {str(fact): found[fact] for fact in sorted(found, key=key_bytes)}
+    reasons = parked.reasons(tx.connection, _facts(did, history))
+    return {str(fact): reasons[fact] for fact in sorted(reasons, key=key_bytes)}
 
 
 def _peer_heads(tx: RucioTransaction) -> dict[str, Optional[list[Head]]]:

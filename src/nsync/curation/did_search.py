@@ -41,7 +41,7 @@ class SearchCursor(NamedTuple):
 
 
 class SearchPage(NamedTuple):
-    """Holds the DIDs that one call has found. There may be none, although more follow."""
+    """The DIDs that one call has found. There may be none, although more follow."""
 
     dids: list[ListedDid]
     next: Optional[SearchCursor]
@@ -59,14 +59,18 @@ def page(connection: Connection, charter: Charter, part: str, after: SearchCurso
         return SearchPage([], None)
     if doi.parse(part) and after == SearchCursor() and (records := with_doi(connection, part)):
         return SearchPage(did_list.described(connection, charter, records, verdicts), None)
-    pattern = re.sub(r"\*+", "*", f"*{re.sub('[A-Z]+', lambda found: found[0].lower(), part)}*")
-    found, following = _matching(connection, pattern, after)
+    lowered = re.sub("[A-Z]+", lambda letters: letters[0].lower(), part)
+    pattern = re.sub(r"\*+", "*", f"*{lowered}*")
+    dids, following = _matching(connection, pattern, after)
     if following is None and part and not after.in_files:
         following = SearchCursor(in_files=True)
-    return SearchPage(did_list.described(connection, charter, found, verdicts), following)
+    return SearchPage(did_list.described(connection, charter, dids, verdicts), following)
 
 
 def _matching(connection: Connection, pattern: str, after: SearchCursor) -> tuple[list[Did], Optional[SearchCursor]]:
+    """Returns a page of matches among the next COMPARED_MAX names, and where the search goes on:
+    after the last match if the page is full, else after the last name that was compared. None if no
+    name is left."""
     names = select(_DID.scope, _DID.name, _DID.type).where(tuple_(_DID.scope, _DID.name) > (after.scope, after.name))
     names = (names if after.in_files else names.where(_IS_COLLECTION)).order_by(_DID.scope, _DID.name)
     compared = names.limit(COMPARED_MAX).subquery()
@@ -74,8 +78,8 @@ def _matching(connection: Connection, pattern: str, after: SearchCursor) -> tupl
     query = select(compared.c.scope, compared.c.name).where(matches(whole, pattern))
     query = query.where(compared.c.type == fields.FILE) if after.in_files else query
     rows = connection.execute(query.order_by(compared.c.scope, compared.c.name).limit(PAGE_DIDS + 1)).all()
-    found = [Did(*row) for row in rows[:PAGE_DIDS]]
+    dids = [Did(*row) for row in rows[:PAGE_DIDS]]
     if len(rows) > PAGE_DIDS:
-        return found, SearchCursor(after.in_files, *rows[PAGE_DIDS - 1])
+        return dids, SearchCursor(after.in_files, *rows[PAGE_DIDS - 1])
     last = connection.execute(names.offset(COMPARED_MAX - 1).limit(1)).first()
-    return found, None if last is None else SearchCursor(after.in_files, last.scope, last.name)
+    return dids, None if last is None else SearchCursor(after.in_files, last.scope, last.name)

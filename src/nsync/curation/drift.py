@@ -16,7 +16,7 @@ from nsync.wording import hint
 
 
 class Differences(NamedTuple):
-    """Holds the differences at one moment."""
+    """The differences at one moment."""
 
     compared: int
     counts: dict[str, int]

@@ -1,7 +1,7 @@
 """Finds data that another member's collection has exposed against the will of their home (R5.9).
 
     leaked    Own DIDs that a node up to 0.4.0 has shared, or has left shared, only because such a
-              collection held them. They stay in the namespace until the operator withdraws them.
+              collection contained them. They stay in the namespace until the operator withdraws them.
     listed    DIDs that are not public, and lie in a public collection of another home. Rucio's own
               public route lists them, unless nsync is loaded in its server.
 
@@ -41,6 +41,9 @@ it rests."""
 
 _STORED = "exposed data"
 
+_LinksAbove = dict[Did, set[ContentLink]]
+"""For some DIDs, the links into foreign collections from which they can be reached."""
+
 
 class ExposedDid(NamedTuple):
     """One case."""
@@ -69,8 +72,10 @@ def search(tx: RucioTransaction) -> ExposedData:
     leaked: dict[Did, Did] = {}
     listed: list[ExposedDid] = []
     with using_indexes(tx.connection):
+        # A collection that a foreign one contained earlier, by the logs.
         for some in chunks([did for did in collections if _is_own(tx, did)]):
             leaked.update(_leaked_through(tx, _stated_by_others(tx, some)))
+        # What foreign collections contain now, by Rucio's rows.
         for links in links_from(tx.session, INTO_OTHER_SCOPES, collections):
             inheritance = tx.inheritance
             crossing = {link for link in links if inheritance.crosses(link.parent.scope, link.child.scope)}
@@ -93,27 +98,34 @@ def _stated_by_others(tx: RucioTransaction, collections: Collection[Did]) -> set
 
 def _leaked_through(tx: RucioTransaction, links: Iterable[ContentLink]) -> dict[Did, Did]:
     """Returns the leaked DIDs at and below the children of `links`, each with the parent of its
-    link."""
+    link. A DID has leaked if it has no reason of its own to be shared, and the statement that
+    shared it had seen the foreign link."""
     first_assert = cache(lambda link: _first_assert(tx, link))
     reader, shared_scopes = SlotReader(tx.catalogue.rulings), _shared_scopes(tx.connection)
-    level: dict[Did, set[ContentLink]] = defaultdict(set)
+    level: _LinksAbove = defaultdict(set)
     for link in links:
         level[link.child].add(link)
     leaked: dict[Did, Did] = {}
     while level:
-        plain = _without_state(tx, level)
-        for did, decisions in _decisions(tx, [did for did in plain if did.scope not in shared_scopes]):
+        stateless = _without_state(tx, level)
+        for did, decisions in _decisions(tx, [did for did in stateless if did.scope not in shared_scopes]):
             for link in sorted(level[did]):
                 attached = first_assert(link)
                 if attached is not None and any(reader.saw(decision, attached) for decision in decisions):
                     leaked.setdefault(did, did_of(link))
-        below: dict[Did, set[ContentLink]] = defaultdict(set)
-        for inner_links in links_from(tx.session, CONTENT, plain - leaked.keys()):
-            for inner in inner_links:
-                if _is_own(tx, inner.child):
-                    below[inner.child] |= level[inner.parent]
-        level = below
+        # The content of a leaked DID leaves with it, so it needs no search.
+        level = _level_below(tx, stateless - leaked.keys(), level)
     return leaked
+
+
+def _level_below(tx: RucioTransaction, parents: Collection[Did], links_above: _LinksAbove) -> _LinksAbove:
+    """Returns the own children of `parents`, each with the foreign links above its parents."""
+    below: _LinksAbove = defaultdict(set)
+    for links in links_from(tx.session, CONTENT, parents):
+        for link in links:
+            if _is_own(tx, link.child):
+                below[link.child] |= links_above[link.parent]
+    return below
 
 
 def _decisions(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tuple[Did, list[Slot]]]:
@@ -121,11 +133,11 @@ def _decisions(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tuple[Di
     none had seen a foreign link, that link was not the reason."""
     for some in chunks(dids):
         for did, about in tx.catalogue.about(some).items():
-            found = list(about.slots.get(did, ()))
+            decisions = list(about.slots.get(did, ()))
             for key, slots in about.slots.items():
                 if isinstance(key, (Attachment, Constituent)) and _is_own(tx, did_of(key)):
-                    found += [slot for slot in slots if slot.retract]
-            yield did, found
+                    decisions += [slot for slot in slots if slot.retract]
+            yield did, decisions
 
 
 def _first_assert(tx: RucioTransaction, link: ContentLink) -> Optional[Slot]:
@@ -151,8 +163,8 @@ def _shared_scopes(connection: Connection) -> set[str]:
 
 def still_leaked(tx: RucioTransaction, cases: Collection[ExposedDid]) -> list[ExposedDid]:
     """Leaves out what the operator has withdrawn, published or shared since."""
-    plain, shared_scopes = _without_state(tx, [case.did for case in cases]), _shared_scopes(tx.connection)
-    return [case for case in cases if case.did in plain and case.did.scope not in shared_scopes]
+    stateless, shared_scopes = _without_state(tx, [case.did for case in cases]), _shared_scopes(tx.connection)
+    return [case for case in cases if case.did in stateless and case.did.scope not in shared_scopes]
 
 
 def still_listed(tx: RucioTransaction, cases: Collection[ExposedDid]) -> list[ExposedDid]:
@@ -169,9 +181,9 @@ def stored(connection: Connection) -> ExposedData:
     return ExposedData(_read_cases(leaked), further_leaked, _read_cases(listed))
 
 
-def store(connection: Connection, found: ExposedData) -> None:
+def store(connection: Connection, result: ExposedData) -> None:
     """Replaces the last result."""
-    values = [_case_names(found.leaked), found.further_leaked, _case_names(found.listed)]
+    values = [_case_names(result.leaked), result.further_leaked, _case_names(result.listed)]
     named_values.write(connection, _STORED, json.dumps(values).encode())
 
 
@@ -213,10 +225,10 @@ class ExposureSearch:
             ops = tx.connection.scalar(select(func.coalesce(func.sum(schema.branch.c.applied), 0)))
             if ops == self._searched_ops or not self._database.is_known(tx):
                 return self._searched_ops, None
-            found = search(tx)
-            return ops, None if found == stored(tx.connection) else found
+            result = search(tx)
+            return ops, None if result == stored(tx.connection) else result
 
     @retried
-    def _write(self, found: ExposedData) -> None:
+    def _write(self, result: ExposedData) -> None:
         with self._database.writing() as tx:
-            store(tx.connection, found)
+            store(tx.connection, result)

@@ -35,22 +35,22 @@ def instance_name() -> str:
     return config.read_public().me.name
 
 
-def dids(wanted: DidFilter, dialogue: Dialogue) -> Iterator[ListedDid]:
+def dids(selection: DidFilter, dialogue: Dialogue) -> Iterator[ListedDid]:
     """Yields the wanted DIDs by scope and name. Warns of a home, scope or DOI that does not
     exist."""
     with snapshot() as tx:
-        if wanted.home is not None and (text := names.no_member(tx.charter, wanted.home)):
+        if selection.home is not None and (text := names.no_member(tx.charter, selection.home)):
             dialogue.warn(text)
-        if wanted.scope is not None and (text := names.no_scope(tx.connection, tx.charter, wanted.scope)):
+        if selection.scope is not None and (text := names.no_scope(tx.connection, tx.charter, selection.scope)):
             dialogue.warn(text)
         if (text := unknown_schema(tx.connection)) is not None:
             dialogue.warn(text)
-        if wanted.doi is None:
-            yield from did_list.dids(tx.connection, tx.charter, wanted, _verdicts(tx))
-        elif records := with_doi(tx.connection, wanted.doi):
-            yield from filter(wanted.admits, did_list.described(tx.connection, tx.charter, records, _verdicts(tx)))
+        if selection.doi is None:
+            yield from did_list.dids(tx.connection, tx.charter, selection, _verdicts(tx))
+        elif records := with_doi(tx.connection, selection.doi):
+            yield from filter(selection.admits, did_list.described(tx.connection, tx.charter, records, _verdicts(tx)))
         else:
-            dialogue.warn(no_doi(tx.connection, wanted.doi))
+            dialogue.warn(no_doi(tx.connection, selection.doi))
 
 
 def search(part: str, after: SearchCursor) -> SearchPage:
@@ -65,7 +65,7 @@ def _verdicts(tx: RucioTransaction) -> Verdicts:
 
 
 def withheld_values() -> Iterator[Withheld]:
-    """Yields what this Rucio holds for shared data and cannot share, the oldest first."""
+    """Yields what this Rucio has for shared data and cannot share, the oldest first."""
     with reading(get_engine()) as connection:
         yield from withheld.listing(connection)
 

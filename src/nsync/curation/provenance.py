@@ -9,6 +9,7 @@ which they came here is not stored.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import select
@@ -42,7 +43,7 @@ class StatementReport(NamedTuple):
 
 
 class DidHistory(NamedTuple):
-    """Holds the newest ops with statements about a DID, the oldest first."""
+    """The newest ops with statements about a DID, the oldest first."""
 
     positions: tuple[LogPosition, ...]
     keys: tuple[Key, ...]
@@ -54,45 +55,53 @@ class DidHistory(NamedTuple):
 
 def did_history(state: Catalogue, did: Did, newest: int) -> DidHistory:
     """Returns the `newest` ops with statements about `did`, by their stamps."""
-    hashes = state.statements.hashes
-    found = state.statements.of_packed([did])
-    cut = False
+    # The index has no stamps. But stamps ascend along a branch, so the newest ops of all are among
+    # the last ones of each branch.
+    candidates = state.statements.of_packed([did])
+    has_older = False
     for branch in state.branches.by_id:
         for kind in (ITSELF, LINK, OTHER_END):
-            last = _ABOUT.seq + _ABOUT.key if kind == OTHER_END else _ABOUT.seq  # of the ops of a sheet
-            query = select(_ABOUT.seq, last).where(_ABOUT.node == hashes.node(did, kind), _ABOUT.branch == branch)
-            rows = state.connection.execute(query.distinct().order_by(_ABOUT.seq.desc()).limit(newest + 1)).all()
-            seqs = sorted({seq for first, end in rows for seq in range(max(first, end - newest), end + 1)})
-            cut = cut or len(seqs) > newest
-            found |= {LogPosition(branch, seq) for seq in seqs[-newest - 1 :]}
-    stamped: list[tuple[Stamp, LogPosition]] = []
+            seqs = _last_seqs(state, did, branch, kind, newest + 1)
+            if len(seqs) > newest:
+                has_older = True
+            candidates.update(LogPosition(branch, seq) for seq in seqs)
+
+    stamps: dict[LogPosition, Stamp] = {}
     keys_at: dict[LogPosition, list[Key]] = {}
-    for position, op in state.statements.ops(found):
-        about_did = [key for key in _keys_in(op.values) if _concerns(key, did)]
-        if about_did:
-            stamped.append((op.stamp, position))
-            keys_at[position] = about_did
-    positions = [position for _, position in sorted(stamped)]
-    kept = positions[-newest:]
-    keys = dict.fromkeys(key for position in kept for key in keys_at[position])
-    return DidHistory(tuple(kept), tuple(keys), cut or len(positions) > newest)
+    for position, op in state.statements.ops(candidates):
+        if about_did := [key for key in _keys_in(op.values) if _concerns(key, did)]:
+            stamps[position], keys_at[position] = op.stamp, about_did
+    positions = sorted(stamps, key=lambda position: (stamps[position], position))[-newest:]
+    keys = dict.fromkeys(chain.from_iterable(keys_at[position] for position in positions))
+    return DidHistory(tuple(positions), tuple(keys), has_older or len(stamps) > newest)
+
+
+def _last_seqs(state: Catalogue, did: Did, branch: int, kind: int, most: int) -> list[int]:
+    """Returns the numbers of the last ops of a branch that the index lists under one kind of node
+    of `did`, in ascending order."""
+    # Under OTHER_END a row stands for all ops of a sheet, and `key` says how many follow.
+    last_seq = _ABOUT.seq + _ABOUT.key if kind == OTHER_END else _ABOUT.seq
+    node = state.statements.hashes.node(did, kind)
+    query = select(_ABOUT.seq, last_seq).where(_ABOUT.node == node, _ABOUT.branch == branch)
+    seqs: set[int] = set()
+    for first, last in state.connection.execute(query.distinct().order_by(_ABOUT.seq.desc()).limit(most)).all():
+        seqs.update(range(max(first, last - most + 1), last + 1))
+    return sorted(seqs)[-most:]
 
 
 def statement_reports(state: Catalogue, history: DidHistory) -> list[StatementReport]:
-    """Returns the statements of these ops, and their effect."""
-    places = {position: place for place, position in enumerate(history.positions)}
-    found = []
+    """Returns the statements of these ops, and their effect, in the order of the ops."""
+    by_position: dict[LogPosition, list[StatementReport]] = {position: [] for position in history.positions}
     for key in history.keys:
-        positions = [said.position for said, _ in state.history(key)]  # in the same order as the lines
+        positions = [statement.position for statement, _ in state.history(key)]  # in the same order as the lines
         for position, line in zip(positions, state.explain(key).lines):
-            if position in places:
-                found.append(
-                    (
-                        places[position],
-                        StatementReport(line.author, line.seq, line.time, key, line.said, line.outcome, line.standing),
-                    )
-                )
-    return [statement for _, statement in sorted(found, key=lambda pair: (pair[0], str(pair[1].about)))]
+            if position in by_position:
+                report = StatementReport(line.author, line.seq, line.time, key, line.said, line.outcome, line.standing)
+                by_position[position].append(report)
+    reports = []
+    for of_op in by_position.values():
+        reports += sorted(of_op, key=lambda report: str(report.about))
+    return reports
 
 
 def explain_did(state: Catalogue, did: Did, field: Optional[str], newest: int) -> list[Explanation]:
@@ -100,8 +109,8 @@ def explain_did(state: Catalogue, did: Did, field: Optional[str], newest: int) -
     only of `field`."""
     keys = did_history(state, did, newest).keys
     own = [key for key in keys if fact_of(key) == did]
-    wanted = [key for key in own if field is None or (key[0] == fields.ATTRIBUTE and key[1] == field)]
-    return [state.explain(key) for key in sorted({did, *wanted} if field is None else wanted)]
+    of_field = [key for key in own if field is None or (key[0] == fields.ATTRIBUTE and key[1] == field)]
+    return [state.explain(key) for key in sorted({did, *of_field} if field is None else of_field)]
 
 
 def _keys_in(values: Mapping[Any, Any]) -> Iterator[Key]:
@@ -153,7 +162,7 @@ def did_progress(
     saw = {instance.name: _seen_by(branches, instance) for instance in branches.charter.instances}
     home = branches.charter.home(did.scope)
     seen = [] if home is None else _seen_by(branches, home)
-    acknowledged = sum(_holds(branches, seen, end) for end in ends)
+    acknowledged = sum(_includes(branches, seen, end) for end in ends)
     instances = {}
     for instance in branches.charter.instances:
         authors = {key.author for key in instance.keys}
@@ -161,7 +170,7 @@ def did_progress(
         instances[instance.name] = InstanceProgress(
             said=sum(branches.by_id[end.branch].author in authors for end in ends),
             has=None if heads is None else sum(_has(branches, heads, end) for end in ends),
-            saw=sum(_holds(branches, saw[instance.name], end) for end in ends),
+            saw=sum(_includes(branches, saw[instance.name], end) for end in ends),
         )
     return DidProgress(len(ends), acknowledged, instances)
 
@@ -181,7 +190,8 @@ def _seen_by(branches: Branches, who: Union[Instance, Organisation]) -> list[Log
     return [LogPosition(branch, seq) for branch, seq in branches.seen_by(who).items()]
 
 
-def _holds(branches: Branches, seen: Collection[LogPosition], end: LogPosition) -> bool:
+def _includes(branches: Branches, seen: Collection[LogPosition], end: LogPosition) -> bool:
+    """Tells whether the op `end` lies on the path to one of the positions `seen`."""
     return any(passes(path_to(branches.by_id, position), end) for position in seen)
 
 

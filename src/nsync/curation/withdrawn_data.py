@@ -74,7 +74,7 @@ class WithdrawalReport(NamedTuple):
 
 def held_here(tx: RucioTransaction, stated: Collection[Did]) -> dict[Did, tuple[int, int]]:
     """Counts the DIDs and the stored files that this Rucio has of each withdrawal. They are parked,
-    either as kept rows or because their removal waits."""
+    either as leftover rows or because their removal waits."""
     dids, files = Counter[Did](), Counter[Did]()
     for page in parked.dids_with_rows(tx.session) if stated else ():
         covering = withdrawals.covering(tx.catalogue, page)
@@ -148,16 +148,18 @@ def report(tx: RucioTransaction, now_ms: int) -> list[WithdrawalReport]:
     digest = _digest(stated)
     records = {record.name: record for record in peer_table.load(tx.connection)}
     node_runs = running_nodes.any_works(tx.connection, now_ms)
-    others = [instance for instance in tx.charter.instances if instance.name != tx.me.name]
+    other_instances = [instance for instance in tx.charter.instances if instance.name != tx.me.name]
     reports = []
     for did, since_ms in list(withdrawn.listing(tx.connection)):
         withdrawal = stated.get(did)
         if not withdrawals.was_shared(tx.catalogue, did):
             holders = []
         elif why := _why_nobody_can_answer(tx, withdrawal, node_runs):
-            holders = [WithdrawalHolder(instance.name, CANNOT_TELL, why=why) for instance in others]
+            holders = [WithdrawalHolder(instance.name, CANNOT_TELL, why=why) for instance in other_instances]
         else:
-            holders = [_read_answer(tx, instance, records.get(instance.name), did, digest) for instance in others]
+            holders = [
+                _read_answer(tx, instance, records.get(instance.name), did, digest) for instance in other_instances
+            ]
         reason = "" if withdrawal is None else withdrawal.reason
         reports.append(WithdrawalReport(did, since_ms, reason, holders, holds_shared(tx, did)))
     return reports
@@ -174,6 +176,8 @@ def _why_nobody_can_answer(tx: RucioTransaction, withdrawal: Optional[StatedWith
 def _read_answer(
     tx: RucioTransaction, instance: Instance, record: Optional[PeerRecord], did: Did, digest: str
 ) -> WithdrawalHolder:
+    """Says what an instance holds of one withdrawal, by its last answer. It holds nothing only if
+    that answer is current and complete, and does not name the withdrawal."""
     unknown = WithdrawalHolder(instance.name, CANNOT_TELL)
     if instance.is_closed:
         return unknown._replace(why="it has left the federation, or is retired")

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class CheckResult(NamedTuple):
-    """Holds the result of one check."""
+    """The result of one check."""
 
     check: str
     problem: Optional[str]
@@ -52,10 +52,10 @@ def report(read_segments: Optional[OnProgress] = None) -> list[CheckResult]:
         from nsync.monitoring.checks.outputs import diagnose
         from nsync.rucio_access.host.engine import any_engine
 
-        found = diagnose(any_engine(), wall_ms(), read_segments)
+        findings = diagnose(any_engine(), wall_ms(), read_segments)
     except (ImportError, AttributeError) as error:  # Rucio's modules are of two releases, and do not fit together
         if (mixed := release.mixed()) is None:
             raise
         text = f"{mixed}. Until then nothing else can be checked: {error}"
         return [CheckResult("rucio packages", text, parts=[("mixed-releases", text)])]
-    return [CheckResult(*finding, release.installed() if finding.check == "rucio" else None) for finding in found]
+    return [CheckResult(*finding, release.installed() if finding.check == "rucio" else None) for finding in findings]

@@ -38,64 +38,92 @@ _UNSEEN = ("not-captured", "clock", "closed-key")
 
 
 def sentence(here: InstanceSummary) -> str:
-    """Returns the sentence."""
-    problems = here.problems
+    """Returns the sentence. The first of the states below that applies gives its beginning."""
     if here.has_left:
         return "this instance has left the federation, or was expelled: nothing is published or received"
-    if any(problem.code == "clone" for problem in problems):  # all else is about the original
+    if _first(here.problems, "clone"):  # all else is about the original
         return CHECKS["clone"].one
-    if stalled := next((problem for problem in problems if problem.code == "stalled"), None):
-        others = [problem for problem in problems if problem is not stalled]
-        return " · ".join([f"the node cannot work: {stalled.text}", *_to_do(others)])
-    if not here.runs:
-        down = next((problem for problem in problems if problem.code == "node-down"), problems[0])
-        others = [problem for problem in problems if problem is not down]
-        return " · ".join([f"{down.text}: start it with '{down.command}'", *_to_do(others)])
-    rest = [problem for problem in problems if problem.code not in _SAID_OF_PEERS]
+    if stalled := _first(here.problems, "stalled"):
+        parts = [f"the node cannot work: {stalled.text}", *_to_do_besides(here.problems, stalled)]
+    elif not here.runs:
+        down = _first(here.problems, "node-down") or here.problems[0]
+        parts = [f"{down.text}: start it with '{down.command}'", *_to_do_besides(here.problems, down)]
+    else:
+        parts = _of_running_node(here)
+    return " · ".join(parts)
+
+
+def _first(problems: Sequence[Problem], code: str) -> Optional[Problem]:
+    return next((problem for problem in problems if problem.code == code), None)
+
+
+def _to_do_besides(problems: Sequence[Problem], named: Problem) -> list[str]:
+    return _to_do([problem for problem in problems if problem is not named])
+
+
+def _of_running_node(here: InstanceSummary) -> list[str]:
+    """Returns the parts of the sentence for a node that works."""
+    to_do = _to_do([problem for problem in here.problems if problem.code not in _SAID_OF_PEERS])
     if here.is_cut_off:
         longest_s = max(peer.failing_s or 0 for peer in here.peers)
-        as_of = "still catching up" if here.waiting else not_complete(here) or "complete"
-        return " · ".join(
-            [f"cut off from {_names(here.peers)} for {age(longest_s)}; {as_of} as of then", *_to_do(rest)]
-        )
-    end = _to_do(rest) or ([] if problems or here.is_behind else ["nothing to do"])
-    return " · ".join(["running", _peers(here.peers), _data(here), *end])
+        data_state = "still catching up" if here.waiting else not_complete(here) or "complete"
+        return [f"cut off from {_names(here.peers)} for {age(longest_s)}; {data_state} as of then", *to_do]
+    if not here.problems and not here.is_behind:
+        to_do = ["nothing to do"]
+    return ["running", _peers(here.peers), _data(here), *to_do]
 
 
 def _peers(peers: Sequence[PeerSummary]) -> str:
+    """Says how many peers answer, and which ones are silent or fail."""
     if not peers:
         return "no peers yet"
-    answering = sum(peer.answers for peer in peers)
-    text = f"{answering} of {len(peers)} peers {'answers' if answering == 1 < len(peers) else 'answer'}"
+    answering = len([peer for peer in peers if peer.answers])
     if len(peers) == 1:
-        text = "1 of 1 peer answers" if answering else "0 of 1 peer answers"
-    for answers, verb in ((False, "silent"), (True, "failing")):
-        those = [peer for peer in peers if peer.failing_s is not None and peer.answers is answers]
-        if those:
-            longest_s = max(peer.failing_s or 0 for peer in those)
-            text += f", {_names(those)} {'has' if len(those) == 1 else 'have'} been {verb} for {age(longest_s)}"
-    return text
+        parts = [f"{answering} of 1 peer answers"]
+    else:
+        parts = [f"{answering} of {len(peers)} peers {'answers' if answering == 1 else 'answer'}"]
+    in_trouble = [peer for peer in peers if peer.failing_s is not None]
+    if silent := [peer for peer in in_trouble if not peer.answers]:
+        parts.append(_have_been(silent, "silent"))
+    if failing := [peer for peer in in_trouble if peer.answers]:
+        parts.append(_have_been(failing, "failing"))
+    return ", ".join(parts)
+
+
+def _have_been(peers: Sequence[PeerSummary], state: str) -> str:
+    longest_s = max(peer.failing_s or 0 for peer in peers)
+    return f"{_names(peers)} {'has' if len(peers) == 1 else 'have'} been {state} for {age(longest_s)}"
 
 
 def _data(here: InstanceSummary) -> str:
-    count, kind = (
-        (here.datasets, "dataset") if here.datasets or not here.tally.total else (here.tally.total, "collection")
-    )
-    text = f"{count or 'no'} public {kind}{'' if count == 1 else 's'}"
+    """Says how many public datasets there are, and whether they are complete."""
+    if here.tally.total and not here.datasets:
+        count, kind = here.tally.total, "collection"
+    else:
+        count, kind = here.datasets, "dataset"
+    amount = f"{count or 'no'} public {kind}{'' if count == 1 else 's'}"
     if here.is_behind:
-        if here.uncounted and not here.waiting and not here.tally.due:
-            return f"{text}, still counting the copies of {here.uncounted}"
-        if here.waiting or not here.tally.due:
-            return f"{text}, still catching up" + (f" ({here.waiting} changes wait)" if here.waiting else "")
-        return f"{text}, still comparing {here.tally.due}"
+        return f"{amount}, {_work_left(here)}"
     if (lacks := not_complete(here)) is not None:
-        return f"{text}, {lacks}"
+        return f"{amount}, {lacks}"
     if not count or not here.peers:
-        return text
-    complete, others = f"{text}, {'complete' if count == 1 else 'all complete'}", _at_peers(here.peers)
-    if not others and all(peer.failing_s is None for peer in here.peers):
+        return amount
+    complete = f"{amount}, {'complete' if count == 1 else 'all complete'}"
+    at_peers = _at_peers(here.peers)
+    if not at_peers and all(peer.failing_s is None for peer in here.peers):
         return f"{complete} everywhere"
-    return ", ".join([f"{complete} here", *others])
+    return ", ".join([f"{complete} here", *at_peers])
+
+
+def _work_left(here: InstanceSummary) -> str:
+    """Names the first step that a node which is behind has not finished."""
+    if here.waiting:
+        return f"still catching up ({here.waiting} changes wait)"
+    if here.tally.due:
+        return f"still comparing {here.tally.due}"
+    if here.uncounted:
+        return f"still counting the copies of {here.uncounted}"
+    return "still catching up"
 
 
 def not_complete(here: InstanceSummary) -> Optional[str]:
@@ -117,19 +145,21 @@ def data_at(peer: PeerSummary) -> str:
         return INCOMPLETE
     if peer.compared is None:
         return NOT_COMPARED if peer.is_old and peer.has_all else CATCHING_UP
-    return INCOMPLETE if peer.compared.incomplete else NOT_COMPARED if peer.compared.uncompared else COMPLETE
+    if peer.compared.incomplete:
+        return INCOMPLETE
+    return NOT_COMPARED if peer.compared.uncompared else COMPLETE
 
 
 def _at_peers(peers: Sequence[PeerSummary]) -> list[str]:
     """Says what keeps the answering peers from being complete."""
-    words = {
+    templates = {
         INCOMPLETE: "incomplete at {}",
         NOT_COMPARED: "not compared at {}",
         CATCHING_UP: "and {} still catching up",
     }
     answering = [peer for peer in peers if peer.failing_s is None]
-    groups = {text: [peer for peer in answering if data_at(peer) == state] for state, text in words.items()}
-    return [text.format(_names(those)) for text, those in groups.items() if those]
+    groups = {text: [peer for peer in answering if data_at(peer) == state] for state, text in templates.items()}
+    return [text.format(_names(group)) for text, group in groups.items() if group]
 
 
 def _to_do(problems: Sequence[Problem]) -> list[str]:

@@ -50,7 +50,7 @@ class HeldBytes:
 
 
 class HoldingsReport(NamedTuple):
-    """Holds the sums of each organisation, and the mirrors of this instance."""
+    """The sums of each organisation, and the mirrors of this instance."""
 
     organisation: str
     """The organisation of this instance."""

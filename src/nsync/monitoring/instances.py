@@ -25,7 +25,7 @@ _STOP_CHANGES = ("stalled", "rolled-back", "unknown-schema", "not-captured", "cl
 
 
 class Cell(NamedTuple):
-    """Holds a text, and how it is to be judged."""
+    """A text, and how it is to be judged."""
 
     text: str
     tone: str
@@ -73,22 +73,29 @@ def _own_changes(here: InstanceSummary) -> Cell:
 
 
 def _own_data(here: InstanceSummary) -> Cell:
+    """Returns the state of the public data here. A fault is shown even while the node is behind."""
     lacks = headline.not_complete(here)
     if lacks == headline.NOT_ALL_COMPLETE:
-        parked = sum(problem.things for problem in here.problems if problem.code == "parked")
-        faults = []
-        if here.tally.faulty:
-            faults.append(f"{here.tally.faulty} {INCOMPLETE}")
-        if parked:
-            faults.append("1 fact parked" if parked == 1 else f"{parked} facts parked")
-        return Cell(", ".join(faults) or lacks, BAD)
+        return Cell(_count_faults(here) or lacks, BAD)
+    if here.waiting:
+        return Cell(headline.CATCHING_UP, WAITS)
     if here.is_behind and _is_connected(here):
-        return Cell("comparing" if here.tally.due and not here.waiting else headline.CATCHING_UP, WAITS)
-    if here.waiting or lacks is not None:
-        return Cell(headline.CATCHING_UP if here.waiting else str(lacks), WAITS)
+        return Cell("comparing" if here.tally.due else headline.CATCHING_UP, WAITS)
+    if lacks is not None:
+        return Cell(lacks, WAITS)
     if not _is_connected(here):
         return Cell(f"complete as of the last {'exchange' if here.runs else 'run'}", UNKNOWN)
     return _complete(here)
+
+
+def _count_faults(here: InstanceSummary) -> str:
+    """Says how many collections are incomplete, and how many facts are parked; empty for none."""
+    faults = []
+    if here.tally.faulty:
+        faults.append(f"{here.tally.faulty} {INCOMPLETE}")
+    if parked := sum(problem.things for problem in here.problems if problem.code == "parked"):
+        faults.append("1 fact parked" if parked == 1 else f"{parked} facts parked")
+    return ", ".join(faults)
 
 
 def _is_connected(here: InstanceSummary) -> bool:

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 from sqlalchemy import select
 
@@ -36,7 +36,7 @@ from nsync.store.sql.long_keys import key_in
 
 
 class Overview(NamedTuple):
-    """Holds the state of one instance and its peers."""
+    """The state of one instance and its peers."""
 
     status: CheckedInstance
     instances: list[InstanceRow]
@@ -49,11 +49,11 @@ def report() -> Overview:
     """Reads the instance that rucio.cfg names. Raises ConfigError."""
     settings = config.read_public()
     with snapshot(settings) as tx:
-        found = status.report_of(tx.connection, settings, wall_ms())
-        grouped = group_problems(tx, found.report.summary)
-        rows = instances.rows(settings.me.name, found.report.summary, grouped.to_do())
+        checked = status.report_of(tx.connection, settings, wall_ms())
+        grouped = group_problems(tx, checked.report.summary)
+        rows = instances.rows(settings.me.name, checked.report.summary, grouped.to_do())
         copies = copy_list.overview(tx, Staleness(tx, settings, wall_ms()))
-        return Overview(found, rows, grouped, peers.listing_of(tx.connection, settings), copies)
+        return Overview(checked, rows, grouped, peers.listing_of(tx.connection, settings), copies)
 
 
 # ---- Sorts the problems of an instance by who must act, and groups them by kind: for the
@@ -82,12 +82,11 @@ CAUSES = {
     comparisons.TAKEN: ("a local DID has its record id", False),
     comparisons.NO_JSON: ("the database cannot store its JSON", False),
 }
-"""Words why a collection is incomplete, and tells whether its home must act. Otherwise the instance
-must act at which it is incomplete."""
+"""The text for each cause of an incomplete collection, and whether its home must act. Otherwise the
+instance must act at which it is incomplete."""
 
 _PARKED = schema.parked.c
 
-"""Selects the facts that this Rucio cannot take, without those that are kept or hidden."""
 
 _CAUSE_OF_CHECK = {"outside-prefixes": comparisons.WITHHELD}
 """Names the cause that a check stands for, where that is not its code."""
@@ -126,7 +125,7 @@ class Case:
 
 
 class Problems(NamedTuple):
-    """Holds all problems and notes. Those of this instance come first, and the notes last."""
+    """All problems and notes. Those of this instance come first, and the notes last."""
 
     groups: dict[ProblemKind, list[Case]]
     left_out: list[str]
@@ -159,30 +158,38 @@ class _Grouping:
         """The cases by an instance that must act, and their subject."""
 
     def run(self) -> Problems:
+        # Causes come before their effects, which look for them. The checks that these steps have
+        # not covered come last.
         self._conflicts()
         self._parked()
         self._withheld()
         self._incomplete_here()
         self._incomplete_at_peers()
-        self._others([problem for problem in self.here.problems if problem.code not in self.covered], are_notes=False)
-        self._others(self.here.notes, are_notes=True)
+        self._add_other_checks(
+            [problem for problem in self.here.problems if problem.code not in self.covered], are_notes=False
+        )
+        self._add_other_checks(self.here.notes, are_notes=True)
         seriousness = {code: index for index, code in enumerate(CHECKS)}
         kinds = sorted(self.groups, key=lambda kind: (*self._turn(kind.who), seriousness[kind.code], kind))
         return Problems({kind: list(self.groups[kind].values()) for kind in kinds}, self.left_out)
 
     def _turn(self, who: tuple[str, ...]) -> tuple[int, tuple[str, ...]]:
-        return (0, ()) if self.me in who else (1, who) if who else (2, ())
+        """Returns the sort key for who must act: this instance, then others, then nobody."""
+        if self.me in who:
+            return (0, ())
+        return (1, who) if who else (2, ())
 
     def _add(self, kind: ProblemKind, case: Case, name: str, *marks: str) -> None:
         """Adds a case, or counts it with the one of its kind that has the same `name`. `marks` are
         texts by which its effects are recognised."""
-        known = self.groups.setdefault(kind, {}).setdefault(name, case)
-        known.alike += known is not case
+        first = self.groups.setdefault(kind, {}).setdefault(name, case)
+        if first is not case:
+            first.alike += 1
         self.covered.add(kind.code)
         for instance in kind.who:
-            self.tasks.setdefault((instance, known.subject), known)
+            self.tasks.setdefault((instance, first.subject), first)
         for mark in (case.subject, *marks):
-            self.causes.setdefault((_CAUSE_OF_CHECK.get(kind.code, kind.code), mark), known)
+            self.causes.setdefault((_CAUSE_OF_CHECK.get(kind.code, kind.code), mark), first)
 
     def _leave_out(self, count: int, what: str, command: str) -> None:
         if count > 0:
@@ -192,9 +199,9 @@ class _Grouping:
 
     def _conflicts(self) -> None:
         command, unread = CHECKS["conflict"].fix, 0
-        for found, more in conflicts.first_of_each_rule(self.tx, self.me, READ_MAX):
+        for of_rule, more in conflicts.first_of_each_rule(self.tx, self.me, READ_MAX):
             unread += more
-            for conflict in found:
+            for conflict in of_rule:
                 rule, winner, loser, resolve, _ = conflict.conflict
                 lines = [("in effect", winner), ("overruled", loser), ("to do", resolve)]
                 kind = ProblemKind("conflict", conflict.who, "Conflict", command, rule)
@@ -232,12 +239,12 @@ class _Grouping:
     # ---- effects
 
     def _incomplete_here(self) -> None:
-        found = comparisons.incomplete(self.tx.connection, READ_MAX) if self.counts["incomplete"] else []
-        batches = did_list.parked_batches(self.tx.connection, [did for did, _ in found])
-        for did, verdict in found:
+        verdicts = comparisons.incomplete(self.tx.connection, READ_MAX) if self.counts["incomplete"] else []
+        batches = did_list.parked_batches(self.tx.connection, [did for did, _ in verdicts])
+        for did, verdict in verdicts:
             self.covered.add("incomplete")
             self._incomplete(did, self.me, verdict, batches[did].name if did in batches else "")
-        self._leave_out(self.counts["incomplete"] - len(found), "incomplete here", CHECKS["incomplete"].fix)
+        self._leave_out(self.counts["incomplete"] - len(verdicts), "incomplete here", CHECKS["incomplete"].fix)
 
     def _incomplete_at_peers(self) -> None:
         for peer in self.here.peers if self.counts["incomplete-at-peer"] else ():
@@ -252,31 +259,44 @@ class _Grouping:
     def _incomplete(self, did: Did, instance: str, verdict: Verdict, batch: str = "") -> None:
         """Adds the effect to the case that causes it, or to one of this DID on which the same
         instance must act. If there is none, it becomes a case."""
-        words, is_for_home = CAUSES.get(verdict.cause, (verdict.cause, False))
+        title, is_for_home = CAUSES.get(verdict.cause, (verdict.cause, False))
         home = home_instances(self.tx.charter, did.scope) if is_for_home and verdict.fix != FIX_UNREADABLE_HERE else []
-        who, marks = tuple(home or [instance]), (str(did), first_reason(verdict), verdict.fix, batch)
-        causes = [self.causes.get((verdict.cause, mark)) for mark in marks if mark and (home or instance == self.me)]
-        case = next(filter(None, [*causes, *(self.tasks.get((name, str(did))) for name in who)]), None)
+        who = tuple(home or [instance])
+        case = None
+        if home or instance == self.me:  # a cause that lies at a peer is not among the cases here
+            case = self._cause_of(did, verdict, batch)
         if case is None:
-            lines = [("reason", verdict.text), ("to do", verdict.fix or f"'nsync status' at {instance} shows why")]
-            case = _case(did, [line for line in lines if line[1]])
-            self._add(ProblemKind("incomplete", who, f"Incomplete: {words}"), case, str(did))
-        if home:
+            case = next((self.tasks[name, str(did)] for name in who if (name, str(did)) in self.tasks), None)
+        if case is None:
+            lines = [("reason", verdict.text)] if verdict.text else []
+            lines.append(("to do", verdict.fix or f"'nsync status' at {instance} shows why"))
+            case = _case(did, lines)
+            self._add(ProblemKind("incomplete", who, f"Incomplete: {title}"), case, str(did))
+        if home:  # the reports of the peers name only the DID and the cause
             self.causes.setdefault((verdict.cause, str(did)), case)
         case.incomplete.setdefault(str(did), []).append(instance)
 
+    def _cause_of(self, did: Did, verdict: Verdict, batch: str) -> Optional[Case]:
+        """Returns the case with the cause of a verdict, if one of its marks is known."""
+        for mark in (str(did), first_reason(verdict), verdict.fix, batch):
+            if mark and (verdict.cause, mark) in self.causes:
+                return self.causes[verdict.cause, mark]
+        return None
+
     # ---- all other checks
 
-    def _others(self, problems: Iterable[Problem], are_notes: bool) -> None:
+    def _add_other_checks(self, problems: Iterable[Problem], are_notes: bool) -> None:
         by_kind: dict[tuple[str, tuple[str, ...]], list[Problem]] = {}
         for problem in problems:
             if problem.is_rest:
                 self.left_out.append(f"{problem.text}: {problem.command}")
             else:
                 by_kind.setdefault((problem.code, () if are_notes else (problem.who or self.me,)), []).append(problem)
-        for (code, who), its in by_kind.items():
-            cases = {problem.text: Case("", [("", problem.text)], command=problem.command) for problem in its}
-            self.groups[ProblemKind(code, who, CHECKS[code].describe(sum(problem.things for problem in its)))] = cases
+        for (code, who), of_kind in by_kind.items():
+            cases = {problem.text: Case("", [("", problem.text)], command=problem.command) for problem in of_kind}
+            self.groups[ProblemKind(code, who, CHECKS[code].describe(sum(problem.things for problem in of_kind)))] = (
+                cases
+            )
 
 
 def _case(key: Key, lines: Sequence[tuple[str, str]]) -> Case:

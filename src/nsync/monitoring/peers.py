@@ -31,7 +31,7 @@ RESET_S_MAX = 30
 
 
 class PeerReport(NamedTuple):
-    """Holds what the node last recorded about one peer."""
+    """What the node last recorded about one peer."""
 
     instance: Instance
     record: PeerRecord
@@ -49,18 +49,22 @@ class PeerReport(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Returns the record as `nsync peer list --json` prints it."""
-        record, word = self.record, self.record.compared
+        record, status_report = self.record, self.record.compared
         heads = None if record.heads is None else list(map(_head_json, record.heads))
-        compared = word and {
-            **{name: value for name, value in word._asdict().items() if name not in ("parked_codes", "withdrawn")},
-            "applied": word.applied.hex(),
-            "examples": [{"did": did, "cause": cause} for did, cause in word.examples],
+        compared = status_report and {
+            **{
+                name: value
+                for name, value in status_report._asdict().items()
+                if name not in ("parked_codes", "withdrawn")
+            },
+            "applied": status_report.applied.hex(),
+            "examples": [{"did": did, "cause": cause} for did, cause in status_report.examples],
         }
         return {**record._asdict(), "heads": heads, "version": self.release or None, "compared": compared}
 
 
 class PingResult(NamedTuple):
-    """Holds the result of one request to a peer."""
+    """The result of one request to a peer."""
 
     round_trip_ms: Optional[int]
     offset_ms: Optional[int]

@@ -21,7 +21,7 @@ from nsync.store.logs.progress import LogStatus
 
 
 class CheckedInstance(NamedTuple):
-    """Holds the result of the quick checks, and what they have read."""
+    """The result of the quick checks, and what they have read."""
 
     settings: PublicSettings
     report: StatusReport
@@ -48,7 +48,7 @@ class CheckedInstance(NamedTuple):
                 name: {
                     "scopes": home.scopes,
                     "here": home.here._asdict(),
-                    "peers": {peer: found._asdict() for peer, found in home.peers.items()},
+                    "peers": {peer: progress._asdict() for peer, progress in home.peers.items()},
                 }
                 for name, home in report.homes.items()
             },

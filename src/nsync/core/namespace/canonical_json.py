@@ -6,7 +6,7 @@ characters that need it are escaped. Integers have at most 64 bits. Other number
 Python's repr writes them: with the fewest digits that give the same double.
 
 To check a text, this module reads it and writes it again. It also refuses what a database cannot
-hold: U+0000, half surrogates, and numbers beyond a double.
+store: U+0000, half surrogates, and numbers beyond a double.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Encodes and decodes the result of checking one public dataset at one RSE (R7.12).
 
 It is a field of the RSE, so only the instance of that RSE can state it, and it needs no grant.
-nsync 0.2.0 keeps it unread. It is not checked on arrival: a value of another form has no effect.
+nsync 0.2.0 stores it unread. It is not checked on arrival: a value of another form has no effect.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ BY_CHECKSUM, BY_READING = "checksum", "read"
 BAD_MAX = 200
 """How many bad files a result names. It counts all."""
 VALUE_BYTES_MAX = 50_000
-"""How large a result may be. A field holds 60 000 bytes."""
+"""How large a result may be. A field has room for 60 000 bytes."""
 TIME_MS_MAX = 253_370_764_800_000
 """The latest time that a result may have: the year 9999, after which Python has no dates."""
 
@@ -41,7 +41,7 @@ class BadFile(NamedTuple):
 
 
 class SignedCheck(NamedTuple):
-    """Holds what an instance has found of one dataset at one of its RSEs."""
+    """What an instance has found of one dataset at one of its RSEs."""
 
     scope: str
     name: str
@@ -97,18 +97,23 @@ def result_value(result: SignedCheck) -> tuple[Any, ...]:
 def result_in(value: Any) -> Optional[SignedCheck]:
     """Returns the result that a statement has as its value; None if it has another form. Later
     versions may add parts at its end, and at the end of a bad file."""
-    if not _has_parts(value, str, str, int, str, int, int, int, int, tuple) or not all(map(_is_bad_file, value[8])):
+    if not _has_parts(value, str, str, int, str, int, int, int, int, tuple):
         return None
-    found = SignedCheck(*value[:8])._replace(bad=tuple(BadFile(*file[:5]) for file in value[8]))
-    if _has_parts(value[9:], bool, int) and 0 <= value[10] <= found.bad_files:
-        found = found._replace(is_opened=value[9], unreadable=value[10])
+    first_parts, bad_files, later_parts = value[:8], value[8], value[9:]
+    if not all(map(_is_bad_file, bad_files)):
+        return None
+    result = SignedCheck(*first_parts)._replace(bad=tuple(BadFile(*file[:5]) for file in bad_files))
+    if _has_parts(later_parts, bool, int):  # nsync 0.3.0 does not send them
+        is_opened, unreadable, *_ = later_parts
+        if 0 <= unreadable <= result.bad_files:
+            result = result._replace(is_opened=is_opened, unreadable=unreadable)
     is_valid = (
-        all(map(_is_name, (found.scope, found.name, found.method)))
-        and 0 <= found.checked_ms <= TIME_MS_MAX
-        and 0 <= found.undeclared <= found.bad_files
-        and min(found.files, found.bytes) >= 0
+        all(map(_is_name, (result.scope, result.name, result.method)))
+        and 0 <= result.checked_ms <= TIME_MS_MAX
+        and 0 <= result.undeclared <= result.bad_files
+        and min(result.files, result.bytes) >= 0
     )
-    return found if is_valid else None
+    return result if is_valid else None
 
 
 def _is_bad_file(value: Any) -> bool:

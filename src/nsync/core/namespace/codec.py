@@ -27,7 +27,7 @@ costs 2 MiB at most."""
 
 
 class _Packer(threading.local):
-    """Keeps one packer for each thread. To make a new one costs more than to pack most values."""
+    """Caches one packer for each thread. To make a new one costs more than to pack most values."""
 
     def __init__(self) -> None:
         self.pack = msgpack.Packer(use_bin_type=True).pack
@@ -65,7 +65,7 @@ def load(raw: bytes) -> Any:
 
 
 def split(raw: bytes, count_max: int) -> Optional[tuple[bytes, bytes, tuple[bytes, ...]]]:
-    """Returns the parts of an array that holds two byte strings and an array of at most `count_max`
+    """Returns the parts of an array that has two byte strings and an array of at most `count_max`
     byte strings; None if `raw` is no such array.
 
     The result is the same as from `decode`. But no memory is reserved for arrays that only pretend
@@ -136,12 +136,12 @@ _LENGTH_BYTES = {0xC4: 1, 0xC5: 2, 0xC6: 4}
 def _strings(raw: bytes, at: int, count: int) -> tuple[list[bytes], int]:
     """Returns the `count` byte strings that follow one another from `at` on, and the position after
     them. Checks no length."""
-    found = []
+    strings = []
     for _ in range(count):
         start = at + 1 + _LENGTH_BYTES[raw[at]]
         at = start + int.from_bytes(raw[at + 1 : start], "big")
-        found.append(raw[start:at])
-    return found, at
+        strings.append(raw[start:at])
+    return strings, at
 
 
 def _walk(value: Any, depth: int) -> None:

@@ -4,7 +4,7 @@
 A value is checked only for what could harm any reader: its type, its size, control characters.
 Whether it fits the columns of a given Rucio is decided by the bridge there, which parks what does
 not fit (R7.6). So a Rucio with wider columns does not cut off its log from the others. Fields that
-this version does not know are kept as they are, and have no effect yet.
+this version does not know are stored as they are, and have no effect yet.
 
 The checks take values as they are on the wire, and test the type of every part, because the codec
 does not.
@@ -34,7 +34,7 @@ the 63 bits of Rucio's columns."""
 EVENTS_MAX = 1 << 50
 """How many events a file may have, for the same reason."""
 NUMBER_MAX = (1 << 63) - 1
-"""The greatest number that a BIGINT column holds."""
+"""The greatest number that a BIGINT column can store."""
 
 ADLER32_BYTES = 4
 MD5_BYTES = 16
@@ -82,14 +82,14 @@ ATTACHABLE = "attachable"
 """Field of a Scope: False hides each attachment of its DIDs whose author had seen this mark
 (R5.5)."""
 JSON_PREFIX = "json."
-"""Prefix of fields of a Did: `json.<key>` holds that key of its JSON metadata, as canonical
+"""Prefix of fields of a Did: `json.<key>` has that key of its JSON metadata, as canonical
 JSON."""
 LARGE_PREFIX = "large."
 """Prefix of fields of a Did that carry values too large for their own field (`large_values`)."""
 WITHDRAWN = "withdrawn"
 """Field of a Did: its home has taken it back on purpose (`store.catalogue.withdrawals`)."""
 INVENTORY = "inventory"
-"""Field of a Did: what the Rucio of its home holds in this public collection (`Inventory`).
+"""Field of a Did: what the Rucio of its home has in this public collection (`Inventory`).
 
 This field, STORAGE, WITHDRAWN and those with LARGE_PREFIX are not checked on arrival. nsync 0.2.0
 accepts any value for them, and all nodes must accept the same logs. A value of another form has no
@@ -98,7 +98,7 @@ effect.
 
 
 class Identity(NamedTuple):
-    """Holds what a DID name stands for, for ever (R3.6). Checksums are raw bytes, so that each has
+    """What a DID name stands for, for ever (R3.6). Checksums are raw bytes, so that each has
     only one form."""
 
     type: str
@@ -125,7 +125,7 @@ class Identity(NamedTuple):
 
 
 class Inventory(NamedTuple):
-    """Sums up what a Rucio holds in a collection, at any depth (R7.9)."""
+    """Sums up what a Rucio has in a collection, at any depth (R7.9)."""
 
     files: int
     content: bytes
@@ -145,9 +145,9 @@ def inventory_in(value: Any) -> Optional[Inventory]:
     versions may add parts at the end."""
     if type(value) is not tuple or tuple(map(type, value[:4])) != (int, bytes, bytes, str):
         return None
-    found = Inventory(*value[:4])
-    is_valid = found.files >= 0 and len(found.content) == len(found.metadata) == INVENTORY_DIGEST_BYTES
-    return found if is_valid and _CODE.fullmatch(found.lacks) else None
+    inventory = Inventory(*value[:4])
+    is_valid = inventory.files >= 0 and len(inventory.content) == len(inventory.metadata) == INVENTORY_DIGEST_BYTES
+    return inventory if is_valid and _CODE.fullmatch(inventory.lacks) else None
 
 
 _CODE = re.compile("[a-z-]{0,32}")
@@ -187,9 +187,9 @@ def is_text(value: str, chars_max: int) -> bool:
     return 0 < len(value) <= chars_max and not _CONTROL.search(value)
 
 
-def require(holds: bool, value: Any, what: str) -> None:
-    """Raises RejectedSegment unless `holds`."""
-    if not holds:
+def require(condition: bool, value: Any, what: str) -> None:
+    """Raises RejectedSegment unless `condition`."""
+    if not condition:
         raise RejectedSegment(f"{show(value)} is not {what}")
 
 
@@ -272,7 +272,7 @@ def _attributes(value: Any) -> None:
 
 
 def check_doi(value: Any) -> None:
-    """Raises RejectedSegment unless `value` is a DOI that Rucio and the logs can hold."""
+    """Raises RejectedSegment unless `value` is a DOI that Rucio and the logs can store."""
     check_text(value, "DOI", TEXT_CHARS_MAX)
     require(_DOI.fullmatch(value) is not None, value, "a DOI")
 
@@ -285,7 +285,7 @@ FILE_IDENTITY: Mapping[str, Check] = {
     "adler32": _bytes(ADLER32_BYTES),
     "md5": _bytes(MD5_BYTES),
 }
-"""The columns of Rucio's `dids` that hold the identity of a file, in the order of
+"""The columns of Rucio's `dids` that have the identity of a file, in the order of
 Identity."""
 
 METADATA: Mapping[str, Check] = {
@@ -348,9 +348,9 @@ def check_value(key: tuple[Any, ...], value: Any) -> None:
         _FACTS[tag](value)
         return
     field, of = key[1], key[2]
-    known = _FIELDS.get((of, field))
-    if known is not None:
-        known(value)
+    check = _FIELDS.get((of, field))
+    if check is not None:
+        check(value)
     elif of == DID and field.startswith(JSON_PREFIX):
         check_json(value)
     else:

@@ -1,6 +1,6 @@
 """Encodes and decodes whether an RSE holds its replicas of one dataset (R7.16).
 
-Like the result of a check, this is a field of the RSE. Earlier releases keep it unread.
+Like the result of a check, this is a field of the RSE. Earlier releases store it unread.
 """
 
 from __future__ import annotations

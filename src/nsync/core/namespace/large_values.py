@@ -1,9 +1,9 @@
 """Carries the values of a DID that do not fit their own field: in parts, in fields of their own
 (R3.8).
 
-A field holds 60 000 bytes, and real open-data documents have ten times as many. nsync 0.2.0 refuses
-a wider value, and with it the rest of the log. It keeps unknown fields unread. So a large value of
-the field F is stated as
+A field has room for 60 000 bytes, and real open-data documents have ten times as many. nsync 0.2.0
+refuses a wider value, and with it the rest of the log. It stores unknown fields unread. So a large
+value of the field F is stated as
 
     large.ID.0, large.ID.1, …    (hash of the whole value, its next bytes)
     large.ID                     (F, hash of the whole value, number of parts)
@@ -34,7 +34,7 @@ VALUE_BYTES_MAX = 1 << 20
 PARTS_MAX = DOCUMENT_BYTES_MAX // PART_BYTES + 1
 
 TEXT_COLUMNS = ("campaign", "datatype", "phys_group", "prod_step", "project", "provenance", "stream_name", "version")
-"""The metadata columns that hold a text."""
+"""The metadata columns that have a text."""
 
 DOCUMENT_FIELD = f"{fields.LARGE_PREFIX}{fields.OPENDATA_META}"
 """Begins the fields of a large open-data document. They need the same verb as a small one."""
@@ -87,10 +87,10 @@ def named_by(field: str, value: Any) -> Optional[LargeValue]:
     """Returns the large value that a statement about `field` names; None if it names none."""
     if type(value) is not tuple or tuple(map(type, value)) != (str, bytes, int):
         return None
-    found = LargeValue(*value)
-    if not can_be_large(found.field) or not 0 <= found.parts <= PARTS_MAX or large_field(found.field) != field:
+    large = LargeValue(*value)
+    if not can_be_large(large.field) or not 0 <= large.parts <= PARTS_MAX or large_field(large.field) != field:
         return None
-    return found if fields.is_text(found.field, FIELD_CHARS_MAX) else None
+    return large if fields.is_text(large.field, FIELD_CHARS_MAX) else None
 
 
 def joined(

@@ -1,4 +1,4 @@
-"""Encodes and decodes ops, the numbered entries of a log. An op holds statements, a grant or a
+"""Encodes and decodes ops, the numbered entries of a log. An op contains statements, a grant or a
 revocation (R3.1, R3.2, R5.2).
 
 An op can carry several statements, so that a file comes with its identity, first parent and first
@@ -7,7 +7,7 @@ statement, …)` with `(key, value)` for an Assert and `(key,)` for a Retract. G
 are ops of their own. An op of a kind that this version does not know is stored and forwarded, and
 has no effect here (R4.2).
 
-A sheet is written in the place of many ops, one for each file in it (namespace.sheets).
+A sheet is written instead of many ops, one for each file in it (namespace.sheets).
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class Revoke(NamedTuple):
 Statement = Union[Assert, Retract]
 """A statement about one key."""
 OpContent = Union[Assert, Retract, Grant, Revoke]
-"""Everything that an op can hold."""
+"""Everything that an op can contain."""
 
 
 def encode_op(statements: Iterable[Statement]) -> bytes:
@@ -140,8 +140,8 @@ def numbered(ops: Sequence[bytes], first: int, count: int) -> Iterator[tuple[int
 
 
 def decode_ops(raw: bytes) -> Sequence[tuple[OpContent, ...]]:
-    """Returns what each op holds that these bytes stand for: nothing if its kind is not known here.
-    Raises RejectedSegment."""
+    """Returns what each op contains that these bytes stand for: nothing if its kind is not known
+    here. Raises RejectedSegment."""
     op = checked_op(raw)
     if op[0] != SHEET_KIND:
         return (_content(op),)
@@ -150,7 +150,7 @@ def decode_ops(raw: bytes) -> Sequence[tuple[OpContent, ...]]:
 
 
 def decode_op(raw: bytes) -> tuple[OpContent, ...]:
-    """Returns all that these bytes hold, for callers that do not ask for numbers. Raises
+    """Returns all that these bytes contain, for callers that do not ask for numbers. Raises
     RejectedSegment."""
     return tuple(chain.from_iterable(decode_ops(raw)))
 
@@ -217,10 +217,10 @@ def _grant(op: Wire) -> None:
     check_text(scope, "scope", SCOPE_CHARS_MAX)
     if prefix != "":
         check_text(prefix, "prefix", NAME_CHARS_MAX)
-    known = type(verbs) is tuple and all(type(verb) is str and verb in VERBS for verb in verbs)
-    require(known and len(verbs) > 0 and list(verbs) == sorted(set(verbs)), verbs, "a sorted array of verbs")
-    good = not_after_ms is None or (type(not_after_ms) is int and 0 <= not_after_ms <= STAMP_MAX)
-    require(good, not_after_ms, f"an end of a grant: null or 0 to {STAMP_MAX} ms")
+    are_verbs = type(verbs) is tuple and all(type(verb) is str and verb in VERBS for verb in verbs)
+    require(are_verbs and len(verbs) > 0 and list(verbs) == sorted(set(verbs)), verbs, "a sorted array of verbs")
+    is_time = not_after_ms is None or (type(not_after_ms) is int and 0 <= not_after_ms <= STAMP_MAX)
+    require(is_time, not_after_ms, f"an end of a grant: null or 0 to {STAMP_MAX} ms")
 
 
 def _revoke(op: Wire) -> None:

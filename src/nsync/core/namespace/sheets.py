@@ -1,8 +1,8 @@
-"""Encodes and decodes sheets. A sheet holds the ops about many new files in columns.
+"""Encodes and decodes sheets. A sheet contains the ops about many new files in columns.
 
 Experiments publish files by the thousand, and these files differ only in a few values. A sheet says
-once what is equal for all of them: the scope, the collections and archives that hold them, and the
-RSEs where they are. The rest is compressed column by column, before the segment is signed.
+once what is equal for all of them: the scope, the collections and archives that contain them, and
+the RSEs where they are. The rest is compressed column by column, before the segment is signed.
 
 A sheet stands for one op for each file, in the order of the names. Each of these ops has its own
 number in the log, as if it had been written alone (`ops.decode_ops`). So a sheet is only a shorter
@@ -26,7 +26,7 @@ SHEET_KIND = 5
 FILES_MAX = 4096
 """How many files a sheet may have: as many as a segment may have ops."""
 LINKS_MAX = 16
-"""How many collections and archives may hold the files of a sheet, and at how many RSEs they
+"""How many collections and archives may contain the files of a sheet, and at how many RSEs they
 may be."""
 SHEET_BYTES_MAX = 1 << 19
 """How many bytes a sheet may have. Checksums and GUIDs cannot be compressed, and take 36 bytes
@@ -45,7 +45,7 @@ _LEVEL = 3
 
 
 class _Zstd(threading.local):
-    """Keeps the contexts of zstd for each thread. To make them costs more than a small sheet."""
+    """Caches the contexts of zstd for each thread. To make them costs more than a small sheet."""
 
     def __init__(self) -> None:
         import zstandard
@@ -59,7 +59,7 @@ _zstd = cache(_Zstd)
 
 
 class SheetParent(NamedTuple):
-    """Names a collection or an archive that holds all files of a sheet. `kind` is
+    """Names a collection or an archive that contains all files of a sheet. `kind` is
     fields.ATTACHMENT or fields.CONSTITUENT."""
 
     kind: int
@@ -87,7 +87,7 @@ class Location(NamedTuple):
 
 
 class Sheet(NamedTuple):
-    """Holds what is stated about the files `names`, which are sorted."""
+    """What is stated about the files `names`, which are sorted."""
 
     scope: str
     parents: Sequence[SheetParent]
@@ -104,9 +104,9 @@ class Sheet(NamedTuple):
         """Returns what the op of one file states: the value of each wire key. This op is never
         written, so its size has no limit, but it has at most 48 statements."""
         scope, name = self.scope, self.names[index]
-        found = {**self.same, **{field: column[index] for field, column in self.columns.items()}}
+        values = {**self.same, **{field: column[index] for field, column in self.columns.items()}}
         stated: dict[Wire, Any] = {
-            (fields.DID, scope, name): (fields.FILE, *(found.pop(field, None) for field in fields.FILE_IDENTITY))
+            (fields.DID, scope, name): (fields.FILE, *(values.pop(field, None) for field in fields.FILE_IDENTITY))
         }
         for parent in self.parents:
             stated[(*parent, scope, name)] = True
@@ -114,27 +114,20 @@ class Sheet(NamedTuple):
         for location in self.locations:
             path = hashed if location.paths is None else location.paths[index]
             stated[fields.REPLICA, scope, name, location.instance, location.rse] = path
-        for field in sorted(found):
-            stated[fields.ATTRIBUTE, field, fields.DID, scope, name] = found[field]
+        for field in sorted(values):
+            stated[fields.ATTRIBUTE, field, fields.DID, scope, name] = values[field]
         return stated
 
     def only(self, indexes: Sequence[int]) -> Sheet:
         """Returns the sheet of some of the files."""
-        return make_sheet(
-            self.scope,
-            self.parents,
-            [
-                location
-                if location.paths is None
-                else location._replace(paths=tuple(location.paths[i] for i in indexes))
-                for location in self.locations
-            ],
-            [self.names[index] for index in indexes],
-            {
-                **{field: (value,) for field, value in self.same.items()},
-                **{field: tuple(column[index] for index in indexes) for field, column in self.columns.items()},
-            },
-        )
+        locations = []
+        for location in self.locations:
+            paths = None if location.paths is None else tuple(location.paths[index] for index in indexes)
+            locations.append(location._replace(paths=paths))
+        columns: dict[str, Sequence[Any]] = {field: (value,) for field, value in self.same.items()}
+        for field, column in self.columns.items():
+            columns[field] = tuple(column[index] for index in indexes)
+        return make_sheet(self.scope, self.parents, locations, [self.names[index] for index in indexes], columns)
 
 
 def make_sheet(
@@ -197,7 +190,7 @@ def encode_sheet(sheet: Sheet) -> bytes:
 
 
 def read_sheet(op: Wire) -> Sheet:
-    """Returns the sheet that the array `op` holds. `check_sheet` has accepted it before."""
+    """Returns the sheet that the array `op` encodes. `check_sheet` has accepted it before."""
     _, _, scope, parents, locations, same, varying, body = op
     names, *columns = _read_columns(body)
     paths = iter(columns[len(varying) :])
@@ -214,7 +207,7 @@ def read_sheet(op: Wire) -> Sheet:
 @lru_cache(maxsize=2)
 def _read_columns(body: bytes) -> Any:
     """Returns the columns of a sheet: the names, the values of each varying field, and the paths at
-    each RSE that has its own. The last ones are kept, since one change reads them many times."""
+    each RSE that has its own. The last ones are cached, since one change reads them many times."""
     return codec.load(_zstd().decompress(body))
 
 
@@ -246,54 +239,90 @@ def check_sheet(op: Wire) -> None:
     require(
         len(op) == 8 and type(op[1]) is int and 0 < op[1] <= FILES_MAX, op[:2], f"a sheet of 1 to {FILES_MAX} files"
     )
-    _, _, scope, parents, locations, same, varying, body = op
+    _, file_count, scope, parents, locations, same, varying, body = op
+    # All else is checked before the body, since it limits how much the body may decompress to.
     check_text(scope, "scope", SCOPE_CHARS_MAX)
-    for kind, of, name in _arrays(parents, (int, str, str), LINKS_MAX):
-        require(kind in (fields.ATTACHMENT, fields.CONSTITUENT), kind, "a kind of holder")
-        check_key((fields.DID, of, name))
-    for instance, rse, _ in _arrays(locations, (str, str, bool), LINKS_MAX):
-        check_key((fields.RSE, instance, rse))
+    _check_links(parents, locations)
     for field, value in _arrays(same, (str, None), len(_CHECKS)):
         _check_values(field, (value,))
     require(type(body) is bytes, body, "a byte string with columns")
-    stated = [field for field, _ in same]
-    known = type(varying) is tuple and all(type(field) is str and field in _CHECKS for field in varying)
-    once = known and list(varying) == sorted(set(varying).difference(stated))
-    require(once, varying, "a sorted array of fields that all files can have, each stated once")
-    require(SIZE in (*stated, *varying), varying, "the fields of files: they have a size")
-    names, *columns = _checked_columns(body, op[1], 1 + len(varying) + sum(not follows for *_, follows in locations))
-    _check_texts(names, "name", NAME_CHARS_MAX)
-    require(all(map(str.__lt__, names, names[1:])), names[:2], "sorted names")
-    require(not any(of == scope and name in names for _, of, name in parents), parents, "holders of other files")
+    _check_field_names([field for field, _ in same], varying)
+
+    with_own_paths = [rse for _, rse, is_hashed in locations if not is_hashed]
+    names, *columns = _checked_columns(body, file_count, 1 + len(varying) + len(with_own_paths))
+    _check_names(scope, names, parents)
     for field, column in zip(varying, columns):
         _check_values(field, column)
-    for column in columns[len(varying) :]:
-        _check_texts(column, "path", fields.PATH_CHARS_MAX)
+    for paths in columns[len(varying) :]:
+        _check_texts(paths, "path", fields.PATH_CHARS_MAX)
+
+
+def _check_links(parents: Any, locations: Any) -> None:
+    """Checks the collections, archives and RSEs of a sheet."""
+    for kind, scope, name in _arrays(parents, (int, str, str), LINKS_MAX):
+        require(kind in (fields.ATTACHMENT, fields.CONSTITUENT), kind, "a kind of holder")
+        check_key((fields.DID, scope, name))
+    for instance, rse, _ in _arrays(locations, (str, str, bool), LINKS_MAX):
+        check_key((fields.RSE, instance, rse))
+
+
+def _check_field_names(same: Sequence[str], varying: Any) -> None:
+    """Checks the names of the varying fields, given those that are the same for all files."""
+    are_known = type(varying) is tuple and all(type(field) is str and field in _CHECKS for field in varying)
+    are_stated_once = are_known and list(varying) == sorted(set(varying).difference(same))
+    require(are_stated_once, varying, "a sorted array of fields that all files can have, each stated once")
+    require(SIZE in (*same, *varying), varying, "the fields of files: they have a size")
+
+
+def _check_names(scope: str, names: Sequence[Any], parents: Sequence[tuple[int, str, str]]) -> None:
+    """Checks that the names of the files are sorted texts, and that no file is its own parent."""
+    _check_texts(names, "name", NAME_CHARS_MAX)
+    require(all(map(str.__lt__, names, names[1:])), names[:2], "sorted names")
+    has_own_parent = any(parent_scope == scope and name in names for _, parent_scope, name in parents)
+    require(not has_own_parent, parents, "holders of other files")
 
 
 def _arrays(items: Any, kinds: tuple[Optional[type], ...], most: int) -> tuple[Any, ...]:
-    """Returns `items`, which must be sorted arrays with values of these types. The last one does
-    not count for the order."""
-    good = type(items) is tuple and len(items) <= most
-    for item in items if good else ():
-        good = good and type(item) is tuple and len(item) == len(kinds)
-        good = good and all(kind is None or type(value) is kind for kind, value in zip(kinds, item))
-    keys = [item[: None if kinds[-1] is str else -1] for item in items] if good else []
-    require(good and keys == sorted(set(keys)), items, f"a sorted array of at most {most} arrays")
+    """Returns `items`, which must be at most `most` sorted arrays with values of these types; None
+    stands for any type. A last value that is no text belongs to the others as a value to its key,
+    and does not count for the order."""
+    what = f"a sorted array of at most {most} arrays"
+    require(type(items) is tuple and len(items) <= most, items, what)
+    for item in items:
+        require(_has_types(item, kinds), items, what)
+    key_length = len(kinds) if kinds[-1] is str else len(kinds) - 1
+    keys = [item[:key_length] for item in items]
+    require(keys == sorted(set(keys)), items, what)
     return items  # type: ignore[no-any-return]
+
+
+def _has_types(item: Any, kinds: tuple[Optional[type], ...]) -> bool:
+    if type(item) is not tuple or len(item) != len(kinds):
+        return False
+    return all(kind is None or type(value) is kind for kind, value in zip(kinds, item))
 
 
 def _check_values(field: str, column: Sequence[Any]) -> None:
     """Checks the values of one field. For numbers and byte strings, their extremes are enough, and
     for true and false their type."""
-    check, (kind, *others) = _CHECKS.get(field), set(map(type, column))
-    if check is None or others:
+    check = _CHECKS.get(field)
+    kind, *other_kinds = set(map(type, column))
+    if check is None or other_kinds:
         raise RejectedSegment(f"{fields.show(field)} is no field that all files of a sheet can have")
-    for value in set(column) if kind is str else extremes(column) if kind in (int, bytes) else column[:1]:
+    samples: Iterable[Any]
+    if kind is str:
+        samples = set(column)
+    elif kind in (int, bytes):
+        samples = extremes(column)
+    else:
+        samples = column[:1]
+    for value in samples:
         check(value)
 
 
 def _check_texts(column: Sequence[Any], what: str, chars_max: int) -> None:
+    """Does what `check_text` does for each value. A column of printable texts is accepted as a
+    whole, which is faster."""
     kinds = set(map(type, column))
     plain = kinds == {str} and all(0 < length <= chars_max for length in set(map(len, column)))
     if not plain or not "".join(column).isprintable():

@@ -1,8 +1,8 @@
 """Encodes and decodes what an instance publishes about one of its RSEs
 (docs/developer/protocol.md).
 
-The field `storage` says all that a client from outside sees. nsync 0.2.0 keeps it unread, and reads
-`protocols` and `attributes`. These get only what that release understands rightly:
+The field `storage` says all that a client from outside sees. nsync 0.2.0 stores it unread, and
+reads `protocols` and `attributes`. These get only what that release understands rightly:
 
 | 0.2.0 …                                          | so it gets                                 |
 |--------------------------------------------------|--------------------------------------------|
@@ -22,7 +22,7 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import Protocol
 
 PRIORITY_MAX = (1 << 31) - 1
-"""The greatest priority that Rucio's columns hold."""
+"""The greatest priority that Rucio's columns can store."""
 DIGEST_BYTES = 8
 
 TAPE, DOWN = ("rse_type", "TAPE"), ("availability_read", "False")
@@ -84,15 +84,16 @@ def shown_storage(
     0.2.0 has published last. It stated None for 0, and left out what an srm address needs.
     """
     if is_storage(stated) and stated[0] == _digest(protocols):
+        _, stated_protocols, shown_attributes, *_ = stated
         size = len(StorageProtocol._fields)
-        found, attributes = [StorageProtocol(*values[:size]) for values in stated[1]], stated[2]
+        candidates = [StorageProtocol(*values[:size]) for values in stated_protocols]
     else:
-        found = [
+        shown_attributes = attributes
+        candidates = [
             StorageProtocol(*_endpoint(old), old.lan or None, old.wan or None, old.tpc or None) for old in protocols
         ]
-    return from_outside(
-        protocol for protocol in found if protocol.scheme != "srm" or protocol.web_service_path is not None
-    ), attributes
+    usable = [protocol for protocol in candidates if protocol.scheme != "srm" or protocol.web_service_path is not None]
+    return from_outside(usable), shown_attributes
 
 
 def is_storage(value: Any) -> bool:
@@ -142,6 +143,7 @@ def _endpoint(protocol: Protocol | StorageProtocol) -> tuple[str, str, int, str,
 
 
 def _for_release(protocols: Sequence[StorageProtocol]) -> tuple[Protocol, ...]:
+    """Returns the protocols for nsync 0.2.0, by the table in the header."""
     plain = [
         protocol
         for protocol in protocols

@@ -5,7 +5,7 @@ The node has compared before. These checks read its results, and name the first 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from shlex import quote
 
@@ -51,19 +51,32 @@ def _advice(subject: Subject, verdict: comparisons.Verdict) -> str:
 def incomplete_at_peers(subject: Subject) -> Iterator[Fault]:
     """Finds the peers that have all the logs, and report that data are incomplete there. Lost
     files are reported once, so those that are missing here too are left out."""
-    without_bytes = sum(count for cause, count in subject.summary.tally.incomplete if cause in WITHOUT_BYTES)
-    for peer in subject.summary.peers if subject.summary.runs else ():
+    losses_here = sum(count for cause, count in subject.summary.tally.incomplete if cause in WITHOUT_BYTES)
+    if not subject.summary.runs:
+        return  # the status reports of the peers are old
+    for peer in subject.summary.peers:
         if peer.failing_s is not None or peer.compared is None:
             continue
         examples = peer.compared.examples
         named = [f"{did} ({cause})" for did, cause in examples if not _is_known_loss(subject, did, cause)]
-        rest = peer.compared.incomplete - len(examples)
-        if named or rest > max(0, without_bytes - len(examples)):
-            listed = ", and ".join(filter(None, [", ".join(named), f"{rest} more" if rest > 0 else ""]))
+        unnamed_count = peer.compared.incomplete - len(examples)
+        # A peer names only its first cases. The others may be the losses that are known here.
+        if named or unnamed_count > max(0, losses_here - len(examples)):
+            cases = _and_more(named, unnamed_count)
             yield Fault(
-                f"{peer.name} reports these as incomplete there: {listed}. 'nsync status' there shows why",
+                f"{peer.name} reports these as incomplete there: {cases}. 'nsync status' there shows why",
                 who=peer.name,
             )
+
+
+def _and_more(named: Sequence[str], unnamed_count: int) -> str:
+    """Returns a text such as "a, b, and 3 more"."""
+    parts = []
+    if named:
+        parts.append(", ".join(named))
+    if unnamed_count > 0:
+        parts.append(f"{unnamed_count} more")
+    return ", and ".join(parts)
 
 
 def _is_known_loss(subject: Subject, name: str, cause: str) -> bool:
@@ -80,15 +93,15 @@ def _is_known_loss(subject: Subject, name: str, cause: str) -> bool:
 
 def erased(subject: Subject) -> Iterator[Fault]:
     """Finds the PUBLIC collections that a user or a daemon has erased here lately."""
-    found = completeness.erased(subject.connection, subject.now_ms)
-    for did, ms in islice(found.items(), NAMED_MAX):
+    erased_ms = completeness.erased(subject.connection, subject.now_ms)
+    for did, ms in islice(erased_ms.items(), NAMED_MAX):
         yield Fault(
             f"{did} was PUBLIC, and was erased from this Rucio {age((subject.now_ms - ms) // 1000)} ago. If no user"
             " erased it, a Rucio daemon did: put what is left of it into a new collection, and protect that with a"
             " rule"
         )
-    if (more := len(found) - NAMED_MAX) > 0:
-        at_least = "at least " if len(found) == completeness.ERASED_MAX else ""
+    if (more := len(erased_ms) - NAMED_MAX) > 0:
+        at_least = "at least " if len(erased_ms) == completeness.ERASED_MAX else ""
         text = f"{at_least}{more} more were erased; the node's log names them"
         yield Fault(text, things=more, is_rest=True)
 
@@ -99,7 +112,7 @@ def outside_prefixes(subject: Subject) -> Iterator[Fault]:
 
 
 def too_many(subject: Subject) -> Iterator[Fault]:
-    """Finds the scopes and DIDs that `[nsync] publish_max` holds back."""
+    """Finds the scopes and DIDs that `[nsync] publish_max` has paused."""
     count = withheld.count(subject.connection, [withheld.TOO_MANY])
     if not count:
         return

@@ -51,9 +51,9 @@ def branched_logs(subject: Subject) -> Iterator[Fault]:
         )
 
 
-def _choice(branch: OtherBranch, others: Sequence[OtherBranch]) -> str:
-    kept = [f"--keep {other.end.text()}" for other in others if other is not branch]
-    command = " ".join(["nsync key rotate --stolen", *kept])
+def _choice(branch: OtherBranch, all_branches: Sequence[OtherBranch]) -> str:
+    keep_options = [f"--keep {other.end.text()}" for other in all_branches if other is not branch]
+    command = " ".join(["nsync key rotate --stolen", *keep_options])
     return f"{branch}. To void these changes: '{command}'."
 
 
@@ -147,21 +147,22 @@ def misnamed_rses(subject: Subject) -> Iterator[Fault]:
 
 
 def leaked_data(subject: Subject) -> Iterator[Fault]:
-    """Finds own data that are shared only because another member's collection held them (R5.9)."""
-    found = subject.cached(_exposed_data)
+    """Finds own data that are shared only because another member's collection contained them
+    (R5.9)."""
+    exposed = subject.cached(_exposed_data)
     by_collection: dict[Did, list[str]] = {}
-    for case in found.leaked:
+    for case in exposed.leaked:
         by_collection.setdefault(case.collection, []).append(str(case.did))
     for collection, names in by_collection.items():
-        listed = shlex.join(names)
-        withdraw_each = f'for did in {listed}; do nsync did withdraw "$did"; done'
+        quoted = shlex.join(names)
+        withdraw_each = f'for did in {quoted}; do nsync did withdraw "$did"; done'
         yield Fault(
             f"{some_of(names)}: shared only because of {collection}, a collection of another member. All members have"
             " the names and addresses, and readers may have got them (docs/operator/taking_back.md)",
-            f"nsync did withdraw {listed}" if len(names) == 1 else withdraw_each,
+            f"nsync did withdraw {quoted}" if len(names) == 1 else withdraw_each,
             len(names),
         )
-    if more := found.further_leaked:
+    if more := exposed.further_leaked:
         yield Fault(
             f"{more} more DIDs were shared in that way; they are named after those above", things=more, is_rest=True
         )
@@ -179,13 +180,14 @@ def listed_by_rucio(subject: Subject) -> Iterator[Fault]:
 
 
 def _exposed_data(subject: Subject) -> ExposedData:
-    found = exposed_data.stored(subject.connection)
-    if not found.leaked and not found.listed:
-        return found
+    """Returns those of the cases that the node has stored which still apply."""
+    stored = exposed_data.stored(subject.connection)
+    if not stored.leaked and not stored.listed:
+        return stored
     tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, subject.settings.me)
     with scope_names.in_effect(subject.connection):
-        leaked, listed = exposed_data.still_leaked(tx, found.leaked), exposed_data.still_listed(tx, found.listed)
-    return found._replace(leaked=leaked, listed=listed)
+        leaked, listed = exposed_data.still_leaked(tx, stored.leaked), exposed_data.still_listed(tx, stored.listed)
+    return stored._replace(leaked=leaked, listed=listed)
 
 
 def unreadable_files(subject: Subject) -> Iterator[Fault]:
@@ -194,11 +196,11 @@ def unreadable_files(subject: Subject) -> Iterator[Fault]:
     tx = RucioTransaction(Session(bind=subject.connection), settings.charter, settings.me)
     try:
         with scope_names.in_effect(subject.connection):
-            found = at_private_rses(current_sums(tx), settings.rse_expression)
+            at_unshared_rses = at_private_rses(current_sums(tx), settings.rse_expression)
     except ConfigError as error:
         yield Fault(f"this check could not run: {error}", "nsync doctor")
         return
-    for unshared in found:
+    for unshared in at_unshared_rses:
         yield Fault(
             f"others cannot read {unshared.files} of the public files, which are only at {unshared.rse}:"
             f" '{settings.rse_expression}' does not select it. Correct that expression, or share the RSE",

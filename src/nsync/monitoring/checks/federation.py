@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from nsync.core.charter import departures, requests
 from nsync.core.charter.amendments import open_proposals, title
+from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import MANIFEST, CharterBody
 from nsync.core.charter.listed_keys import unlisted_keys
 from nsync.core.charter.roots import has_new_heir, heir_of, needs_manifest
@@ -28,9 +29,9 @@ def node_down(subject: Subject) -> Iterator[Fault]:
     here = subject.summary
     if not here.runs and not here.is_stalled and not here.has_left:
         seen = "it has never run here" if here.seen_s is None else f"last seen {age(here.seen_s)} ago"
-        doubt = ", or cannot write to the database" if here.may_run_elsewhere else ""
+        or_cannot_write = ", or cannot write to the database" if here.may_run_elsewhere else ""
         clock = _unless_ahead(subject) if here.may_run_elsewhere else ""
-        yield Fault(f"the node is not running{doubt} ({seen}{clock})")
+        yield Fault(f"the node is not running{or_cannot_write} ({seen}{clock})")
 
 
 def _unless_ahead(subject: Subject) -> str:
@@ -136,8 +137,8 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
 def old_keys(subject: Subject) -> Iterator[Fault]:
     """Finds that a rotation of the key has not ended."""
     me = subject.settings.me
-    listed = subject.settings.charter.by_name(me.name) or me  # it has the keys in the order of their age
-    *old, newest = [key.key for key in listed.keys if key.ends is None] or [me.key]
+    in_charter = subject.settings.charter.by_name(me.name) or me  # it has the keys in the order of their age
+    *old, newest = [key.key for key in in_charter.keys if key.ends is None] or [me.key]
     if not old:
         return
     text = f"the old key {', '.join(key.hex()[:12] for key in old)} of {me.name} is not revoked yet"
@@ -155,15 +156,15 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
         if not needs_manifest(known, member.name):
             continue
         text = f"the replaced root keys of {member.name} can list keys for it until a new one signs a manifest"
-        holder = heir_of(known, member.name) or member.name
-        if holder == mine and has_new_heir(known, member.name):
+        key_owner = heir_of(known, member.name) or member.name
+        if key_owner == mine and has_new_heir(known, member.name):
             yield Fault(
                 f"{text}. {mine} is its heir, so get an invitation here, and start a sidecar with it"
                 f" (docs/operator/ending.md): 'nsync join INVITATION --sidecar DATABASE --url URL --name"
                 f" {member.name}-heir --root KEY --mirrors all --serve'",
                 "nsync invite",
             )
-        elif holder == mine or (member.name == mine and not has_new_heir(known, member.name)):
+        elif key_owner == mine or (member.name == mine and not has_new_heir(known, member.name)):
             # Each key must be named. Otherwise the command would propose to drop the others.
             keys = " ".join(f"--root {root.hex()}" for root in sorted(member.roots))
             if len(member.roots) == 1:
@@ -172,7 +173,7 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
                 text += ". Give the file of one of them in place of its public key"
                 yield Fault(text, f"nsync charter roots {member.name} {keys}")
         else:
-            yield Fault(f"{text}. That is up to {holder}", who=holder)
+            yield Fault(f"{text}. That is up to {key_owner}", who=key_owner)
 
 
 def other_lines(subject: Subject) -> Iterator[Fault]:
@@ -208,10 +209,14 @@ def _line_text(end: CharterBody, other_end: CharterBody) -> str:
 
 def ineffective_revocations(subject: Subject) -> Iterator[Fault]:
     """Finds the revoked keys whose whole logs still count."""
-    for found in not_in_effect(subject.connection, documents.known(subject.connection)):
-        if not (found.may_arrive and subject.summary.waiting):
-            is_own = found.instance.organisation == subject.settings.me.organisation
-            yield Fault(found.text, found.fix) if is_own else Fault(found.text, who=found.instance.name)
+    for revocation in not_in_effect(subject.connection, documents.known(subject.connection)):
+        if not (revocation.may_arrive and subject.summary.waiting):
+            is_own = revocation.instance.organisation == subject.settings.me.organisation
+            yield (
+                Fault(revocation.text, revocation.fix)
+                if is_own
+                else Fault(revocation.text, who=revocation.instance.name)
+            )
 
 
 def void_keys(subject: Subject) -> Iterator[Fault]:
@@ -250,22 +255,16 @@ def unsigned(subject: Subject) -> Iterator[Fault]:
 
 
 def narrow_majority(subject: Subject) -> Iterator[Fault]:
-    """Finds that one more silent member would end the majority, or that it has ended. A member with
-    a spare root key can vote even while it is silent."""
+    """Finds that one more silent member would end the majority, or that it has ended."""
     known = documents.known(subject.connection)
     if not len(known) or subject.has_left:
         return
     members = [member for member in subject.settings.charter.organisations if not member.has_left]
-    failing = {peer.name for peer in _peers(subject) if peer.failing_s is not None and not peer.answers}
-    without_spare = [member for member in members if len(member.roots) <= member.threshold]
-    silent = [
-        member.name
-        for member in without_spare
-        if all(instance.is_closed or instance.name in failing for instance in member.instances)
-    ]
-    at_risk = [member.name for member in without_spare if member.name not in silent]
+    silent, at_risk = _without_spare_key(subject, members)
     votes, needed = len(members) - len(silent), departures.majority(known)
-    if len(members) == 1 or votes > needed or (votes == needed and not at_risk):
+    can_lose_a_vote = votes > needed
+    no_vote_can_be_lost = votes == needed and not at_risk
+    if len(members) == 1 or can_lose_a_vote or no_vote_can_be_lost:
         return
     text = f"a change of the charter needs {needed} of the {len(members)} members"
     if silent:
@@ -279,6 +278,21 @@ def narrow_majority(subject: Subject) -> Iterator[Fault]:
             f"{text}, so losing a voter would block all changes. To prevent that, let {', '.join(at_risk)} list"
             " a spare root key that somebody else holds: 'nsync charter roots ORG --root KEY --root SPARE'"
         )
+
+
+def _without_spare_key(subject: Subject, members: Iterable[Organisation]) -> tuple[list[str], list[str]]:
+    """Returns the members without a spare root key: those whose instances are all silent or closed,
+    and the others. A member with a spare root key can vote even while it is silent."""
+    silent_peers = {peer.name for peer in _peers(subject) if peer.failing_s is not None and not peer.answers}
+    silent, answering = [], []
+    for member in members:
+        if len(member.roots) > member.threshold:
+            continue
+        if all(instance.is_closed or instance.name in silent_peers for instance in member.instances):
+            silent.append(member.name)
+        else:
+            answering.append(member.name)
+    return silent, answering
 
 
 def waiting_documents(subject: Subject) -> Iterator[Fault]:

@@ -203,13 +203,13 @@ def no_readers(subject: Subject) -> Iterator[Fault]:
         yield Fault(f"cannot read at {me.rucio}, when tested from this host: {answer.problem}. {needs}")
     elif answer.instance not in (None, me.name):
         yield Fault(f"reach {answer.instance!r} at {me.rucio}; publish your own server: {publish}")
-    elif passed := _passed_by(
+    elif reason := _why_not_used(
         me.rucio, [instance.rucio for instance in subject.settings.charter.instances if instance.rucio]
     ):
-        yield Fault(f"do not fail over to this instance when another member is down, as {passed}; {publish} changes it")
+        yield Fault(f"do not fail over to this instance when another member is down, as {reason}; {publish} changes it")
 
 
-def _passed_by(own: str, published: Sequence[str]) -> Optional[str]:
+def _why_not_used(own: str, published: Sequence[str]) -> Optional[str]:
     """Says why readers of other members do not use the address `own`; None if they do."""
     if tls.is_loopback(urlsplit(own).hostname):
         is_alone = all(tls.is_loopback(urlsplit(url).hostname) for url in published)  # as in a testbed
@@ -229,8 +229,8 @@ def open_redirect(_: Subject) -> Iterator[Fault]:
 
 
 def _api(option: str) -> list[str]:
-    listed = config.rucio_option("api", option) or ""
-    return [endpoint.strip() for endpoint in listed.split(",") if endpoint.strip()]
+    value = config.rucio_option("api", option) or ""
+    return [endpoint.strip() for endpoint in value.split(",") if endpoint.strip()]
 
 
 def _public_answer(subject: Subject) -> Optional[anonymous_read.PublicAnswer]:

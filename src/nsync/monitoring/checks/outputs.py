@@ -1,7 +1,7 @@
 """Shows the table of checks in four ways.
 
 output                      checks up to    shows
-/health/ready               Cost.PROBE      fixed words, since anybody may read them
+/health/ready               Cost.PROBE      fixed texts, since anybody may read them
 `status`, the dashboard     Cost.QUICK      each problem and each note
 the metrics                 Cost.QUICK      how many things each check has found
 `doctor`                    Cost.SLOW       each check, also those that found nothing
@@ -29,12 +29,12 @@ from nsync.store.logs import damage
 from nsync.transport.http.health import Reasons
 
 _LISTED = {"damaged-segment": "damaged", "corrected-log": "corrected"}
-"""Has the codes of which `doctor` lists each problem by itself, with the word before it. All other
+"""The codes of which `doctor` lists each problem by itself, with the word before it. All other
 problems of one name are one finding."""
 
 
 class Finding(NamedTuple):
-    """Holds what `nsync doctor` has found under one name."""
+    """What `nsync doctor` has found under one name."""
 
     check: str
     problem: Optional[str]
@@ -45,9 +45,9 @@ class Finding(NamedTuple):
 
 
 def readiness(subject: Subject) -> Reasons:
-    """Returns why a node is not ready. The texts come from the table alone, so they hold no name,
-    path or error of this instance."""
-    failed = [check for check, found in run_checks(subject, Cost.PROBE).items() if found and not check.is_note]
+    """Returns why a node is not ready. The texts come from the table alone, so they contain no
+    name, path or error of this instance."""
+    failed = [check for check, problems in run_checks(subject, Cost.PROBE).items() if problems and not check.is_note]
     if not subject.has(Needs.TABLES):
         failed = failed[:1]  # nothing else matters before they are there
     return {check.ready or check.code: f"{check.one}; run '{check.fix or 'nsync doctor'}'" for check in failed}
@@ -55,33 +55,47 @@ def readiness(subject: Subject) -> Reasons:
 
 def checked_report(subject: Subject) -> StatusReport:
     """Returns the report of `nsync status`, with its problems and notes."""
-    found = _worded(run_checks(subject, Cost.QUICK))
-    problems = tuple(problem for check, results in found.items() if not check.is_note for problem in results)
-    notes = tuple(problem for check, results in found.items() if check.is_note for problem in results)
+    by_check = _for_installed_rucio(run_checks(subject, Cost.QUICK))
+    problems = tuple(problem for check, results in by_check.items() if not check.is_note for problem in results)
+    notes = tuple(problem for check, results in by_check.items() if check.is_note for problem in results)
     summary = subject.summary._replace(problems=problems, notes=notes, uncounted=checks.uncounted(subject))
     return subject.report._replace(summary=summary)
 
 
 def set_gauges(subject: Subject) -> None:
-    """Sets the metrics of checks, comparisons and copies. A check that cannot run has no value."""
-    counts = {
-        check: sum(problem.things for problem in found) for check, found in run_checks(subject, Cost.QUICK).items()
-    }
-    metrics.FOUND.problems = {check.code: count for check, count in counts.items() if not check.is_note}
-    metrics.FOUND.notes = {check.code: count for check, count in counts.items() if check.is_note}
-    tally = subject.summary.tally
-    incomplete = {**dict.fromkeys(comparisons.CAUSES, 0), **dict(tally.incomplete)}
-    metrics.FOUND.collections = {
-        (comparisons.COMPLETE, ""): tally.complete,
-        (comparisons.NOT_COMPARED, comparisons.DUE): tally.due,
-        (comparisons.NOT_COMPARED, comparisons.UNSTATED): tally.unstated,
-        **{(comparisons.INCOMPLETE, cause): count for cause, count in incomplete.items()},
-    }
+    """Sets the metrics of checks, comparisons, copies and imports."""
+    _set_check_gauges(subject)
+    _set_comparison_gauges(subject.summary.tally)
     sums = copies.by_home(subject.connection)
     metrics.FOUND.datasets = {(total.home, total.label): total.datasets for total in sums}
     metrics.FOUND.rarest = {(str(dataset.did),): dataset.copies for dataset in checks.rarest(subject)}
     ages = {(source.name,): source.age_s(subject.now_ms) for source in subject.cached(sources)}
     metrics.FOUND.source_ages = {name: age_s for name, age_s in ages.items() if age_s is not None}
+
+
+def _set_check_gauges(subject: Subject) -> None:
+    """Sets how many things each check has found. A check that cannot run has no value."""
+    problem_counts, note_counts = {}, {}
+    for check, problems in run_checks(subject, Cost.QUICK).items():
+        count = sum(problem.things for problem in problems)
+        if check.is_note:
+            note_counts[check.code] = count
+        else:
+            problem_counts[check.code] = count
+    metrics.FOUND.problems, metrics.FOUND.notes = problem_counts, note_counts
+
+
+def _set_comparison_gauges(tally: comparisons.Tally) -> None:
+    """Sets the number of public collections by state and cause. Each cause has a value, also 0."""
+    counts = {
+        (comparisons.COMPLETE, ""): tally.complete,
+        (comparisons.NOT_COMPARED, comparisons.DUE): tally.due,
+        (comparisons.NOT_COMPARED, comparisons.UNSTATED): tally.unstated,
+    }
+    incomplete = dict(tally.incomplete)
+    for cause in comparisons.CAUSES:
+        counts[comparisons.INCOMPLETE, cause] = incomplete.get(cause, 0)
+    metrics.FOUND.collections = counts
 
 
 def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgress] = None) -> list[Finding]:
@@ -94,36 +108,38 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
     with engine.connect() as connection:
         subject = Subject(connection, now_ms)
         subject.corrected, subject.reads_config = corrected, True
-        found = _worded(run_checks(subject, Cost.SLOW))
-    named: dict[str, dict[HealthCheck, list[Problem]]] = {}
-    for check, problems in found.items():
-        named.setdefault(check.doctor or check.code, {})[check] = problems
-    return [finding for name, results in named.items() for finding in _findings(name, results)]
+        by_check = _for_installed_rucio(run_checks(subject, Cost.SLOW))
+    by_name: dict[str, dict[HealthCheck, list[Problem]]] = {}
+    for check, problems in by_check.items():
+        by_name.setdefault(check.doctor or check.code, {})[check] = problems
+    return [finding for name, results in by_name.items() for finding in _findings(name, results)]
 
 
-def _worded(found: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[Problem]]:
+def _for_installed_rucio(by_check: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[Problem]]:
     """Returns the problems with the commands of the installed Rucio."""
     return {
         check: [
             problem._replace(text=release.adapt_commands(problem.text), command=release.adapt_commands(problem.command))
             for problem in problems
         ]
-        for check, problems in found.items()
+        for check, problems in by_check.items()
     }
 
 
-def _findings(name: str, found: dict[HealthCheck, list[Problem]]) -> list[Finding]:
-    is_note = all(check.is_note for check in found)
-    joined, listed = [], []
-    for problem in chain.from_iterable(found.values()):
+def _findings(name: str, by_check: dict[HealthCheck, list[Problem]]) -> list[Finding]:
+    """Returns the findings under one name of `doctor`: one that joins the problems, and one for
+    each problem with a code in `_LISTED`. Without problems, one finding says that all is well."""
+    is_note = all(check.is_note for check in by_check)
+    parts, single_findings = [], []
+    for problem in chain.from_iterable(by_check.values()):
         if problem.code in _LISTED:
             text = f"{_LISTED[problem.code]}: {problem.text}"
-            listed.append(Finding(name, text, is_note, [(problem.code, text)]))
+            single_findings.append(Finding(name, text, is_note, [(problem.code, text)]))
         else:
-            joined.append((problem.code, _with_fix(problem)))
-    if joined:
-        return [Finding(name, "; ".join(text for _, text in joined), is_note, joined), *listed]
-    return listed or [Finding(name, None, is_note)]
+            parts.append((problem.code, _with_fix(problem)))
+    if parts:
+        return [Finding(name, "; ".join(text for _, text in parts), is_note, parts), *single_findings]
+    return single_findings or [Finding(name, None, is_note)]
 
 
 def _with_fix(problem: Problem) -> str:

@@ -65,9 +65,11 @@ def unshared_metadata(_: Subject) -> Iterator[Fault]:
     """Finds metadata plugins that keep their values outside Rucio's tables."""
     if not config_has_section("metadata"):  # as Rucio asks
         return
-    listed = rucio_option("metadata", "plugins") or ""
-    if others := [plugin for plugin in map(str.strip, listed.split(",")) if plugin and plugin not in _SHARED_PLUGINS]:
+    plugins = rucio_option("metadata", "plugins") or ""
+    if unshared := [
+        plugin for plugin in map(str.strip, plugins.split(",")) if plugin and plugin not in _SHARED_PLUGINS
+    ]:
         yield Fault(
-            f"the values of {', '.join(others)} are not shared; nsync shares the columns of a DID and the keys of"
+            f"the values of {', '.join(unshared)} are not shared; nsync shares the columns of a DID and the keys of"
             " Rucio's JSON plugin"
         )

@@ -54,16 +54,16 @@ def sourceless_rses(subject: Subject) -> Iterator[Fault]:
     """Finds the foreign RSEs from which no rule here could copy."""
     rows = _rows(subject)
     foreign, protocols = _foreign(rows)
-    local = {rse.id: rse for rse in rows.all_rses() if rse.fact.instance == rows.instance and not rse.deleted}
+    local = {rse.id: rse for rse in _local(rows)}
     targets = rse_rows.protocol_rows(rows.session, local if foreign else ())
     near: dict[str, list[LocalRse]] = defaultdict(list)
     for source, target in rows.session.execute(_DISTANCES):
         near[source] += [local[target]] if target in local else []
-    found: dict[str, list[str]] = defaultdict(list)
+    names_by_reason: dict[str, list[str]] = defaultdict(list)
     for rse in foreign:
         if (reason := _why_no_source(rse, protocols[rse.id], near[rse.id], targets)) is not None:
-            found[reason].append(rse.name)
-    for reason, names in found.items():
+            names_by_reason[reason].append(rse.name)
+    for reason, names in names_by_reason.items():
         yield Fault(f"no rule can copy from {', '.join(names)}: {reason}", things=len(names))
 
 
@@ -82,9 +82,9 @@ def _why_no_source(
             "no local RSE that has a distance from there has the attribute fts; run 'rucio rse attribute set RSE --key"
             " fts --value URL'"
         )
-    taken = {row.scheme for rse in with_fts for row in targets[rse.id] if row.third_party_copy_write is not None}
+    accepted = {row.scheme for rse in with_fts for row in targets[rse.id] if row.third_party_copy_write is not None}
     alike = release.similar_schemes()
-    if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
+    if offered.isdisjoint(accepted.union(*(alike.get(scheme, ()) for scheme in accepted))):
         return f"no local RSE accepts third-party copies by {' or '.join(sorted(offered))}; add such a protocol to one"
     return None
 
@@ -92,44 +92,64 @@ def _why_no_source(
 def rses_with_tokens(subject: Subject) -> Iterator[Fault]:
     """Finds the local RSEs with `oidc_support`, and says what foreign sources mean for them."""
     rows = _rows(subject)
-    foreign_ids = {rse.id for rse in _foreign(rows)[0]}
-    if not foreign_ids:
+    foreign, _ = _foreign(rows)
+    if not foreign:
         return
-    local = [rse for rse in rows.all_rses() if rse.fact.instance == rows.instance and not rse.deleted]
-    with_tokens = [rse for rse in local if transfers.uses_tokens(rse)]
-    reached = {target for source, target in rows.session.execute(_DISTANCES) if source in foreign_ids}
-    if names := sorted(rse.name for rse in with_tokens if rse.id in reached):
+    with_tokens = [rse for rse in _local(rows) if transfers.uses_tokens(rse)]
+    reached_ids = _reached_from(rows, foreign)
+    if reached := sorted(rse.name for rse in with_tokens if rse.id in reached_ids):
         yield Fault(
-            f"foreign RSEs have a distance to {some_of(names)}, with oidc_support: {transfers.WITHOUT_TOKENS}; delete"
+            f"foreign RSEs have a distance to {some_of(reached)}, with oidc_support: {transfers.WITHOUT_TOKENS}; delete"
             " these distances, unless your storage accepts the certificate of your FTS",
-            things=len(names),
+            things=len(reached),
         )
-    if names := sorted(rse.name for rse in with_tokens if rse.id not in reached):
+    if unreached := sorted(rse.name for rse in with_tokens if rse.id not in reached_ids):
         yield Fault(
-            f"no mirror or repair copies directly from other members to {some_of(names)}, with oidc_support: such"
+            f"no mirror or repair copies directly from other members to {some_of(unreached)}, with oidc_support: such"
             " copies need X.509 at the destination too; if your storage accepts that, set the distances by hand",
-            things=len(names),
+            things=len(unreached),
         )
+
+
+def _reached_from(rows: Rows, sources: Collection[LocalRse]) -> set[str]:
+    """Returns the ids of the RSEs to which one of `sources` has a distance."""
+    source_ids = {rse.id for rse in sources}
+    return {target for source, target in rows.session.execute(_DISTANCES) if source in source_ids}
 
 
 def unlisted_rses(subject: Subject) -> Iterator[Fault]:
     """Finds the foreign RSEs that the open-data listing here leaves out. It never lists a tape."""
     rows = _rows(subject)
-    disks = [rse for rse in _foreign(rows)[0] if storage.TAPE not in rse.columns and release.filters_listing()]
-    expression = config.listing_expression() if disks else None
+    foreign, _ = _foreign(rows)
+    disks = [rse for rse in foreign if storage.TAPE not in rse.columns]
+    if not disks or not release.filters_listing():
+        return
+    expression = config.listing_expression()
+    selected_ids = _selected_by(rows, expression)
+    missed = [rse for rse in disks if rse.id not in selected_ids]
+    if not missed:
+        return
+    if expression:
+        present, effect = f"({expression})", "lists no address of the open data there"
+    else:
+        present, effect = "OpenData=True", "fails to list the files of any open data"
+    origins = [f"nsync_origin={instance}" for instance in sorted({rse.fact.instance for rse in missed})]
+    better = "|".join([present, *origins])
+    yield Fault(
+        f"[opendata] rse_expression = {expression or '(not set)'} does not select"
+        f" {', '.join(rse.name for rse in missed)}, so Rucio {effect}; set it to '{better}'",
+        things=len(missed),
+    )
+
+
+def _selected_by(rows: Rows, expression: Optional[str]) -> Collection[str]:
+    """Returns the ids of the RSEs that an expression selects; none if it is missing or wrong."""
+    if not expression:
+        return ()
     try:
-        listed = shared_rses.matching(rows.session, expression) if expression else {}
+        return shared_rses.matching(rows.session, expression)
     except ConfigError:
-        listed = {}
-    if missed := [rse for rse in disks if rse.id not in listed]:
-        more = [f"nsync_origin={instance}" for instance in sorted({rse.fact.instance for rse in missed})]
-        wanted = "|".join([f"({expression})", *more] if expression else ["OpenData=True", *more])
-        effect = "lists no address of the open data there" if expression else "fails to list the files of any open data"
-        yield Fault(
-            f"[opendata] rse_expression = {expression or '(not set)'} does not select"
-            f" {', '.join(rse.name for rse in missed)}, so Rucio {effect}; set it to '{wanted}'",
-            things=len(missed),
-        )
+        return ()
 
 
 def closed_rses(subject: Subject) -> Iterator[Fault]:
@@ -160,17 +180,18 @@ def _shared_paths(subject: Subject, rows: Rows, rses: Collection[LocalRse]) -> d
         singles = sums.of_files([did for did in public if public[did] == fields.FILE])
         unsummed = due_parents(tx.connection, SAMPLES_MAX)
         for rse in rses:
-            holders = shared_types(tx, sorted(parents_at(tx.connection, [rse.id]))[:SAMPLES_MAX] or unsummed)
-            files = [*files_in(chain.from_iterable(sums.of(holders).values())), *singles.values()]
+            parents = shared_types(tx, sorted(parents_at(tx.connection, [rse.id]))[:SAMPLES_MAX] or unsummed)
+            files = [*files_in(chain.from_iterable(sums.of(parents).values())), *singles.values()]
             examples = [
-                names_of(Did(spread.scope, amount.example))
-                for spread, amount in files
-                if spread.visibility != PRIVATE and rse.id in spread.available_at()
+                names_of(Did(placement.scope, amount.example))
+                for placement, amount in files
+                if placement.visibility != PRIVATE and rse.id in placement.available_at()
             ]
             columns = f"{RSE_ID}, c.scope, c.name, c.path, c.bytes"
             for rse_id, scope, name, path, size in look_up(
                 tx.session, columns, "replicas c", ("c.scope", "c.name"), examples
             ):
+                # An empty file has no first byte that a client could read.
                 if rse_id == rse.id and size and rse_id not in paths:
                     paths[rse_id] = rows.path_rule(rse).path(external(scope), name, path)
     return paths
@@ -178,6 +199,11 @@ def _shared_paths(subject: Subject, rows: Rows, rses: Collection[LocalRse]) -> d
 
 def _rows(subject: Subject) -> Rows:
     return Rows(Session(bind=subject.connection), subject.settings.me.name)
+
+
+def _local(rows: Rows) -> list[LocalRse]:
+    """Returns the RSEs of this instance that are not deleted."""
+    return [rse for rse in rows.all_rses() if rse.fact.instance == rows.instance and not rse.deleted]
 
 
 def _foreign(rows: Rows) -> tuple[list[LocalRse], _Protocols]:
