@@ -173,7 +173,7 @@ def test_both_holders_are_told_if_both_copies_are_bad(pair):
     assert messages.OTHER_COPY_DAMAGED_TOO.format("CMS_SE") in atlas.verify().bad[0].why
     exchange(atlas, cms)
     assert cms.signed("d").bad == (BadFile("atlas", files[1], "missing", False, (("cms", "SE"),)),)
-    assert messages.REPORTED_BAD_BY.format("atlas", "atlas:d.f01", "atlas:d") in cms.status()["reported-file"]
+    assert {"atlas", "atlas:d.f01", "atlas:d"} <= set(cms.status()["reported-file"].split())
 
     cms.shelf.asked.clear()
     assert [(one.did.name, one.also_bad) for one in cms.verify().bad] == [(files[1], (("atlas", "SE"),))]

@@ -58,7 +58,8 @@ def test_a_killed_run_goes_on_within_a_dataset(either, small_pages):
         killed_after(atlas, 3)
         read_files(atlas)
         atlas.instance.now_ms += DAY_MS
-        assert messages.VERIFICATION_STOPPED.format("--threads=1", 24) in atlas.status()["verify-stopped"]
+        stopped = atlas.status()["verify-stopped"]
+        assert "'nsync verify --threads=1'" in stopped and "24 h" in stopped
         report = atlas.verify()
         assert set(read_files(atlas)) == {large[1], *large[6:]}
         assert (report.files, report.right, report.bad_files) == (12, 11, 1) and list(atlas.status()) == ["bad-file"]

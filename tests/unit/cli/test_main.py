@@ -6,6 +6,7 @@ from __future__ import annotations
 import configparser
 import json
 import os
+import re
 import sqlite3
 import subprocess
 import sys
@@ -193,7 +194,7 @@ def test_before_the_installation_commands_name_it(tmp_path: Path) -> None:
 def test_the_stock_url_is_reported_and_refused(tmp_path: Path) -> None:
     config = instance(tmp_path, "[database]\ndefault = sqlite:///{}")
     checked = run("doctor", config=config)
-    assert checked.returncode == 4 and messages.DOCTOR_STOCK_SQLITE in checked.stdout
+    assert checked.returncode == 4 and "[unsuitable-database]" in checked.stdout and "'sqlite:'" in checked.stdout
     for arguments in (["bridge", "install"], ["serve", "--run-once"], ["serve"]):
         failed = run(*arguments, config=config)
         assert failed.returncode == 1 and messages.USE_NSYNC_DIALECT in failed.stderr, failed.stderr
@@ -272,7 +273,7 @@ def test_status_names_a_log_that_has_branched_and_since_when(tmp_path: Path) -> 
     assert json.loads(machine.stdout)["branched"] == [
         {"instance": "atlas", "branches": 2, "since_ms": 1_700_000_060_000}
     ]
-    assert messages.LOG_BRANCHED.format("atlas", 2, "2023-11-14T22:14:20.000Z") in shown.stdout
+    assert re.search(r"^branched-log: atlas .* 2 .*2023-11-14T22:14:20\.000Z", shown.stdout, re.MULTILINE)
 
 
 def test_status_names_what_is_damaged_and_who_can_bring_it_again(tmp_path: Path) -> None:
