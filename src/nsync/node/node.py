@@ -227,7 +227,7 @@ class Node:
         await jobs.run_once(self._jobs())
         await self.peer_table_writer.write()
         if blocked_audit:
-            blocked_audit = await self._threads.write(self.bridge.held_up_audit)  # it may have been done since
+            blocked_audit = await self._threads.write(self.bridge.blocked_audit)  # it may have been done since
         if blocked_audit:
             raise ConfigError(
                 f"not everything is published and applied; run this again. An audit waits: {blocked_audit}"
@@ -237,7 +237,7 @@ class Node:
     async def _await_audit(self) -> Optional[str]:
         """Waits while open transactions block an audit. Describes it if they last too long."""
         end_s = time.monotonic() + AUDIT_WAIT_S
-        while (blocked_audit := await self._threads.write(self.bridge.held_up_audit)) and time.monotonic() < end_s:
+        while (blocked_audit := await self._threads.write(self.bridge.blocked_audit)) and time.monotonic() < end_s:
             await asyncio.sleep(APPLY_S)
             await self._working.until_idle()
         return blocked_audit

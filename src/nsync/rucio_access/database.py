@@ -1,7 +1,7 @@
 """Begins transactions on the database that Rucio and nsync share.
 
 Each step is one transaction: the logs, the catalogue and Rucio's rows change together. Nothing is
-kept in memory between two transactions, so the process may end at any moment.
+cached in memory between two transactions, so the process may end at any moment.
 
 Each transaction that writes gives way to Rucio (`store.sql.lock_waits`): it fails if a lock is not
 free within a moment. So its caller runs it by `retry_conflicts`.
@@ -111,9 +111,12 @@ class RucioTransaction(Transaction):
         if release.keeps_record_ids() and not rows_release.is_marked(self.connection):
             return {}
         entries = self.catalogue.entries(dids)
-        return {
-            did: one.record for did in dids if isinstance(one := entries.get(did), DidEntry) and one.record is not None
-        }
+        record_ids = {}
+        for did in dids:
+            entry = entries.get(did)
+            if isinstance(entry, DidEntry) and entry.record is not None:
+                record_ids[did] = entry.record
+        return record_ids
 
     @property
     def private(self) -> PrivateKeys:

@@ -76,6 +76,9 @@ class Applier:
     def _merge_and_write(
         self, tx: RucioTransaction, now_ms: int, has_time: Callable[[], bool], merged: list[Applied]
     ) -> None:
+        """Does the work of `apply_together`. It appends each changeset to `merged` at once, so that
+        the caller knows their number after an error too."""
+
         def is_small_and_foreign(author: bytes, ops: int) -> bool:
             # What comes back in the own log is written by other rules (R7.17).
             return ops <= SMALL_OPS_MAX and tx.charter.name_of(author) != tx.me.name

@@ -147,7 +147,7 @@ class Bridge:
     @retried
     def update_grants(self, shared_scopes: Sequence[str], now_ms: int) -> WorkReport:
         """Follows the grants that this instance has got, revokes those of its organisation whose
-        time is over (R5.2), and keeps those of `[nsync] mirrors`."""
+        time is over (R5.2), and maintains those of `[nsync] mirrors`."""
         mine, requests_audit = self.grants.step(shared_scopes, now_ms)
         return WorkReport(count_ops(mine), mine, 0.0, audited=requests_audit)
 
@@ -200,10 +200,10 @@ class Bridge:
         self.database.charter = self.peer_log.charter = charter
 
     @retried
-    def _learn(self, known: KnownDocuments) -> Sequence[str]:
+    def _learn(self, new_documents: KnownDocuments) -> Sequence[str]:
         """Stores documents. Returns why some are refused."""
         with self.database.writing_rucio(changes_charter=True) as tx:
-            return documents.learn(tx.connection, known)[1]
+            return documents.learn(tx.connection, new_documents)[1]
 
     # ---- publish and apply
 
@@ -225,7 +225,7 @@ class Bridge:
         since they ran. It reads nothing, and does not block."""
         return self._worker.can_rest(now_ms) and self.grants.can_rest(now_ms)
 
-    def held_up_audit(self) -> Optional[str]:
+    def blocked_audit(self) -> Optional[str]:
         """Describes an audit that waits for open transactions; None if none does."""
         with self.database.quick_read() as tx:
             return audit.describe_blocked(tx.connection)
@@ -263,6 +263,7 @@ class Bridge:
                 batches.append(parked.Batch(KEEPINGS))
         began, released = time.monotonic(), 0
         mine: list[Applied] = []
+        # By name, beginning after the one that was tried last, so that each batch gets its turn.
         for batch in sorted(batches, key=lambda batch: (batch.name <= self._retried, batch.name)):
             if (time.monotonic() - began) * 1000 > ms_max:
                 break
@@ -315,16 +316,16 @@ class Bridge:
         It looks for them without the write lock, and signs nothing.
         """
         with self.database.reading() as tx:
-            found = repair.find_drift(Comparison(tx, keeps_local_keys), scope)
-        return self._repair_drift(found, now_ms, keeps_local_keys)
+            drifted = repair.find_drift(Comparison(tx, keeps_local_keys), scope)
+        return self._repair_drift(drifted, now_ms, keeps_local_keys)
 
     @retried
-    def _repair_drift(self, found: repair.DriftedFacts, now_ms: int, keeps_local_keys: bool) -> RepairResult:
+    def _repair_drift(self, drifted: repair.DriftedFacts, now_ms: int, keeps_local_keys: bool) -> RepairResult:
         with (
             self.database.writing_known_rucio("nothing is repaired", snapshot=False) as tx,
             triggers.not_captured(tx.connection),
         ):
-            return Repair(tx, keeps_local_keys).run(found, now_ms)
+            return Repair(tx, keeps_local_keys).run(drifted, now_ms)
 
     @retried
     def hide(self, did: Did, now_ms: int) -> None:
@@ -370,8 +371,8 @@ class Bridge:
 def _myself(charter: Charter, me: Instance) -> Instance:
     """Returns this instance as `charter` lists it, with the key that it signs with. Raises
     ConfigError if no manifest lists that key."""
-    listed = charter.by_name(me.name)
-    found = listed.with_key(me.key) if listed is not None else None
-    if found is None:
+    in_charter = charter.by_name(me.name)
+    with_own_key = in_charter.with_key(me.key) if in_charter is not None else None
+    if with_own_key is None:
         raise ConfigError(f"no manifest lists {me.name} with the key {me.key.hex()}; 'nsync init' adds it")
-    return found
+    return with_own_key

@@ -53,7 +53,8 @@ class _Patience(NamedTuple):
 
 
 class CatchingUp:
-    """Keeps the backlog for one node. `begin` and `end` enclose the changesets of a transaction."""
+    """Maintains the backlog for one node. `begin` and `end` enclose the changesets of a
+    transaction."""
 
     def __init__(self, writer: RowWriter) -> None:
         self._writer = writer
@@ -143,28 +144,31 @@ class CatchingUp:
                 )
 
     def _patience_at(self, author: bytes, positions: Mapping[bytes, _Position]) -> _Patience:
+        """Returns the patience with a log. Its stalled time begins again if the log has moved."""
         position = positions.get(author, _Position())
         patience = self._patience.get(author, _Patience(position))
         return patience if patience.position == position else patience._replace(position=position, stalled_ms=0)
 
 
 def _free_scopes(tx: RucioTransaction) -> frozenset[str]:
+    """Returns the scopes with postponed states that no lagging log blocks any more."""
     scopes = tx.backlog.waiting_scopes
     return scopes - tx.backlog.blocked_scopes(tx.catalogue, scopes) if scopes else scopes
 
 
 def _positions(branches: Branches) -> dict[bytes, _Position]:
-    """A refused branch counts as far as it is applied."""
-    found: dict[bytes, _Position] = {}
+    """Returns how far each log is here. A refused branch counts as far as it is applied."""
+    positions: dict[bytes, _Position] = {}
     for branch in branches.by_id.values():
-        before = found.get(branch.author, _Position())
+        before = positions.get(branch.author, _Position())
         stored = branch.applied if branch.refused else branch.last
-        found[branch.author] = _Position(max(before.applied, branch.applied), max(before.stored, stored))
-    return found
+        positions[branch.author] = _Position(max(before.applied, branch.applied), max(before.stored, stored))
+    return positions
 
 
 def _known_seqs(positions: Mapping[bytes, _Position], announced: Iterable[Head]) -> dict[bytes, int]:
-    known = {author: position.stored for author, position in positions.items()}
+    """Returns the last op of each log that is stored here, or that a peer has announced."""
+    last_seqs = {author: position.stored for author, position in positions.items()}
     for head in announced:
-        known[head.author] = max(known.get(head.author, 0), head.seq)
-    return known
+        last_seqs[head.author] = max(last_seqs.get(head.author, 0), head.seq)
+    return last_seqs

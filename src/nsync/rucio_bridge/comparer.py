@@ -43,14 +43,14 @@ class Compared(NamedTuple):
 
 def read_due(sums: Sums, digester: RowDigester) -> list[Compared]:
     """Compares the collections that have waited longest. It writes nothing."""
-    found: list[Compared] = []
+    compared: list[Compared] = []
     began_s = time.monotonic()
     if due := {row.did: row for row in COMPARISONS.take(sums.tx.connection, COLLECTIONS_MAX)}:
         for results in Inspector(sums, digester).inspect(due):
-            found += [Compared(did, due[did], result) for did, result in results.items()]
+            compared += [Compared(did, due[did], result) for did, result in results.items()]
             if time.monotonic() - began_s > READ_S_MAX:
                 break
-    return found
+    return compared
 
 
 def record(
@@ -69,13 +69,16 @@ def record(
     before = comparisons.last_causes(tx.connection, [compared.did for compared in results])
     saved = COMPARISONS.save(tx.connection, {compared.row: compared.result.verdict for compared in results}, now_ms)
     for did, _, (verdict, inventory) in results:
-        if did in saved:
-            _tell(did, before.get(did, ""), verdict)
-            ops += [] if inventory is None else [encode_op([Assert(Attribute(did, fields.INVENTORY), inventory)])]
-    return [*published, *([publisher.publish_ops(tx, ops, now_ms)] if ops else [])]
+        if did in saved:  # otherwise it has changed since it was read
+            _log_change(did, before.get(did, ""), verdict)
+            if inventory is not None:
+                ops.append(encode_op([Assert(Attribute(did, fields.INVENTORY), inventory)]))
+    if not ops:
+        return published
+    return [*published, publisher.publish_ops(tx, ops, now_ms)]
 
 
-def _tell(did: Did, before: str, verdict: Optional[Verdict]) -> None:
+def _log_change(did: Did, before: str, verdict: Optional[Verdict]) -> None:
     if verdict is not None and verdict.state == INCOMPLETE and verdict.cause != before:
         LOG.warning("%s is incomplete here: %s; %s", did, verdict.text, verdict.fix)
     elif verdict is not None and verdict.state == COMPLETE and before in comparisons.CAUSES:

@@ -45,19 +45,19 @@ class DryRun(NamedTuple):
 
 def dry_run(bridge: Bridge, shared_scopes: Sequence[str], scope_map: Mapping[str, str], now_ms: int) -> DryRun:
     """Finds out what a node would do now. Raises ConfigError if Rucio's schema is unknown."""
-    found: list[DryRun] = []
+    results: list[DryRun] = []
 
     def inspect(session: Session, done: list[Applied], is_all: bool) -> None:
         mine = [changeset for changeset in done if changeset.author == bridge.me.author]
         theirs = [changeset for changeset in done if changeset.author != bridge.me.author]
         changesets = Counter(bridge.charter.name_of(changeset.author) for changeset in theirs)
         waits = sorted(_waiting(session) - before)
-        found.append(DryRun(_counts(session, mine), changesets, _counts(session, theirs), waits, is_all))
+        results.append(DryRun(_counts(session, mine), changesets, _counts(session, theirs), waits, is_all))
 
     with Session(bridge.engine) as session:
         before = _waiting(session)
     bridge.dry_run(shared_scopes, scope_map, now_ms, MS_MAX, inspect)
-    return found[-1]
+    return results[-1]
 
 
 def _waiting(session: Session) -> set[tuple[str, str]]:
@@ -65,8 +65,8 @@ def _waiting(session: Session) -> set[tuple[str, str]]:
 
 
 def _counts(session: Session, changesets: Iterable[Applied]) -> Counts:
-    found = Counter(kind for changeset in changesets for raw in _ops(session, changeset) for kind in _kinds(raw))
-    return dict(sorted(found.items()))
+    counts = Counter(kind for changeset in changesets for raw in _ops(session, changeset) for kind in _kinds(raw))
+    return dict(sorted(counts.items()))
 
 
 def _ops(session: Session, changeset: Applied) -> Iterator[bytes]:

@@ -23,6 +23,8 @@ def about(connection: Connection, scope: str, name: str) -> dict[str, Any]:
 
 
 def _provenance(connection: Connection, did: Did) -> dict[str, Any]:
+    """Returns the keys of the answer; none if nsync is not set up, or the DID is neither shown nor
+    parked."""
     if migrations.current(connection) != migrations.newest():
         return {}
     charter = documents.in_effect(connection)
@@ -30,23 +32,25 @@ def _provenance(connection: Connection, did: Did) -> dict[str, Any]:
         return {}
     with scope_names.in_effect(connection):
         did = Did(scope_names.swapped(did.scope), did.name)
-    state = Transaction(connection, charter).catalogue
-    entry = state.entries([did]).get(did)
+    catalogue = Transaction(connection, charter).catalogue
+    entry = catalogue.entries([did]).get(did)
     reason = parked.reasons(connection, [did]).get(did)
     if not isinstance(entry, DidEntry) and reason is None:
         return {}
-    home = state.charter.home(did.scope)
-    conflicts = state.conflicts([did]).get(did, [])
-    about = state.about([did])[did].slots
+    home = catalogue.charter.home(did.scope)
+    conflicts = catalogue.conflicts([did]).get(did, [])
+    slots_by_key = catalogue.about([did])[did].slots
     newest = max(
-        (slot for key, slots in about.items() if fact_of(key) == did for slot in slots),
+        (slot for key, slots in slots_by_key.items() if fact_of(key) == did for slot in slots),
         key=lambda slot: slot.order,
         default=None,
     )
     return {
         "nsync_origin": entry.origin if isinstance(entry, DidEntry) else None,
         "nsync_home": home.name if home is not None else None,
-        "nsync_version": f"{state.charter.name_of(newest.dot.author)} {newest.dot.seq}" if newest is not None else None,
+        "nsync_version": f"{catalogue.charter.name_of(newest.dot.author)} {newest.dot.seq}"
+        if newest is not None
+        else None,
         "nsync_conflicts": len(conflicts),
         "nsync_conflict_rules": sorted({conflict.rule for conflict in conflicts}),
         "nsync_parked": reason,

@@ -51,15 +51,18 @@ class RowWriter:
         sees_all = batch in self._clashed
         materialise = Materialise(tx, self._is_new, sees_all, is_captured, kind=kind)
         with triggers.not_captured(tx.connection):
+            earlier_failure = self._failed.pop(batch, None)
             try:
-                if (why := self._failed.pop(batch, None)) is not None:
-                    materialise.park_unread(changeset, now_ms, why)
-                is_whole = why is None and materialise.run(changeset, now_ms)
+                if earlier_failure is None:
+                    is_whole = materialise.run(changeset, now_ms)
+                else:
+                    materialise.park_unread(changeset, now_ms, earlier_failure)
+                    is_whole = False
             except StaleSnapshot:
                 self._clashed.add(batch)
                 raise
             except Exception as error:
-                if why is not None or failures.is_passing(error):
+                if earlier_failure is not None or failures.is_passing(error):
                     raise
                 LOG.exception("changeset %s cannot be written here", batch)
                 self._failed[batch] = failures.reason_for(error)

@@ -51,7 +51,7 @@ REST_MS_MAX = 60_000
 """How long an idle node relies on its watch of the database, and makes no step."""
 
 HOLD_MS_MAX = 100
-"""How long a run of changesets may hold SQLite's only write lock. One large changeset may hold
+"""How long a series of changesets may hold SQLite's only write lock. One large changeset may hold
 it longer."""
 POSTGRESQL_HOLD_MS_MAX = 500
 """How long a node applies changesets in one transaction on PostgreSQL. There the write lock

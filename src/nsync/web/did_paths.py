@@ -63,29 +63,30 @@ def parse(scope_name: str, vo: Optional[str]) -> tuple[str, ...]:
 def did_in(scope_name: str) -> tuple[str, ...]:
     """Returns the scope and name that the argument of a view stands for. Raises InvalidObject."""
     try:
-        found = parse(scope_name, DEFAULT_VO)
+        names = parse(scope_name, DEFAULT_VO)
     except ValueError as error:
         raise InvalidObject(str(error)) from error
-    if any("\0" in text for text in found):
+    if any("\0" in text for text in names):
         raise InvalidObject("the request has a character that is not allowed in names")
-    return found
+    return names
 
 
 def route_exactly() -> None:
     """Routes the present request anew, if its path names a DID. Leaves all others to Rucio."""
     request, path = flask.request, _as_sent()
-    found = (_OF_NSYNC if path.startswith("/nsync/") else _OF_RUCIO).fullmatch(path)
-    if found is None or EXACT in request.environ or _BY_GUID.fullmatch(path):
+    match = (_OF_NSYNC if path.startswith("/nsync/") else _OF_RUCIO).fullmatch(path)
+    if match is None or EXACT in request.environ or _BY_GUID.fullmatch(path):
         return
     try:
-        stand_in = f"{found['before']}/{STAND_IN}{unquote(found['after'])}"
+        stand_in = f"{match['before']}/{STAND_IN}{unquote(match['after'])}"
         rule, args = flask.current_app.url_map.bind("").match(stand_in, request.method, return_rule=True)
     except HTTPException:
         return
     if STAND_IN not in (args.get("scope_name"), f"{args.get('scope')}/{args.get('name')}"):
         return  # the name goes on after a slash that is not encoded
+    # Rucio's client encodes a name with quote_plus, so only there a "+" stands for a space.
     decode = unquote_plus if is_stock_client() and not path.startswith("/nsync/") else unquote
-    request.environ[EXACT] = (unquote(found["scope"]), decode(found["name"]))
+    request.environ[EXACT] = (unquote(match["scope"]), decode(match["name"]))
     request.url_rule, request.view_args, request.routing_exception = rule, dict(args), None
 
 

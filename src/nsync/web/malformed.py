@@ -124,17 +124,27 @@ _FREE = ("meta", "value")
 
 
 def _check_fields(value: Any) -> None:
-    for element in value if isinstance(value, list) else ():
-        _check_fields(element)
-    for name, inner in value.items() if isinstance(value, dict) else ():
-        if name in _TYPES and (inner is not None or name in _NEEDED):
-            fits, wanted = _TYPES[name]
-            if inner is None or not fits(inner):
-                raise InvalidObject(f"{name} should be {wanted}")
-        if name == "name" and _HALF_CHARACTER.search(inner):  # as of a file whose name is not UTF-8
-            raise InvalidObject(f"this Rucio does not allow the name {inner[:300]!r}, which is not UTF-8; rename it")
-        if name not in _FREE:
-            _check_fields(inner)
+    """Raises InvalidObject if a field at any depth of a JSON value has the wrong type."""
+    if isinstance(value, list):
+        for element in value:
+            _check_fields(element)
+    elif isinstance(value, dict):
+        for name, inner in value.items():
+            _check_type(name, inner)  # first, so that a name is known to be a text
+            if name == "name" and _HALF_CHARACTER.search(inner):  # as of a file whose name is not UTF-8
+                raise InvalidObject(
+                    f"this Rucio does not allow the name {inner[:300]!r}, which is not UTF-8; rename it"
+                )
+            if name not in _FREE:
+                _check_fields(inner)
+
+
+def _check_type(name: str, value: Any) -> None:
+    if name not in _TYPES or (value is None and name not in _NEEDED):
+        return
+    fits, description = _TYPES[name]
+    if value is None or not fits(value):
+        raise InvalidObject(f"{name} should be {description}")
 
 
 # ---- answers

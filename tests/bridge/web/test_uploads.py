@@ -319,7 +319,7 @@ def test_the_largest_upload_is_registered(atlas: Served) -> None:
         for part in range(PARTS_MAX):
             given = files(*(f"largest/{part}/{number}" for number in range(FILES_MAX)))["files"]
             upload = Upload("DISK", SHARED, "largest", True, given, "root", "root")
-            parts.append(reservations.keep_part(session, upload, reservations.begin(session, upload, nothing)))
+            parts.append(reservations.store_part(session, upload, reservations.begin(session, upload, nothing)))
     body = {"rse": "DISK", "dataset": {"scope": SHARED, "name": "largest"}, "create": True, "parts": parts}
     assert register(atlas, token, body) == [*[{"files": FILES_MAX}] * PARTS_MAX, {"done": True}]
     for table in ("dids", "replicas", "rules", "locks"):

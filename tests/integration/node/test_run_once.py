@@ -146,7 +146,7 @@ async def test_it_does_not_end_well_while_an_open_transaction_holds_up_an_audit(
                 with pytest.raises(ConfigError, match=messages.RUN_ONCE_UNFINISHED):
                     await running
                 return
-            await until(lambda: running.done() or cms.bridge.held_up_audit(), "the audit is held up", pause_s=0.05)
+            await until(lambda: running.done() or cms.bridge.blocked_audit(), "the audit is held up", pause_s=0.05)
             other.rollback()
             await running
             assert audit.pending(other) == []

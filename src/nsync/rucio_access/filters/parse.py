@@ -86,8 +86,8 @@ class Condition(NamedTuple):
     def period(self) -> Optional[Period]:
         """Returns the text as a date. Without an offset, it is in UTC."""
         with suppress(ValueError, OverflowError):
-            if found := _DATE.fullmatch(self.text):
-                return _period(*found.groups(""))
+            if match := _DATE.fullmatch(self.text):
+                return _period(*match.groups(""))
             instant = datetime.strptime(self.text, "%a, %d %b %Y %H:%M:%S %Z")
             return Period(instant, instant)
         return None
@@ -105,11 +105,12 @@ def parse(text: str) -> Groups:
     _check_length(text)
     groups: list[list[Condition]] = [[]]
     parts: list[str] = []
-    for word, sign in _TOKEN.findall(text):
-        parts.append(word.strip())
+    for token, sign in _TOKEN.findall(text):
+        parts.append(token.strip())
         if sign in (",", ";", ""):
             groups[-1].extend(_conditions(parts))
-            groups += [[]] if sign == ";" else []
+            if sign == ";":
+                groups.append([])
             parts = []
         else:
             parts.append(sign)
@@ -130,10 +131,10 @@ def parse_arguments(arguments: Mapping[str, str]) -> Groups:
     _check_length(text)
     inner = text[1:-1] if text.startswith("[") and text.endswith("]") else text
     groups, end = [], 0
-    while found := _GROUP.match(inner, end):
-        pairs = re.findall(_PAIR, found[0])
+    while match := _GROUP.match(inner, end):
+        pairs = re.findall(_PAIR, match[0])
         groups.append([_condition(_unquoted(key), "=", _unquoted(value)) for key, value in pairs])
-        end = found.end()
+        end = match.end()
         if inner.startswith(", ", end):
             end += len(", ")
     if end != len(inner):
@@ -142,17 +143,23 @@ def parse_arguments(arguments: Mapping[str, str]) -> Groups:
 
 
 def _conditions(parts: list[str]) -> Iterator[Condition]:
-    """Reads what stands between two commas: words, with an operator between each two."""
+    """Reads what stands between two commas: keys and values, with an operator between each two."""
+    if parts == [""]:
+        return
     if len(parts) == 3 and all(parts):
-        yield _condition(*parts)
-    elif len(parts) == 5 and all(parts) and parts[1] in _MIRRORED:
-        yield _condition(parts[2], _MIRRORED[parts[1]], parts[0])
-        yield _condition(*parts[2:])
-    elif parts != [""]:
-        raise DIDFilterSyntaxError(
-            f"{''.join(parts)[:80]!r} is not a valid condition; write KEY=VALUE, or use != < <= > >=, or LOW<KEY<HIGH,"
-            " and put a value in quotes if it has one of , ; = < >"
-        )
+        key, operator, value = parts
+        yield _condition(key, operator, value)
+        return
+    if len(parts) == 5 and all(parts):
+        low, first_operator, key, second_operator, high = parts
+        if first_operator in _MIRRORED:
+            yield _condition(key, _MIRRORED[first_operator], low)
+            yield _condition(key, second_operator, high)
+            return
+    raise DIDFilterSyntaxError(
+        f"{''.join(parts)[:80]!r} is not a valid condition; write KEY=VALUE, or use != < <= > >=, or LOW<KEY<HIGH,"
+        " and put a value in quotes if it has one of , ; = < >"
+    )
 
 
 def _condition(key: str, operator: str, value: str) -> Condition:
@@ -180,16 +187,19 @@ def _check_length(text: str) -> None:
         raise DIDFilterSyntaxError(f"the filter has {len(text)} characters; at most {FILTER_CHARS_MAX} are allowed")
 
 
-def _unquoted(word: str) -> str:
-    return re.sub(r"""\\([\\'"])""", r"\1", word[1:-1]) if _QUOTED.fullmatch(word) else word
+def _unquoted(text: str) -> str:
+    return re.sub(r"""\\([\\'"])""", r"\1", text[1:-1]) if _QUOTED.fullmatch(text) else text
 
 
 def _period(*parts: str) -> Period:
-    *whole, fraction, sign, hours, minutes = parts
-    year, month, day, hour, minute, second = (int(part or 0) for part in whole)
-    offset = timedelta(hours=int(hours or 0), minutes=int(minutes or 0))
-    first = datetime(year, month, day, hour, minute, second, int(fraction[:6].ljust(6, "0")))
-    first += offset if sign == "-" else -offset
-    if whole[5]:
+    """Returns the period for the groups of _DATE: an instant if they have seconds, a minute if they
+    have minutes, and else a day."""
+    year, month, day, hour, minute, second, fraction, sign, offset_hours, offset_minutes = parts
+    microsecond = int(fraction[:6].ljust(6, "0"))
+    local = datetime(int(year), int(month), int(day), int(hour or 0), int(minute or 0), int(second or 0), microsecond)
+    offset = timedelta(hours=int(offset_hours or 0), minutes=int(offset_minutes or 0))
+    first = local + offset if sign == "-" else local - offset
+    if second:
         return Period(first, first)
-    return Period(first, first + (timedelta(minutes=1 if whole[4] else 24 * 60) - timedelta.resolution))
+    length = timedelta(minutes=1) if minute else timedelta(days=1)
+    return Period(first, first + (length - timedelta.resolution))

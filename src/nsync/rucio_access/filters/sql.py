@@ -121,10 +121,10 @@ def _all_of(group: tuple[Condition, ...], type_: str, keys: _KeySources) -> _Tes
 
 
 def _is_of_type(condition: Condition) -> _Test:
-    wanted = condition.text.lower()
-    if wanted not in TYPES or condition.operator != "=":
-        raise UnsupportedOperation(f"{wanted[:80]!r} is not a valid type; write type= and one of {', '.join(TYPES)}")
-    return true() if wanted == "all" else DIDS.c.did_type.in_(TYPES[wanted])
+    type_name = condition.text.lower()
+    if type_name not in TYPES or condition.operator != "=":
+        raise UnsupportedOperation(f"{type_name[:80]!r} is not a valid type; write type= and one of {', '.join(TYPES)}")
+    return true() if type_name == "all" else DIDS.c.did_type.in_(TYPES[type_name])
 
 
 def _meets(condition: Condition, keys: _KeySources) -> _Test:
@@ -138,16 +138,18 @@ def _meets(condition: Condition, keys: _KeySources) -> _Test:
     asked = condition._replace(operator="=") if is_denied else condition
     values = keys.json(key)
     if key not in _COLUMNS:
-        found = ~json_keys.has_any(values) if asked.is_none else json_keys.meets(values, asked)
-        return and_(json_keys.has_any(values), ~found) if is_denied else found
+        is_met = ~json_keys.has_any(values) if asked.is_none else json_keys.meets(values, asked)
+        return and_(json_keys.has_any(values), ~is_met) if is_denied else is_met
     column = keys.column(key)
-    found = column.is_(None) if asked.is_none else and_(column.is_not(None), _column_meets(column, asked))
+    is_met = column.is_(None) if asked.is_none else and_(column.is_not(None), _column_meets(column, asked))
     if key in COLUMNS and not asked.is_none:  # a document can have a key of the same name, such as version
-        found = or_(found, and_(column.is_(None), json_keys.meets(values, asked)))
-    return ~found if is_denied else found
+        is_met = or_(is_met, and_(column.is_(None), json_keys.meets(values, asked)))
+    return ~is_met if is_denied else is_met
 
 
 def _column_meets(column: ColumnElement[Any], condition: Condition) -> _Test:
+    """Returns the SQL that compares a column by its type. Raises DIDFilterSyntaxError for a value
+    of another type."""
     kind, compare = _kind(condition.key), COMPARE[condition.operator]
     if condition.key == "guid":
         return compare(column, _guid(condition))

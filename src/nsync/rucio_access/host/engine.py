@@ -164,9 +164,9 @@ def _lift_time_limit(connection: Connection) -> None:
     """
     if single_statements.is_single(connection):
         return
-    has_both = (connection.dialect.server_version_info or ()) >= (17,)
+    has_transaction_timeout = (connection.dialect.server_version_info or ()) >= (17,)
     sql = f"SET LOCAL statement_timeout = 0; {lock_waits.limit(lock_waits.READER_WAIT_MS)}"
-    if has_both:
+    if has_transaction_timeout:
         sql += "; SET LOCAL transaction_timeout = 0"
     connection.exec_driver_sql(sql)
 

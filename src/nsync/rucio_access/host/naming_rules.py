@@ -36,7 +36,7 @@ def name_problem(what: str, value: str) -> Optional[str]:
 
 def accepts_names(names: Sequence[str]) -> bool:
     """Tells whether `name_problem` finds none in all these names of DIDs. It is asked only about
-    those that are doubtful."""
+    those that a quick test of all together does not accept."""
     pattern = _pattern("name")
     if pattern is not None and max(map(len, names)) <= _width("name") and "/." not in "/".join(("", *names)):
         names = list(filterfalse(pattern.search, names))
@@ -50,7 +50,7 @@ def _allows(what: str, value: str) -> bool:
 
 @cache
 def _validator(what: str) -> Any:
-    """Returns the validator of one kind of name. It is kept, since `validate_schema` takes a
+    """Returns the validator of one kind of name. It is cached, since `validate_schema` takes a
     millisecond for each name."""
     schema = get_schema_value(what.upper())
     return validator_for(schema)(schema)

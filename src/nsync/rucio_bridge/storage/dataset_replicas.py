@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
 
 from rucio.db.sqla import models
 from sqlalchemy import text
@@ -28,6 +29,16 @@ from nsync.store.sql.watch import BY_KEY
 LOG = logging.getLogger(__name__)
 
 
+class _Counts(NamedTuple):
+    """The values of a dataset replica."""
+
+    length: int
+    bytes: int
+    available_length: int
+    available_bytes: int
+    state: str
+
+
 def remove_gone(tx: RucioTransaction) -> None:
     """Deletes the foreign dataset replicas of the DIDs that have just left the catalogue."""
     for part in tx.catalogue.changes.parts(fields.DID):
@@ -43,28 +54,36 @@ def write(tx: RucioTransaction, datasets: Mapping[Did, Sequence[RangeSums]]) -> 
     """Writes the dataset replicas by these sums. Rucio touches such rows when users read, so a
     transaction with a snapshot may fail to write them."""
     connection = tx.session.connection()
-    if not datasets or not (foreign := set(direct.scalars(connection, _FOREIGN))):
+    if not datasets:
         return
-    wanted: dict[Names, tuple[int, int, int, int, str]] = {}
+    foreign_rse_ids = set(direct.scalars(connection, _FOREIGN))
+    if not foreign_rse_ids:
+        return
+    missing: dict[Names, _Counts] = {}  # all desired rows, until they are found to exist
     for did, ranges in datasets.items():
-        wanted.update({(*names_of(did), rse_id): values for rse_id, values in _counted(did, ranges, foreign).items()})
+        for rse_id, counts in _counted(did, ranges, foreign_rse_ids).items():
+            missing[(*names_of(did), rse_id)] = counts
+
     outdated, emptied, deleted = [], [], []
     for scope, name, rse_id, is_locked, *stored in _STORED.rows(connection, [names_of(did) for did in datasets]):
-        at = (scope, name, rse_id)
-        if at in wanted:
-            if (values := wanted.pop(at)) != tuple(stored):
-                outdated.append((*at, *values))
-        elif rse_id in foreign and is_locked:  # a local rule needs the row
-            emptied.append(at)
-        elif rse_id in foreign:
-            deleted.append(at)
-    _INSERT.run(connection, [(*at, *values) for at, values in wanted.items()])
+        key = (scope, name, rse_id)
+        if rse_id not in foreign_rse_ids:
+            continue
+        if key in missing:
+            counts = missing.pop(key)
+            if counts != tuple(stored):
+                outdated.append((*key, *counts))
+        elif is_locked:  # a local rule needs the row
+            emptied.append(key)
+        else:
+            deleted.append(key)
+    _INSERT.run(connection, [(*key, *counts) for key, counts in missing.items()])
     _UPDATE.run(connection, outdated)
     _DELETE.run(connection, deleted)
     _EMPTY.run(connection, emptied)
 
 
-def _counted(did: Did, ranges: Sequence[RangeSums], rse_ids: set[str]) -> dict[str, tuple[int, int, int, int, str]]:
+def _counted(did: Did, ranges: Sequence[RangeSums], rse_ids: set[str]) -> dict[str, _Counts]:
     """Returns the values of a row for each of these RSEs that has a file of the dataset."""
     length = size = 0
     files_at, bytes_at = Counter[str](), Counter[str]()
@@ -79,7 +98,7 @@ def _counted(did: Did, ranges: Sequence[RangeSums], rse_ids: set[str]) -> dict[s
     if size > most and files_at:
         LOG.warning("%s has %d bytes; its dataset replicas show %d, the most that Rucio can store", did, size, most)
     return {
-        rse_id: (length, min(size, most), files, min(bytes_at[rse_id], most), "A" if files == length else "U")
+        rse_id: _Counts(length, min(size, most), files, min(bytes_at[rse_id], most), "A" if files == length else "U")
         for rse_id, files in files_at.items()
     }
 

@@ -43,25 +43,39 @@ def write(session: Session, fact: Rse, entry: RseEntry, local: Optional[LocalRse
     if local is None:
         rse_id = add_rse(rse_name(fact), **READ_ONLY, session=session)
         add_rse_attribute(rse_id, ORIGIN, fact.instance, session=session)
-        local = LocalRse(rse_id, rse_name(fact), fact, False, False, {})
+        local = LocalRse(rse_id, rse_name(fact), fact, deterministic=False, deleted=False, attributes={})
     elif local.deterministic:  # the operator has added it
         update_rse(local.id, dict(READ_ONLY), session=session)
         local = local._replace(columns=())
-    session.execute(delete(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id))
+    _replace_protocols(session, local.id, entry)
+    _set_properties(session, local, entry)
+
+
+def _replace_protocols(session: Session, rse_id: str, entry: RseEntry) -> None:
+    session.execute(delete(PROTOCOLS).where(PROTOCOLS.c.rse_id == rse_id))
     off = release.off(is_nullable=not without_null(session))
     for protocol in release.as_stored(entry.protocols):
-        add_protocol(local.id, _parameters(protocol, off), session=session)
+        add_protocol(rse_id, _parameters(protocol, off), session=session)
     if off is None and release.zero_is_off():  # the columns' default, which an upgrade would turn on
         nulls = {name: func.nullif(PROTOCOLS.c[name], 0) for name in PRIORITIES}
-        session.execute(update(PROTOCOLS).where(PROTOCOLS.c.rse_id == local.id).values(nulls))
+        session.execute(update(PROTOCOLS).where(PROTOCOLS.c.rse_id == rse_id).values(nulls))
+
+
+def _set_properties(session: Session, local: LocalRse, entry: RseEntry) -> None:
+    """Writes the shared columns and attributes. An RSE that the local operator has closed for
+    reading stays closed, also after a downtime of its instance."""
     stated = dict(entry.attributes)
+    is_down = storage.DOWN in entry.attributes
+    was_open = local.attributes.get(DOWNTIME) is True or storage.DOWN not in local.columns
+
     columns: dict[str, Any] = {name: stated.get(name) == "True" for name in ("volatile", "staging_area")}
     columns["rse_type"] = RSEType.TAPE if storage.TAPE in entry.attributes else RSEType.DISK
-    was_open = local.attributes.get(DOWNTIME) is True or storage.DOWN not in local.columns
-    is_down = storage.DOWN in entry.attributes
-    update_rse(local.id, {**columns, "availability_read": was_open and not is_down}, session=session)
-    wanted = {key: stated.get(key) for key in SHARED_ATTRIBUTES} | {DOWNTIME: str(was_open) if is_down else None}
-    _set_attributes(session, local, wanted)
+    columns["availability_read"] = was_open and not is_down
+    update_rse(local.id, columns, session=session)
+
+    attributes = {key: stated.get(key) for key in SHARED_ATTRIBUTES}
+    attributes[DOWNTIME] = str(was_open) if is_down else None
+    _set_attributes(session, local, attributes)
 
 
 def _parameters(protocol: StorageProtocol, off: Optional[int]) -> dict[str, Any]:
@@ -79,8 +93,8 @@ def _parameters(protocol: StorageProtocol, off: Optional[int]) -> dict[str, Any]
     }
 
 
-def _set_attributes(session: Session, rse: LocalRse, wanted: Mapping[str, Optional[str]]) -> None:
-    for key, value in wanted.items():
+def _set_attributes(session: Session, rse: LocalRse, attributes: Mapping[str, Optional[str]]) -> None:
+    for key, value in attributes.items():
         if value is not None:
             add_rse_attribute(rse.id, key, value, session=session)  # it replaces a value
         elif key in rse.attributes:

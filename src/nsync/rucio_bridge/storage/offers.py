@@ -26,7 +26,7 @@ _NAME = "lent RSEs"  # a stored name
 
 class Offer(NamedTuple):
     """Describes an RSE that the operator's expression selects. Of one that it selected once, only
-    the name is kept: its replicas may still be shown under that name."""
+    the name is stored: its replicas may still be shown under that name."""
 
     name: str
     entry: str = ""
@@ -46,8 +46,8 @@ class Offer(NamedTuple):
 
 def stored(connection: Connection) -> dict[str, Offer]:
     """Returns the record of each RSE, by its id."""
-    found = json.loads(named_values.read(connection, _NAME) or b"{}")
-    return {rse_id: Offer(*values) for rse_id, values in found.items()}
+    decoded = json.loads(named_values.read(connection, _NAME) or b"{}")
+    return {rse_id: Offer(*values) for rse_id, values in decoded.items()}
 
 
 def store(connection: Connection, offers: Mapping[str, Offer]) -> None:
@@ -58,30 +58,34 @@ def store(connection: Connection, offers: Mapping[str, Offer]) -> None:
 def note_misfits(rows: Rows) -> bool:
     """Records the files without a single path that `rows` has met. Tells whether one is new."""
     misfits = {rse_id: list(rule.misfit) for rse_id, rule in rows.path_rules.items() if rule.misfit is not None}
-    known = stored(rows.session.connection()) if misfits else {}
+    offers = stored(rows.session.connection()) if misfits else {}
     new = {
-        id_: offer._replace(misfit=misfits[id_]) for id_, offer in known.items() if id_ in misfits and offer.is_shared
+        id_: offer._replace(misfit=misfits[id_]) for id_, offer in offers.items() if id_ in misfits and offer.is_shared
     }
     if new:
-        store(rows.session.connection(), known | new)
+        store(rows.session.connection(), offers | new)
     return bool(new)
 
 
 def inspect(rows: Rows, rse_ids: Collection[str], before: Mapping[str, Offer]) -> dict[str, Offer]:
     """Returns the records of these RSEs as they are now."""
-    found, rses = {}, rows.rses(rse_ids)
+    rses = rows.rses(rse_ids)
+    offers = {}
     for rse_id, protocols in rse_rows.protocol_rows(rows.session, rse_ids).items():
-        rse, misfit = rses[rse_id], before[rse_id].misfit if rse_id in before else None
+        rse = rses[rse_id]
         entry, rule = rse_rows.own_entry(rse, protocols), PathRule(rows.session, rse)
-        misfit = misfit if misfit is not None and _is_misfit(rows, rse, rule, *misfit) else None
+        # Only a drain finds a file without a single path. Here that one file is tested again.
+        misfit = before[rse_id].misfit if rse_id in before else None
+        if misfit is not None and not _is_misfit(rows, rse, rule, *misfit):
+            misfit = None
         reason = limits.why_not_shared(rse, entry) or _path_reason(rule, misfit)
-        found[rse_id] = Offer(rse.name, _digest(entry), _digest(rule.inputs()), reason, misfit)
-    return found
+        offers[rse_id] = Offer(rse.name, _digest(entry), _digest(rule.inputs()), reason, misfit)
+    return offers
 
 
 def _is_misfit(rows: Rows, rse: LocalRse, rule: PathRule, scope: str, name: str) -> bool:
-    wanted = [(internal(scope), name, rse.id)]
-    for (path,) in look_up(rows.session, "c.path", f"{REPLICAS.name} c", ("c.scope", "c.name", RSE_ID), wanted):
+    replica = [(internal(scope), name, rse.id)]
+    for (path,) in look_up(rows.session, "c.path", f"{REPLICAS.name} c", ("c.scope", "c.name", RSE_ID), replica):
         rule.path(scope, name, path)
     return rule.misfit is not None
 

@@ -30,18 +30,18 @@ def absent_instances(tx: RucioTransaction) -> dict[str, str]:
 def open_rses(rows: Rows) -> dict[str, bool]:
     """Returns the ids of the RSEs that are open for reading here, each with whether others can read
     it too."""
-    shared, found = rows.shared_rse_ids(), rows.session.execute(_OPEN_RSES)
-    return {id_: bool(is_foreign or (has_wan and id_ in shared)) for id_, is_foreign, has_wan in found}
+    shared, rses = rows.shared_rse_ids(), rows.session.execute(_OPEN_RSES)
+    return {id_: bool(is_foreign or (has_wan and id_ in shared)) for id_, is_foreign, has_wan in rses}
 
 
 def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
     """Returns the same without the RSEs of absent instances."""
-    found = open_rses(tx.rows)
+    rses = open_rses(tx.rows)
     if absent := absent_instances(tx):
         for rse in tx.rows.all_rses():
             if rse.fact.instance in absent:
-                found.pop(rse.id, None)
-    return found
+                rses.pop(rse.id, None)
+    return rses
 
 
 def noted(connection: Connection) -> dict[str, bool]:

@@ -43,12 +43,12 @@ def list_again(tx: RucioTransaction) -> bool:
         tx.catalogue.changes.add([rse.fact])  # its protocols allow writing, and what is off is the best
         here = REPLICAS.c.rse_id == rse.id
         # Also a replica that has left the namespace, and that a lock keeps here.
-        calm = {"state": ReplicaState.TEMPORARY_UNAVAILABLE, "updated_at": utc_now()}
-        tx.session.execute(update(REPLICAS).where(here, REPLICAS.c.state == ReplicaState.BAD).values(calm))
+        not_bad = {"state": ReplicaState.TEMPORARY_UNAVAILABLE, "updated_at": utc_now()}
+        tx.session.execute(update(REPLICAS).where(here, REPLICAS.c.state == ReplicaState.BAD).values(not_bad))
         # The necromancer makes a BAD replica UNAVAILABLE, and gives it a tombstone.
-        buried = select(REPLICAS.c.scope, REPLICAS.c.name).where(here, REPLICAS.c.tombstone.is_not(None))
-        with tx.session.execute(buried.execution_options(stream_results=True)) as found:
-            for part in found.partitions(FETCHED_ROWS):
+        with_tombstone = select(REPLICAS.c.scope, REPLICAS.c.name).where(here, REPLICAS.c.tombstone.is_not(None))
+        with tx.session.execute(with_tombstone.execution_options(stream_results=True)) as rows:
+            for part in rows.partitions(FETCHED_ROWS):
                 tx.catalogue.changes.add(Replica(Did(external(scope.internal), name), rse.fact) for scope, name in part)
     named_values.write(tx.connection, _DONE, b"")
     return True

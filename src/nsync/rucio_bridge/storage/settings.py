@@ -34,7 +34,7 @@ class StorageSettings(NamedTuple):
     allowed: Sequence[str] = ()
     """The URLs below which their protocols may lie, although that is storage of this site."""
     heard_within_s: int = HEARD_WITHIN_S
-    """For how long after the last word of an instance its replicas count."""
+    """For how long after an instance was last heard from its replicas count."""
 
 
 def stored(connection: Connection) -> StorageSettings:

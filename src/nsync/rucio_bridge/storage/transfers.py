@@ -58,9 +58,9 @@ def connect(session: Session) -> None:
     """Makes attributes and distances follow the settings in effect. Call it when these or the RSEs
     have changed."""
     connection = session.connection()
-    wanted, kept = settings.stored(connection), named_values.read(connection, _NAME)
-    before = _NONE if kept is None else _Connected(*json.loads(kept))
-    now = _NONE if wanted.fts is None else _Connected(wanted.fts, wanted.distance, *_rses(session))
+    options, stored = settings.stored(connection), named_values.read(connection, _NAME)
+    before = _NONE if stored is None else _Connected(*json.loads(stored))
+    now = _NONE if options.fts is None else _Connected(options.fts, options.distance, *_rses(session))
     if now == before:
         return
     _follow(session, _ATTRIBUTES, "value", before.fts, now.fts, _ATTRIBUTES.c.key == RseAttr.FTS)

@@ -117,24 +117,27 @@ def admit(token: str) -> tuple[Guest, str]:
         if visitor.name in banned(session.connection()):
             raise NotAuthorised(f"{visitor.name} is banned ('nsync guest unban' lifts the ban)")
         account = InternalAccount(account_of(visitor.instance.name))
-        is_known = _is_usable(session, account, visitor.instance.name)
-        own = f"nsync-{blake2b(token.encode(), key=here.key.seed).hexdigest()}"
+        has_account = _is_usable(session, account, visitor.instance.name)
+        own_token = f"nsync-{blake2b(token.encode(), key=here.key.seed).hexdigest()}"
         # No process remembers this: a failover can lose the row.
-        is_stored = session.scalar(select(exists().where(_TOKENS.token == own)))
+        is_stored = session.scalar(select(exists().where(_TOKENS.token == own_token)))
+    # Only a verified token counts against the limits, and no connection is in use while it waits.
     turns.begin(GuestName(visitor.instance.name, visitor.account))
-    if not is_known:
+    if not has_account:
         _make_account(account, visitor.instance.name)
     if not is_stored:
-        _store_token(own, account, visitor.name, visitor.until_s)
-    return Guest(visitor, account, here), own
+        _store_token(own_token, account, visitor.name, visitor.until_s)
+    return Guest(visitor, account, here), own_token
 
 
 def logged_in(token: str) -> tuple[str, Optional[Guest]]:
     """Returns the account of the user with this token, and the guest unless she is an own user.
     Raises CannotAuthenticate, and the other errors of `admit`."""
     try:
-        guest = admit(token)[0] if tokens.is_from_elsewhere(token) else None
-        return str(validate_auth_token(token)["account"]) if guest is None else guest.visitor.account, guest
+        if not tokens.is_from_elsewhere(token):
+            return str(validate_auth_token(token)["account"]), None
+        guest, _ = admit(token)
+        return guest.visitor.account, guest
     except (NotAuthorised, CannotAuthenticate) as error:
         raise CannotAuthenticate("Cannot authenticate with given credentials") from error
 
@@ -158,20 +161,20 @@ def writing() -> Iterator[Session]:
 
 def _is_usable(session: Session, account: InternalAccount, instance: str) -> bool:
     """Tells whether the account exists. Raises NotAuthorised if it must not be used."""
-    found = session.execute(
+    row = session.execute(
         select(_ACCOUNTS.status, _ATTRIBUTES.value)
         .outerjoin(_ATTRIBUTES, (_ATTRIBUTES.account == _ACCOUNTS.account) & (_ATTRIBUTES.key == ATTRIBUTE))
         .where(_ACCOUNTS.account == account)
     ).first()
-    if found is None:
+    if row is None:
         return False
-    if found.value != instance:
+    if row.value != instance:
         raise NotAuthorised(
             f"account {account} exists, and was not made for users of {instance}; if it is meant for them, run 'rucio"
             f" account attribute set {account} --key {ATTRIBUTE} --value {instance}'"
         )
-    if found.status != AccountStatus.ACTIVE:
-        raise NotAuthorised(f"account {account} is {found.status.name} ('rucio account update --unban' lifts the ban)")
+    if row.status != AccountStatus.ACTIVE:
+        raise NotAuthorised(f"account {account} is {row.status.name} ('rucio account update --unban' lifts the ban)")
     return True
 
 
@@ -208,8 +211,8 @@ def _store_token(token: str, account: InternalAccount, identity: str, until_s: i
 def last_tokens(connection: Connection) -> dict[str, datetime]:
     """Returns who has worked here lately, as ACCOUNT@INSTANCE, and when her token ends (UTC)."""
     is_guests = (_ATTRIBUTES.account == _TOKENS.account) & (_ATTRIBUTES.key == ATTRIBUTE)
-    found = select(_TOKENS.identity, _TOKENS.expired_at).join(_ATTRIBUTES, is_guests).order_by(_TOKENS.expired_at)
-    return {row.identity: row.expired_at for row in connection.execute(found)}
+    query = select(_TOKENS.identity, _TOKENS.expired_at).join(_ATTRIBUTES, is_guests).order_by(_TOKENS.expired_at)
+    return {row.identity: row.expired_at for row in connection.execute(query)}
 
 
 # ---- bans
@@ -233,5 +236,5 @@ def is_guest(session: Session, account: InternalAccount) -> bool:
     that they do not, and the database need not be asked."""
     if not (account.external or "").startswith(_PREFIX):
         return False
-    wanted = (_ATTRIBUTES.account == account, _ATTRIBUTES.key == ATTRIBUTE)
-    return session.execute(select(_ATTRIBUTES.value).where(*wanted)).first() is not None
+    is_marked = (_ATTRIBUTES.account == account, _ATTRIBUTES.key == ATTRIBUTE)
+    return session.execute(select(_ATTRIBUTES.value).where(*is_marked)).first() is not None

@@ -1,6 +1,6 @@
 """Counts and samples what a guest may see of a collection.
 
-A shared collection can hold private files, and a shared file can be in a private archive. Rucio
+A shared collection can contain private files, and a shared file can be in a private archive. Rucio
 includes them in its sums and samples, and no filter of its answer could take them out again.
 """
 
@@ -43,17 +43,17 @@ def show_did(call: Call) -> None:
     if depth not in ("FILE", "DATASET"):
         return
     try:
-        found = core_did.get_did(InternalScope(call.did.scope), call.did.name, session=rights.session)
+        described = core_did.get_did(InternalScope(call.did.scope), call.did.name, session=rights.session)
     except DataIdentifierNotFound as error:  # a grant also covers names that are not in use
         raise NotSeen(error) from error
-    if found["type"] == DIDType.FILE:
+    if described["type"] == DIDType.FILE:
         return
-    datasets = {call.did} if found["type"] == DIDType.DATASET else _datasets_in(rights, call.did)
-    found["length"] = found["bytes"] = 0
+    datasets = {call.did} if described["type"] == DIDType.DATASET else _datasets_in(rights, call.did)
+    described["length"] = described["bytes"] = 0
     for length, size in _counted_sizes(rights, datasets) if depth == "FILE" else _stored_sizes(rights, datasets):
-        found["length"] += length
-        found["bytes"] += size
-    call.answer = flask.Response(render_json(**found), mimetype="application/json")
+        described["length"] += length
+        described["bytes"] += size
+    call.answer = flask.Response(render_json(**described), mimetype="application/json")
 
 
 def list_dataset_replicas(call: Call) -> None:
@@ -99,10 +99,10 @@ def _counted_sizes(rights: Rights, datasets: Collection[DidName]) -> Iterator[tu
 
 def _files_in(rights: Rights, dataset: DidName) -> Iterator[dict[DidName, int]]:
     """Yields the files that the guest may see with their sizes, in parts."""
-    wanted = select(_CONTENT.child_scope, _CONTENT.child_name, _CONTENT.bytes).where(
+    query = select(_CONTENT.child_scope, _CONTENT.child_name, _CONTENT.bytes).where(
         _CONTENT.scope == InternalScope(dataset.scope), _CONTENT.name == dataset.name
     )
-    for part in chunks(rights.session.execute(wanted).all(), LINES):
+    for part in chunks(rights.session.execute(query).all(), LINES):
         sizes = {DidName(scope.external, name): size or 0 for scope, name, size in part}
         yield {file: sizes[file] for file in rights.seen(sizes)}
 
@@ -112,12 +112,12 @@ def _files_in(rights: Rights, dataset: DidName) -> Iterator[dict[DidName, int]]:
 
 def sample(call: Call, rse_expression: str) -> list[DidName]:
     """Returns `nrandom` of the files that the request is about, or all if they are fewer."""
-    wanted = int(call.body["nrandom"])
-    if wanted < 1:
+    count = int(call.body["nrandom"])
+    if count < 1:
         raise InvalidObject("nrandom should be a positive number")
-    if wanted > SAMPLE_FILES_MAX:
+    if count > SAMPLE_FILES_MAX:
         raise call.refused(f"ask for more than {SAMPLE_FILES_MAX} random files")
-    drawn = wanted
+    to_draw = count
     while True:
         listed = core_replica.list_replicas(
             [{"scope": InternalScope(did.scope), "name": did.name} for did in dids_in(call.body["dids"])],
@@ -127,14 +127,14 @@ def sample(call: Call, rse_expression: str) -> list[DidName]:
             rse_expression=rse_expression,
             resolve_archives=False,
             pfns=False,
-            nrandom=drawn,
+            nrandom=to_draw,
             session=call.rights.session,
         )
         files = [DidName(file["scope"].external, file["name"]) for file in listed]
         seen = list(call.rights.seen(files))
-        if len(seen) >= wanted or len(files) < drawn:
-            return random.sample(seen, min(wanted, len(seen)))
-        drawn *= 8  # Rucio has drawn private files
+        if len(seen) >= count or len(files) < to_draw:
+            return random.sample(seen, min(count, len(seen)))
+        to_draw *= 8  # Rucio has drawn private files
 
 
 def updated_after(body: Any) -> Optional[datetime]:
@@ -151,13 +151,13 @@ def may_resolve_archives(call: Call, files: Collection[DidName]) -> bool:
     """Tells whether Rucio may list the archives of `files`, which it does for all or for none.
     Raises AccessDenied if it may not, and a file would be missing for that reason."""
     archives = _archives_of(call.rights, files)
-    named = set().union(*archives.values())
-    seen = call.rights.seen(named)
-    if seen == named:
+    all_archives = set().union(*archives.values())
+    seen = call.rights.seen(all_archives)
+    if seen == all_archives:
         return True
-    packed = [file for file in archives if archives[file] & seen]
-    stored, rses = _stored_at(call.rights, packed), call.rights.rses()
-    for file in packed:
+    in_seen_archives = [file for file in archives if archives[file] & seen]
+    stored, rses = _stored_at(call.rights, in_seen_archives), call.rights.rses()
+    for file in in_seen_archives:
         if not stored[file] & rses:
             raise call.refused(f"get {file} out of its archive together with these other files; ask for it alone")
     return False
@@ -176,18 +176,18 @@ def _readable_at(rights: Rights, files: Collection[DidName]) -> dict[DidName, se
 
 def _stored_at(rights: Rights, files: Collection[DidName]) -> defaultdict[DidName, set[str]]:
     """Returns the RSEs with an available replica of each file, also private ones."""
-    replica, rse, found = models.RSEFileAssociation, models.RSE, defaultdict(set)
-    wanted = select(replica.name, rse.rse).join(rse, rse.id == replica.rse_id)
+    replica, rse, rses_by_file = models.RSEFileAssociation, models.RSE, defaultdict(set)
+    query = select(replica.name, rse.rse).join(rse, rse.id == replica.rse_id)
     for scope, part in conditions_for(files, replica.scope, replica.name):
-        for row in rights.session.execute(wanted.where(part, replica.state == ReplicaState.AVAILABLE)):
-            found[DidName(scope, row.name)].add(row.rse)
-    return found
+        for row in rights.session.execute(query.where(part, replica.state == ReplicaState.AVAILABLE)):
+            rses_by_file[DidName(scope, row.name)].add(row.rse)
+    return rses_by_file
 
 
 def _archives_of(rights: Rights, files: Collection[DidName]) -> dict[DidName, set[DidName]]:
     """Returns the archives of those files that are in some, also private ones."""
-    packed, found = models.ConstituentAssociation, defaultdict(set)
+    packed, archives = models.ConstituentAssociation, defaultdict(set)
     for scope, part in conditions_for(files, packed.child_scope, packed.child_name):
         for row in rights.session.execute(select(packed.child_name, packed.scope, packed.name).where(part)):
-            found[DidName(scope, row.child_name)].add(DidName(row.scope.external, row.name))
-    return dict(found)
+            archives[DidName(scope, row.child_name)].add(DidName(row.scope.external, row.name))
+    return dict(archives)

@@ -46,8 +46,8 @@ def log_in(instance: str, account: str, method: str) -> flask.Response:
     if not tokens.ACCOUNT.fullmatch(account):
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
     answer = ask_rucio(f"/auth/{method}", HTTP_X_RUCIO_ACCOUNT=account)
-    own = answer.headers.pop(TOKEN, None)
-    return answer if own is None else _exchanged(own, instance, account, answer)
+    own_token = answer.headers.pop(TOKEN, None)
+    return answer if own_token is None else _exchanged(own_token, instance, account, answer)
 
 
 def exchange(instance: str, account: str) -> flask.Response:
@@ -69,23 +69,23 @@ def instances() -> flask.Response:
         connection, now_ms = session.connection(), time.time_ns() // 1_000_000
         charter, me, _ = host(connection)
         pending = pending_for_user(connection, charter, scope, now_ms) if scope else set()
-    listed = []
+    entries = []
     for instance in charter.instances:
         is_me = instance.name == me.name
         entry = {"name": instance.name, "rucio": instance.rucio, "me": is_me, "account": account_of(me.name)}
         if scope:
             entry["changes_pending"] = instance.name in pending and not is_me
-        listed.append(entry)
-    answer: flask.Response = flask.jsonify(listed)
+        entries.append(entry)
+    answer: flask.Response = flask.jsonify(entries)
     answer.headers[FORMS] = f"{JWT}, {OPAQUE}"
     return answer
 
 
-def _exchanged(own: str, instance: str, account: str, answer: flask.Response) -> flask.Response:
-    """Puts a token for `instance` into `answer`. Returns an error if `own` is not a valid token of
-    `account`."""
+def _exchanged(own_token: str, instance: str, account: str, answer: flask.Response) -> flask.Response:
+    """Puts a token for `instance` into `answer`. Returns an error if `own_token` is not a valid
+    token of `account`."""
     try:
-        if str(validate_auth_token(own)["account"]) != account:
+        if str(validate_auth_token(own_token)["account"]) != account:
             raise CannotAuthenticate(f"the token does not belong to account {account}")
         with reading() as session:
             charter, me, key = host(session.connection())
@@ -95,8 +95,8 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
     other = charter.by_name(instance)
     if other is None or instance == me.name:
-        others = ", ".join(instance.name for instance in charter.instances if instance != me)
-        return refusal(404, RucioException(f"there is no other instance {instance!r}; there are {others}"))
+        names = ", ".join(instance.name for instance in charter.instances if instance != me)
+        return refusal(404, RucioException(f"there is no other instance {instance!r}; there are {names}"))
     token, until_s = tokens.issue(key, me.name, account, instance)
     until = datetime.fromtimestamp(until_s, timezone.utc).replace(tzinfo=None)
     try:
@@ -115,8 +115,8 @@ def _exchanged(own: str, instance: str, account: str, answer: flask.Response) ->
 #
 # Rucio's clients hand a token to every storage if it looks like a JWT. So users get the opaque form
 # (web.tokens). But a server of release 0.2.0 reads only JWTs. So the other server is asked at each
-# login. Its last answer is kept in the database, and is used while it does not answer. Otherwise a
-# login that the client repeats by itself could get a JWT, and nobody would be warned.
+# login. Its last answer is stored in the database, and is used while it does not answer. Otherwise
+# a login that the client repeats by itself could get a JWT, and nobody would be warned.
 
 
 LOG = logging.getLogger(__name__)
@@ -133,19 +133,19 @@ def why_jwt(host: Instance) -> Optional[str]:
         return f"{host.name} has not published the address of its Rucio server"
     name = f"token form {blake2b(host.name.encode(), digest_size=8).hexdigest()}"  # at most 32 characters
     with reading() as session:
-        known = named_values.read(session.connection(), name)
+        stored_form = named_values.read(session.connection(), name)
     try:
         received = other_instances.ask_instances(host.rucio)
     except OverLimit as error:
-        if known is None:
+        if stored_form is None:
             raise  # a busy server is no reason for a JWT
         received = Received(problem=str(error))
     if received.problem is None:
         form = OPAQUE if OPAQUE in received.headers.get(FORMS, "").replace(",", " ").split() else JWT
-        if form.encode() != known:
+        if form.encode() != stored_form:
             _remember(name, form)
-    elif known is not None:
-        form = known.decode()
+    elif stored_form is not None:
+        form = stored_form.decode()
     else:
         return (
             f"your own instance cannot ask {host.name} which tokens it accepts ({received.problem}); tell your operator"

@@ -111,12 +111,13 @@ def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwa
             charter, me, _ = guests.host(session.connection())
             rulings = Transaction(session.connection(), charter).catalogue.rulings
             dids, now_ms = list(_dids(kwargs)), time.time_ns() // 1_000_000
-            return bool(dids) and all(
-                (home := charter.home(scope)) is not None
-                and home.name != me.organisation
-                and rulings.granted(me, scope, name, VERBS[action], home, now_ms).effective
-                for scope, name in dids
-            )
+            for scope, name in dids:
+                home = charter.home(scope)
+                if home is None or home.name == me.organisation:  # there the site's refusal stands
+                    return False
+                if not rulings.granted(me, scope, name, VERBS[action], home, now_ms).effective:
+                    return False
+            return bool(dids)
     except OperationalError:
         raise  # Rucio reports the outage, and no refusal
     except Exception:

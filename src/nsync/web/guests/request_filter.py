@@ -3,7 +3,7 @@
 
 Rucio does not check permissions when somebody only reads. So this check comes before Rucio's own
 code. For a request that writes, Rucio runs it again within the transaction that writes
-(web.permission). So a grant that was revoked in the meantime is not valid.
+(`permission`). So a grant that was revoked in the meantime is not valid.
 
 Requests for a private DID and for an absent one are both refused here, before Rucio sees them. So
 both get the same answer.
@@ -59,18 +59,29 @@ def enter() -> Optional[flask.Response]:
 
     Requests of this instance's own users are not checked.
     """
-    token = flask.request.headers.get("X-Rucio-Auth-Token", "")
+    request = flask.request
+    token = request.headers.get("X-Rucio-Auth-Token", "")
     is_guest = tokens.is_from_elsewhere(token)
-    if is_guest or flask.request.path.startswith("/nsync/"):
+    if is_guest or request.path.startswith("/nsync/"):
         try:
             malformed.check_path()
         except InvalidObject as error:
             return refusal(400, error)
+        # Before the route is chosen, so that the check is about the DID that Rucio's view will get.
         did_paths.route_exactly()
-    rule = flask.request.url_rule
-    route = None if rule is None else ROUTES.get((flask.request.method, rule.rule))
-    if not is_guest or (route is None and flask.request.path.startswith(_UNCHECKED)):
+    if not is_guest:
         return None
+
+    rule = request.url_rule
+    route = None if rule is None else ROUTES.get((request.method, rule.rule))
+    if route is None and request.path.startswith(_UNCHECKED):
+        return None
+    return _enter_as_guest(token, route)
+
+
+def _enter_as_guest(token: str, route: Optional[Route]) -> Optional[flask.Response]:
+    """Authenticates a guest, and checks her request. `route` is None if ROUTES does not list it."""
+    request = flask.request
     try:
         guest, own_token = accounts.admit(token)
     except OverLimit as error:
@@ -80,21 +91,28 @@ def enter() -> Optional[flask.Response]:
     except NotAuthorised as error:
         LOG.info("a token from another instance was refused: %s", error)
         return refusal(401, CannotAuthenticate("Cannot authenticate with given credentials"))
-    flask.request.environ["HTTP_X_RUCIO_AUTH_TOKEN"] = own_token
-    if rule is None:
+    request.environ["HTTP_X_RUCIO_AUTH_TOKEN"] = own_token  # Rucio knows the guest only by this one
+
+    if request.url_rule is None:
         return None  # Rucio says that there is no such path
     if route is None:
-        return refusal(403, not_for_guests(guest, f"send {flask.request.method} {_path()}"))
+        return refusal(403, not_for_guests(guest, f"send {request.method} {_path()}"))
+    return _check_request(guest, route)
+
+
+def _check_request(guest: Guest, route: Route) -> Optional[flask.Response]:
+    """Runs the check of a route. Returns its refusal or its own answer; None if Rucio shall answer,
+    with the body as the check has left it."""
     try:
         visit = Visit(guest, route, flask.request.view_args or {}, _read_body(guest, route))
-        flask.g.nsync_visit = visit
+        flask.g.nsync_visit = visit  # for `may_write` and `leave`
         with reading() as session:
             call = _check(visit, session)
     except NotSeen as error:
         return refusal(404, error.answer)
     except AccessDenied as error:
         return refusal(403, error)
-    except (DatabaseException, SQLAlchemyError) as error:
+    except (DatabaseException, SQLAlchemyError) as error:  # before RucioException, which includes the first
         return failure(error)
     except RucioException as error:
         return refusal(400, error)
@@ -196,7 +214,7 @@ def failure(error: Exception) -> flask.Response:
 
 
 def _reason(error: Exception) -> str:
-    """Returns the words of the driver. SQLAlchemy and Rucio add the statement with its values,
+    """Returns the message of the driver. SQLAlchemy and Rucio add the statement with its values,
     which can be tokens."""
     return " ".join(str(error).partition("[SQL:")[0].split())
 

@@ -58,9 +58,13 @@ def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     with reading() as session:
         private = private_values.stored(session.connection())
     for line in _split(chunks, "\n"):
-        found = json.loads(line)
-        hidden = {key for key in found if key in PRIVATE_COLUMNS or (key not in IDENTITY_COLUMNS and private.has(key))}
-        shown = {key: None if key in hidden else found[key] for key in found if key in DIDS.c or key not in hidden}
+        shown = {}
+        for key, value in json.loads(line).items():
+            is_private = key in PRIVATE_COLUMNS or (key not in IDENTITY_COLUMNS and private.has(key))
+            if not is_private:
+                shown[key] = value
+            elif key in DIDS.c:  # a private column looks empty, and a private JSON key is left out
+                shown[key] = None
         yield (json.dumps(shown) + "\n").encode()
 
 
@@ -91,7 +95,7 @@ def _without_private(item: dict[str, Any], seen: set[DidName], private: PrivateK
 
 
 def _without_parents(element: str, hidden: set[DidName]) -> str:
-    return _PARENT.sub(lambda found: "" if _did(unescape(found[1])) in hidden else found[0], element)
+    return _PARENT.sub(lambda match: "" if _did(unescape(match[1])) in hidden else match[0], element)
 
 
 def _seen(guest: Guest, dids: Iterable[DidName]) -> set[DidName]:

@@ -91,20 +91,20 @@ class Rights:
 
         The queries are the same for an absent DID and for a private one.
         """
-        wanted = set(dids)
-        found = {did for did in wanted if by_grants and self._covers(*did)}
-        for scope, part in conditions_for(wanted, _DIDS.scope, _DIDS.name):
+        asked = set(dids)
+        visible = {did for did in asked if by_grants and self._covers(*did)}
+        for scope, part in conditions_for(asked, _DIDS.scope, _DIDS.name):
             rows = self.session.execute(select(_DIDS.name).where(part, self.is_seen(scope, by_grants)))
-            found |= {DidName(scope, name) for (name,) in rows}
-        return found
+            visible |= {DidName(scope, name) for (name,) in rows}
+        return visible
 
     def rows(self, dids: Iterable[DidName], *columns: Any) -> dict[DidName, Row[Any]]:
         """Returns columns of those of `dids` that exist. Callers must not show them."""
-        found = {}
+        rows = {}
         for scope, part in conditions_for(dids, _DIDS.scope, _DIDS.name):
             for row in self.session.execute(select(_DIDS.name.label("_name"), *columns).where(part)):
-                found[DidName(scope, row._name)] = row
-        return found
+                rows[DidName(scope, row._name)] = row
+        return rows
 
     def is_seen(self, scope: str, by_grants: bool = True) -> ColumnElement[bool]:
         """Returns the SQL condition that selects the DIDs of a scope that the guest may see."""
@@ -136,8 +136,8 @@ class Rights:
         """Returns the names of the RSEs where the operator has given the guest's account bytes:
         'rucio account limit set'."""
         limit, rse = models.AccountLimit, models.RSE
-        found = select(rse.rse).join(limit, limit.rse_id == rse.id).where(rse.deleted.is_(False), limit.bytes > 0)
-        return set(self.session.execute(found.where(limit.account == self.guest.account)).scalars())
+        query = select(rse.rse).join(limit, limit.rse_id == rse.id).where(rse.deleted.is_(False), limit.bytes > 0)
+        return set(self.session.execute(query.where(limit.account == self.guest.account)).scalars())
 
     @cached_property
     def _swaps(self) -> Mapping[str, str]:
@@ -145,18 +145,21 @@ class Rights:
 
     @cached_property
     def _grants(self) -> Sequence[Grant]:
+        """Returns the valid grants of this organisation, in its own scopes, to the guest's
+        instance."""
         if self._home is None:
             return ()
-        name = self.guest.visitor.instance.name
-        return [
-            grant.grant
-            for grant in self._rulings.past.grants_of(self._home)
-            if grant.grant.to == name and self.charter.home(grant.grant.scope) == self._home
-            if not grant.revocations and not grant.has_ended(self._now_ms)
-        ]
+        grants = []
+        for recorded in self._rulings.past.grants_of(self._home):
+            grant = recorded.grant
+            applies = grant.to == self.guest.visitor.instance.name and self.charter.home(grant.scope) == self._home
+            if applies and not recorded.revocations and not recorded.has_ended(self._now_ms):
+                grants.append(grant)
+        return grants
 
     @cached_property
     def queries(self) -> Sequence[Grant]:
+        """Returns the grants that show private DIDs to the guest."""
         return [grant for grant in self._grants if "query" in grant.verbs]
 
     def _covers(self, scope: str, name: str) -> bool:
@@ -198,9 +201,9 @@ class Call:
 
     def see(self, dids: Iterable[DidName], by_grants: bool = True) -> None:
         """Raises NotSeen unless the guest may see all `dids`."""
-        wanted = list(dict.fromkeys(dids))
-        seen = self.rights.seen(wanted, by_grants)
-        for did in wanted:
+        asked = list(dict.fromkeys(dids))
+        seen = self.rights.seen(asked, by_grants)
+        for did in asked:
             if did not in seen:
                 raise NotSeen(DataIdentifierNotFound(f"Data identifier '{did}' not found"))
 

@@ -46,9 +46,9 @@ class Route:
 
     def unlisted(self, query: Mapping[str, str], body: Mapping[str, Any]) -> list[str]:
         """Returns the parameters and fields for which a request is refused."""
-        found = [] if self.parameters is None else [name for name in query if name not in self.parameters]
-        found += [name for name in body if name not in self.fields and not self._is_harmless(name, body[name])]
-        return sorted(found)
+        refused = [] if self.parameters is None else [name for name in query if name not in self.parameters]
+        refused += [name for name in body if name not in self.fields and not self._is_harmless(name, body[name])]
+        return sorted(refused)
 
     def _is_harmless(self, name: str, value: Any) -> bool:
         # Rucio's client also sends the options that its user has not set.
@@ -81,9 +81,9 @@ def _own_usage_at_rse(call: Call) -> None:
 def _own_rule(call: Call) -> None:
     rule = models.ReplicationRule
     id_ = call.args["rule_id"]
-    wanted = select(rule.account).where(rule.id == id_)
-    found = call.rights.session.execute(wanted).scalar() if _ID.fullmatch(id_) else None
-    if found != call.rights.guest.account:
+    query = select(rule.account).where(rule.id == id_)
+    owner = call.rights.session.execute(query).scalar() if _ID.fullmatch(id_) else None
+    if owner != call.rights.guest.account:
         raise NotSeen(RuleNotFound(f"No rule with the id {id_} found"))
 
 
@@ -111,14 +111,14 @@ def _search(call: Call) -> None:
     guest, scope, arguments = call.rights.guest, call.args["scope"], flask.request.args
     if is_on(arguments.get("recursive")):
         raise call.refused("search recursively")
-    if "filters" in arguments and (others := arguments.keys() - {"filters", "type", "limit", "long", "recursive"}):
-        raise InvalidObject(f"{min(others)[:100]} has no effect beside filters; make it one of the filters")
+    if "filters" in arguments and (ignored := arguments.keys() - {"filters", "type", "limit", "long", "recursive"}):
+        raise InvalidObject(f"{min(ignored)[:100]} has no effect beside filters; make it one of the filters")
 
-    def found() -> Iterator[str]:
+    def lines() -> Iterator[str]:
         with reading() as session:
             yield from search(Rights(session, guest), scope, arguments)
 
-    call.answer = try_stream(found())
+    call.answer = try_stream(lines())
 
 
 # ---- the table

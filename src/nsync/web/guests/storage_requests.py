@@ -44,8 +44,8 @@ def show_rse(call: Call) -> None:
 def list_attributes(call: Call) -> None:
     """Answers with the attributes that peers get too. Others name accounts of this instance."""
     attribute, rse = models.RSEAttrAssociation, models.RSE
-    wanted = select(attribute.key, attribute.value).join(rse, rse.id == attribute.rse_id)
-    rows = call.rights.session.execute(wanted.where(rse.rse == seen_rse(call), attribute.key.in_(SHARED_ATTRIBUTES)))
+    query = select(attribute.key, attribute.value).join(rse, rse.id == attribute.rse_id)
+    rows = call.rights.session.execute(query.where(rse.rse == seen_rse(call), attribute.key.in_(SHARED_ATTRIBUTES)))
     call.answer = flask.jsonify({row.key: row.value for row in rows})
 
 
@@ -140,12 +140,18 @@ def for_guest(settings: RseSettings, has_quota: bool) -> dict[str, Any]:
     without it. It can also be behind the name of Rucio's default. So if an attribute is hidden,
     the guest's client is made to ask this server for the paths.
     """
+    protocols = []
+    hides_attributes = False
+    for protocol in settings["protocols"]:
+        reduced = _protocol_for_guest(protocol, has_quota)
+        if _can(reduced, READING + WRITING):
+            protocols.append(reduced)
+            if (protocol["extended_attributes"] or None) != reduced["extended_attributes"]:
+                hides_attributes = True
     shown = {name: settings.get(name) for name in RSE_FIELDS}
-    protocols = [_protocol_for_guest(protocol, has_quota) for protocol in settings["protocols"]]
-    pairs = [(own, shown) for own, shown in zip(settings["protocols"], protocols) if _can(shown, READING + WRITING)]
-    if has_quota and any((own["extended_attributes"] or None) != shown["extended_attributes"] for own, shown in pairs):
+    if has_quota and hides_attributes:
         shown["lfn2pfn_algorithm"] = ASK_THE_SERVER
-    return {**shown, "credentials": None, "domain": ["wan"], "protocols": [shown for _, shown in pairs]}
+    return {**shown, "credentials": None, "domain": ["wan"], "protocols": protocols}
 
 
 def addresses(

@@ -3,7 +3,7 @@
 Rucio records who owns a DID or a rule, but not who has attached a DID or set a key. So the owner
 of the DID decides here. The grant `remove` allows detaching and unsetting for any DID.
 
-The reaper deletes a file that no rule keeps. So a guest cannot end the last protection of a file on
+The reaper deletes a file that no rule holds. So a guest cannot end the last protection of a file on
 which somebody else relies.
 """
 
@@ -42,7 +42,7 @@ def detach(call: Call) -> None:
         return  # Rucio says so
     if not row.is_open:
         raise call.no_grant("remove", parent, f"{parent} is closed, and ")
-    at_stake = _kept_by_rules_above(rights, parent)
+    at_stake = _held_by_rules_above(rights, parent)
     if row.did_type == DIDType.DATASET:
         at_stake &= set(children)
     if _others_rely_on(rights, at_stake):
@@ -69,13 +69,13 @@ def check_lifetime(call: Call, seconds: object) -> None:
     if not isinstance(seconds, (int, float)) or abs(seconds) > LIFETIME_S_MAX:
         raise InvalidObject("lifetime should be a number of seconds, below 1000 years")
     is_file = rights.rows([did], _DID.did_type)[did].did_type == DIDType.FILE
-    if _others_rely_on(rights, {did} if is_file else {did, *_kept_by_rules_above(rights, did)}):
+    if _others_rely_on(rights, {did} if is_file else {did, *_held_by_rules_above(rights, did)}):
         raise _in_use(call, f"this would erase {did}")
 
 
 def check_rule_removal(call: Call, rule_id: str) -> None:
     """Admits that the guest removes a rule of her own."""
-    if _others_rely_on(call.rights, _kept_only_by(call.rights, _RULE.id == rule_id)):
+    if _others_rely_on(call.rights, _held_only_by(call.rights, _RULE.id == rule_id)):
         raise _in_use(call, f"rule {rule_id} keeps the last copy of a file")
 
 
@@ -84,15 +84,15 @@ def _owns(rights: Rights, dids: Collection[DidName]) -> bool:
     return all(did in rows and rows[did].account == rights.guest.account for did in dids)
 
 
-def _kept_by_rules_above(rights: Rights, collection: DidName) -> set[DidName]:
-    """Returns the files that only the guests' rules on a collection or above it keep."""
-    found = set()
+def _held_by_rules_above(rights: Rights, collection: DidName) -> set[DidName]:
+    """Returns the files that only the guests' rules on a collection or above it hold."""
+    files = set()
     for _, part in conditions_for(with_ancestors(rights, {collection}), _RULE.scope, _RULE.name):
-        found |= _kept_only_by(rights, part & (_RULE.account == rights.guest.account))
-    return found
+        files |= _held_only_by(rights, part & (_RULE.account == rights.guest.account))
+    return files
 
 
-def _kept_only_by(rights: Rights, rules: ColumnElement[bool]) -> set[DidName]:
+def _held_only_by(rights: Rights, rules: ColumnElement[bool]) -> set[DidName]:
     """Returns the files of these rules that have no replica which stays without the guests' rules.
 
     Other rules of the same account do not count, since Rucio keeps the locks of a removed rule
@@ -131,15 +131,16 @@ def _others_rely_on(rights: Rights, dids: set[DidName]) -> bool:
 
 def with_ancestors(rights: Rights, dids: set[DidName]) -> set[DidName]:
     """Returns the DIDs and all collections above them."""
-    found = set(dids)
-    while dids:
+    reached = set(dids)
+    level = dids
+    while level:
         parents = set()
-        for _, part in conditions_for(dids, _CONTENT.child_scope, _CONTENT.child_name):
+        for _, part in conditions_for(level, _CONTENT.child_scope, _CONTENT.child_name):
             rows = rights.session.execute(select(_CONTENT.scope, _CONTENT.name).where(part).distinct())
             parents |= {DidName(scope.external, name) for scope, name in rows}
-        dids = parents - found
-        found |= parents
-    return found
+        level = parents - reached
+        reached |= parents
+    return reached
 
 
 def _in_use(call: Call, what: str) -> AccessDenied:

@@ -38,6 +38,8 @@ OWN_COLUMNS = {"lifetime", "guid", "transient", *(set(DIDS.c.keys()) - set(COLUM
 
 
 def add_did(call: Call) -> None:
+    """Admits a new collection, with the metadata, children and rules that the guest could also add
+    one by one."""
     _check_names([call.did], are_files=False)
     call.need("create", [call.did])
     rse, children = call.body.get("rse"), call.body.get("dids")
@@ -141,8 +143,8 @@ def _check_children(call: Call, parent: DidName, children: Sequence[Mapping[str,
 
 
 def add_rule(call: Call) -> None:
-    """Admits rules for files that are in no archive. A dataset may also hold private files, and an
-    archive too."""
+    """Admits rules for files that are in no archive. A dataset may also contain private files, and
+    an archive too."""
     dids = dids_in(call.body.get("dids"))
     call.see(dids, by_grants=False)
     for did, row in call.rights.rows(dids, _DID.did_type, _DID.constituent).items():
@@ -157,8 +159,8 @@ def _checked_rule(call: Call, rule: Mapping[str, Any]) -> Mapping[str, Any]:
     given = {key: value for key, value in rule.items() if value is not None}
     if given.get("account", call.me) != call.me:
         raise call.refused(f"make a rule for another account than {call.me}")
-    if others := given.keys() - RULE:
-        raise call.refused(f"make a rule with {', '.join(sorted(others))}")
+    if unlisted := given.keys() - RULE:
+        raise call.refused(f"make a rule with {', '.join(sorted(unlisted))}")
     expression = str(given["rse_expression"])
     try:
         return {**given, "rse_expression": call.narrowed(expression, call.rights.rses_with_quota())}
@@ -222,15 +224,15 @@ def set_replicas_available(call: Call) -> None:
 def upload(call: Call, are_read: bool = True) -> None:
     """Admits files that are uploaded into a dataset (web.uploads). The files of parts are checked
     when the view puts them into the body."""
-    known: list[DidName] = []
+    existing: list[DidName] = []
     if "files" in call.body or "parts" not in call.body:
         _check_files(call, are_read)
-        known = list(call.rights.rows(dids_in(call.body["files"]), _DID.name))
+        existing = list(call.rights.rows(dids_in(call.body["files"]), _DID.name))
     (dataset,) = dids_in([call.body.get("dataset")])
     if call.body.get("create"):
         _check_names([dataset], are_files=False)
         call.need("create", [dataset])
-    _check_children(call, dataset, [did._asdict() for did in known])
+    _check_children(call, dataset, [did._asdict() for did in existing])
 
 
 def check_upload(call: Call) -> None:

@@ -85,11 +85,11 @@ class ThreadShares:
 
     def leave(self, caller: GuestName, took_s: float = 0) -> None:
         """Takes the thread of a guest back. `took_s` is the time of the work, without the wait."""
-        more = min(max(took_s / REQUEST_S, 1), COUNTS_MAX) - 1
+        extra_requests = min(max(took_s / REQUEST_S, 1), COUNTS_MAX) - 1
         with self._lock:
             for who, rate in self._rates(caller):
                 if who in self._paid_s:
-                    self._paid_s[who] += more / rate
+                    self._paid_s[who] += extra_requests / rate
             self._guests[caller.instance] -= 1
 
     def begin_question(self) -> None:
@@ -107,12 +107,16 @@ class ThreadShares:
             self._questions -= 1
 
     def _rates(self, caller: GuestName) -> list[tuple[GuestName, int]]:
+        """Returns who pays for a request, each with its rate: the caller, and its instance as a
+        whole."""
         if caller == COPIES:
             return []
         rate = self._limits.public_requests_per_s if caller.instance == READERS else self._limits.guest_requests_per_s
         return [(caller, rate), (GuestName(caller.instance, "*"), 2 * rate)]
 
     def _wait_s(self, caller: GuestName, now_s: float, can_wait: bool) -> float:
+        """Returns how long a request must wait for its turn. Raises OverLimit if it gets no
+        thread."""
         wait_s = max([0, *(self._paid_s.get(who, now_s) - now_s - BURST_S for who, _ in self._rates(caller))])
         is_reader, limits = caller.instance == READERS, self._limits
         who = "readers" if is_reader else "users of your instance"

@@ -23,7 +23,7 @@ from nsync.web.limits.shares import COPIES, READERS, GuestName, ThreadShares
 LOG = logging.getLogger(__name__)
 
 SHORT_BYTES_MAX = 16 << 10
-"""An answer of this size fits into the buffer of a socket, so a slow reader holds no
+"""An answer of this size fits into the buffer of a socket, so a slow reader occupies no
 thread."""
 
 _TURN = "nsync.turn"
@@ -31,7 +31,7 @@ _TURN = "nsync.turn"
 
 
 class GuestTurn:
-    """Holds a thread for one request of a guest."""
+    """Occupies a thread for one request of a guest."""
 
     def __init__(self, caller: GuestName, begins_s: float) -> None:
         self._shares, self._caller, self._has_ended = shares(), caller, False

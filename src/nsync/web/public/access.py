@@ -65,7 +65,7 @@ def public(
     view: Optional[View] = None, *, on_error: Optional[OnError] = None, recent: Optional[RecentPages] = None
 ) -> Any:
     """Makes a view a public route. `on_error` makes the answer to an error, in place of JSON.
-    `recent` keeps its answers for a crowd."""
+    `recent` caches its answers for a crowd."""
     if view is None:
         return partial(public, on_error=on_error, recent=recent)
 

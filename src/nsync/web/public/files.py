@@ -1,4 +1,4 @@
-"""Lists what a collection holds, in pages.
+"""Lists what a collection contains, in pages.
 
 The order is that of the bytes of the common scope and the name, whatever the database's collation
 is. So each member can give the next page. The sums tell which ranges can have its names.
@@ -7,8 +7,8 @@ is. So each member can give the next page. The sums tell which ranges can have i
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from operator import itemgetter
-from typing import Any, Optional
+from operator import attrgetter
+from typing import Any, NamedTuple, Optional
 
 from rucio.common.exception import InvalidObject
 from rucio.db.sqla.constants import DIDType
@@ -33,18 +33,18 @@ def page(
 ) -> dict[str, Any]:
     """Returns the next files in a collection at any depth, each once. A file lists itself. A reader
     who has only one program needs `all_protocols`."""
-    found, start = view.locate(scope, name), _read(after)
-    if found.did_type == fields.FILE:
-        files, following = [found.did] if found.did > start else [], None
+    located, start = view.locate(scope, name), _cursor_in(after)
+    if located.did_type == fields.FILE:
+        files, following = [located.did] if located.did > start else [], None
     else:
-        rows, following = _children(view, view.datasets_in(found.did), start, limit)
+        rows, following = _children(view, view.datasets_in(located.did), start, limit)
         files = [Did(row.scope, row.name) for row in rows]
-    return {"files": storage.describe(view, files, true_names(view, found, files), all_protocols), "next": following}
+    return {"files": storage.describe(view, files, true_names(view, located, files), all_protocols), "next": following}
 
 
 def content(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:
     """Returns the next DIDs that are directly in a collection."""
-    rows, following = _children(view, [view.locate(scope, name).did], _read(after), limit)
+    rows, following = _children(view, [view.locate(scope, name).did], _cursor_in(after), limit)
     shown = [
         {**view.named(Did(row.scope, row.name)), "did_type": DIDType(row.did_type).name, "bytes": row.bytes}
         for row in rows
@@ -52,57 +52,91 @@ def content(view: PublicView, scope: str, name: str, after: str = "", limit: int
     return {"content": shown, "next": following}
 
 
-def _read(after: str) -> Did:
+def _cursor_in(after: str) -> Did:
     if after and ":" not in after:
         raise InvalidObject("the parameter 'after' should be the value of 'next' from the previous page")
-    return Did(*after.partition(":")[::2])
+    scope, _, name = after.partition(":")
+    return Did(scope, name)
 
 
 def _children(
-    view: PublicView, holders: Collection[Did], after: Did, limit: int
+    view: PublicView, parents: Collection[Did], after: Did, limit: int
 ) -> tuple[list[Row[Any]], Optional[str]]:
     """Returns a page of the children of collections, and where the next one begins. If some of the
     first ones are not shown, or are attached twice, it asks for more."""
-    ranges = [summed for its_ranges in view.sums.as_stored(holders).values() for summed in its_ranges]
-    found: dict[Did, Row[Any]] = {}
-    most = limit + 1
-    while len(found) <= limit:
-        spans, last = _spans_after(ranges, after, most)
-        rows = _first_children(view, spans, after, most)
-        if len(rows) == most:
-            read_until = Did(rows[-1].scope, rows[-1].name)
-            last = min(last or read_until, read_until)
-        links = {_link(row): row for row in rows if row.is_shown and (last is None or Did(row.scope, row.name) <= last)}
+    ranges = [summed for its_ranges in view.sums.as_stored(parents).values() for summed in its_ranges]
+    children: dict[Did, Row[Any]] = {}
+    rows_max = limit + 1  # one more tells whether another page follows
+    while len(children) <= limit:
+        rows, read_until = _next_rows(view, ranges, after, rows_max)
+        links = {_link(row): row for row in rows if row.is_shown}
         shown_links = view.visibility.shown_links(links)
-        found.update((link.child, row) for link, row in links.items() if link in shown_links)
-        if last is None:
+        children.update((link.child, row) for link, row in links.items() if link in shown_links)
+        if read_until is None:
             break
-        after, most = last, PAGE_MAX + 1
-    shown = list(found.values())[:limit]
-    return shown, f"{shown[-1].scope}:{shown[-1].name}" if len(found) > limit else None
+        after, rows_max = read_until, PAGE_MAX + 1
+    rows = list(children.values())[:limit]
+    has_more = len(children) > limit
+    return rows, f"{rows[-1].scope}:{rows[-1].name}" if has_more else None
+
+
+def _next_rows(
+    view: PublicView, ranges: Sequence[SummedRange], after: Did, rows_max: int
+) -> tuple[list[Row[Any]], Optional[Did]]:
+    """Returns the links to the next children, without a gap. Also returns the name up to which
+    these are all; None if no child follows."""
+    spans, complete_until = _spans_after(ranges, after, rows_max)
+    rows = _first_children(view, spans, after, rows_max)
+    if len(rows) == rows_max:  # the query was cut off
+        last_read = Did(rows[-1].scope, rows[-1].name)
+        complete_until = last_read if complete_until is None else min(complete_until, last_read)
+    if complete_until is None:
+        return list(rows), None
+    # A range that was not read may have names before the later rows.
+    return [row for row in rows if Did(row.scope, row.name) <= complete_until], complete_until
 
 
 def _link(row: Row[Any]) -> Attachment:
     return Attachment(Did(external(row.parent_scope), row.parent_name), Did(row.scope, row.name))
 
 
+class _LaterRange(NamedTuple):
+    """A range with valid sums that has names after the cursor."""
+
+    least: Did
+    greatest: Did
+    links: int
+    span: Span
+
+
 def _spans_after(ranges: Sequence[SummedRange], after: Did, count: int) -> tuple[list[Span], Optional[Did]]:
     """Returns ranges that have the next `count` names, and the name up to which they have all; None
     if no other range has a later one."""
-    unsummed, later = [], []
+    unsummed: list[Span] = []  # these may have any names, so they are always read
+    later: list[_LaterRange] = []
     for summed in ranges:
         if summed.sums is None or not summed.is_valid:
             unsummed.append(summed.span)
         elif summed.sums.bounds is not None:
             least, greatest = summed.sums.bounds
             if greatest > after:
-                later.append((greatest, least, summed.sums.links, summed.span))
-    for last, least, links, _ in sorted(later, key=itemgetter(0)):
-        if least > after:
-            count -= links
-        if count <= 0:
-            return [*unsummed, *(span for _, its_least, _, span in later if its_least <= last)], last
-    return [*unsummed, *(span for _, _, _, span in later)], None
+                later.append(_LaterRange(least, greatest, summed.sums.links, summed.span))
+
+    last = _end_of_enough_names(later, after, count)
+    needed = [candidate.span for candidate in later if last is None or candidate.least <= last]
+    return [*unsummed, *needed], last
+
+
+def _end_of_enough_names(ranges: Sequence[_LaterRange], after: Did, count: int) -> Optional[Did]:
+    """Returns a name up to which at least `count` names follow `after`; None if there may be
+    fewer."""
+    names = 0
+    for candidate in sorted(ranges, key=attrgetter("greatest")):
+        if candidate.least > after:  # otherwise it is unknown how many of its names follow
+            names += candidate.links
+        if names >= count:
+            return candidate.greatest
+    return None
 
 
 def _first_children(view: PublicView, spans: Sequence[Span], after: Did, most: int) -> Sequence[Row[Any]]:
@@ -110,10 +144,10 @@ def _first_children(view: PublicView, spans: Sequence[Span], after: Did, most: i
     asks only of those whether they are shown."""
     connection = view.session.connection()
     scope, name = as_in_nsync(view.session, "c.child_scope", "c.child_name")
-    row = as_in_rucio(view.session, "s.scope", "s.name")
+    local_scope, local_name = as_in_rucio(view.session, "s.scope", "s.name")
     sql = f"""
-        SELECT s.*, {view.visibility.shows_sql(*row)} AS is_shown,
-            (SELECT d.bytes FROM dids d WHERE d.scope = {row[0]} AND d.name = {row[1]}) AS bytes
+        SELECT s.*, {view.visibility.shows_sql(local_scope, local_name)} AS is_shown,
+            (SELECT d.bytes FROM dids d WHERE d.scope = {local_scope} AND d.name = {local_name}) AS bytes
         FROM (
             SELECT {scope} AS scope, {name} AS name, CAST(c.child_type AS TEXT) AS did_type,
                 c.scope AS parent_scope, c.name AS parent_name

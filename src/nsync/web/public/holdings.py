@@ -1,9 +1,10 @@
-"""Counts what a DID holds, where its copies are, and whether this member can list all of it."""
+"""Counts what a DID contains, where its copies are, and whether this member can list all of it."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Any, Optional
 
 from sqlalchemy import select
@@ -39,55 +40,63 @@ from nsync.web.public.view import PublicView
 Files = Sequence[tuple[Placement, FileSum]]
 
 
-def holdings(view: PublicView, found: Located, document: Any) -> dict[str, Any]:
+def holdings(view: PublicView, located: Located, document: Any) -> dict[str, Any]:
     """Returns the keys of a record that are about its files."""
-    if found.did_type == fields.FILE:
-        files = list(view.sums.of_files([found.did]).values())
+    if located.did_type == fields.FILE:
+        files = list(view.sums.of_files([located.did]).values())
     else:
-        files = list(distinct_files(view.sums.of(view.datasets_in(found.did))))
+        files = list(distinct_files(view.sums.of(view.datasets_in(located.did))))
     policy = view.visibility.policy
     if policy.hides_suspended:
         files = view.sums.as_readers_see(files)
     is_hidden = {PRIVATE: policy.hides_private, SUSPENDED: policy.hides_suspended, NOT_PUBLIC: True, SHOWN: False}
     shown = [(placement, amount) for placement, amount in files if not is_hidden[placement.visibility]]
     hidden = sum(amount.files for placement, amount in files if is_hidden[placement.visibility])
-    datasets = counts(view, found)
+    datasets = counts(view, located)
     return {
         "length": sum(amount.files for _, amount in shown),
         "bytes": sum(amount.bytes for _, amount in shown),
         "copies": _copies(view, shown, _found_bad(datasets)),
         "holders": [holder.as_json() for holder in holders.together(datasets).holders],
-        "incomplete": _incomplete(view, found, hidden) or _short(view, found, document),
-        "suspended": [] if view.audience is Audience.READER else _suspended(view, found.did, files),
+        "incomplete": _incomplete(view, located, hidden) or _shortfall(view, located, document),
+        "suspended": [] if view.audience is Audience.READER else _suspended(view, located.did, files),
     }
 
 
 def _hidden_collections(view: PublicView, did: Did) -> int:
     """Counts the collections that this Rucio has in a container and may not show."""
     shown = view.collections_in(did)
-    containers = view.sums.of({found: kind for found, kind in shown.items() if kind == fields.CONTAINER})
+    containers = view.sums.of({collection: kind for collection, kind in shown.items() if kind == fields.CONTAINER})
     return len({inner for ranges in containers.values() for sums in ranges for inner in sums.inner} - shown.keys())
 
 
 def _found_bad(datasets: Iterable[PublicDataset]) -> Counter[tuple[str, str]]:
     """Counts by instance and RSE the files that are available in Rucio, and were found bad."""
-    found = Counter[tuple[str, str]]()
+    bad = Counter[tuple[str, str]]()
     for dataset in datasets:
-        for at in (at for holding in dataset.holdings for at in holding.rses):
-            found[at.instance, at.rse] += (
-                min(at.check.undeclared, holders.bad_files(at, dataset.files)) if at.check else 0
-            )
-    return found
+        for holding in dataset.holdings:
+            for at in holding.rses:
+                if at.check:
+                    bad[at.instance, at.rse] += min(at.check.undeclared, holders.bad_files(at, dataset.files))
+    return bad
 
 
 def _copies(view: PublicView, shown: Files, bad: Counter[tuple[str, str]]) -> list[dict[str, Any]]:
+    """Says how many good files each shared or foreign RSE has, the fullest one first."""
     files_at = Counter[str]()
     for placement, amount in shown:
         files_at.update(dict.fromkeys(placement.available_at(), amount.files))
     rses = open_rses(view)
-    right = {rse: files - bad[rse.instance, rse.rse] for rse_id, files in files_at.items() if (rse := rses.get(rse_id))}
-    found = sorted((-files, rse.instance, rse) for rse, files in right.items() if files > 0)
-    return [{"rse": rse.rse, "instance": at, "files": -files, "tape": rse.is_tape} for files, at, rse in found]
+    good_files = {}
+    for rse_id, files in files_at.items():
+        rse = rses.get(rse_id)
+        if rse is not None:
+            good_files[rse] = files - bad[rse.instance, rse.rse]
+    return [
+        {"rse": rse.rse, "instance": rse.instance, "files": good_files[rse], "tape": rse.is_tape}
+        for rse in sorted(good_files, key=lambda rse: (-good_files[rse], rse.instance, rse))
+        if good_files[rse] > 0
+    ]
 
 
 def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]:
@@ -110,20 +119,30 @@ def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]
 
 def _suspended_at_home(view: PublicView, did: Did, files: Files) -> set[Did]:
     """Returns the SUSPENDED records whose state the parts of other homes inherit."""
-    sources = [[part] for part in view.collections_in(did) if view.sums.tx.inheritance.crosses(did.scope, part.scope)]
-    sources += [list(placement.public_through) for placement, _ in files if placement.public_through]
-    located = view.visibility.above_each(source for of_one_part in sources for source in of_one_part)
+    sources_by_part = _sources_of_state(view, did, files)
+    located = view.visibility.above_each(chain.from_iterable(sources_by_part))
     records: set[Did] = set()
-    for of_one_part in sources:
-        found = [located[source] for source in of_one_part if source in located]
-        if not any(source.state == fields.PUBLIC for source in found):
-            records.update(record for source in found if source.state for record in source.within or [source.did])
+    for sources in sources_by_part:
+        with_state = [located[source] for source in sources if source in located and located[source].state]
+        if any(source.state == fields.PUBLIC for source in with_state):
+            continue  # PUBLIC wins
+        for source in with_state:
+            records.update(source.within or [source.did])
     return records
 
 
-def _incomplete(view: PublicView, found: Located, hidden_files: int) -> Optional[str]:
+def _sources_of_state(view: PublicView, did: Did, files: Files) -> list[Sequence[Did]]:
+    """Returns, for each part of a DID that may not inherit its state, the DIDs whose state it has:
+    a collection of another home itself, and for files their other datasets."""
+    inheritance = view.sums.tx.inheritance
+    of_collections = [[part] for part in view.collections_in(did) if inheritance.crosses(did.scope, part.scope)]
+    of_files = [placement.public_through for placement, _ in files if placement.public_through]
+    return [*of_collections, *of_files]
+
+
+def _incomplete(view: PublicView, located: Located, hidden_files: int) -> Optional[str]:
     """Says which files of a DID cannot be listed here; None if there is no sign of any."""
-    collections = _hidden_collections(view, found.did) if found.did_type == fields.CONTAINER else 0
+    collections = _hidden_collections(view, located.did) if located.did_type == fields.CONTAINER else 0
     reasons = []
     if hidden := hidden_files + collections:
         reasons.append(not_public(hidden))
@@ -131,11 +150,11 @@ def _incomplete(view: PublicView, found: Located, hidden_files: int) -> Optional
     if (
         view.audience is Audience.READER
         and tx.backlog.lags
-        and tx.backlog.grown(tx.catalogue, view.collections_in(found.did))
+        and tx.backlog.grown(tx.catalogue, view.collections_in(located.did))
     ):
         reasons.append(f"{view.me} is catching up with the other members, and does not list its newest content yet")
     # The files of a hidden dataset would count as missing too.
-    if not collections and (missing := _missing(view, found)):
+    if not collections and (missing := _missing(view, located)):
         reasons.append(missing)
     return "; ".join(reasons) or None
 
@@ -145,39 +164,45 @@ def not_public(count: int) -> str:
     return f"{count} of the files or datasets in it {'is' if count == 1 else 'are'} not public"
 
 
-def _short(view: PublicView, found: Located, document: Any) -> Optional[str]:
+def _shortfall(view: PublicView, located: Located, document: Any) -> Optional[str]:
     """Compares a collection, and the records in it, with what their documents state (R7.19)."""
-    if found.did_type == fields.FILE:
+    if located.did_type == fields.FILE:
         return None
-    amounts = {did: amount_in(ranges) for did, ranges in view.sums.of(view.datasets_in(found.did)).items()}
+    amounts = {did: amount_in(ranges) for did, ranges in view.sums.of(view.datasets_in(located.did)).items()}
     all_files, all_bytes = sum(files for files, _ in amounts.values()), sum(size for _, size in amounts.values())
     if lacking := shortfall(document, all_files, all_bytes):
         return f"it has {lacking}"
-    if found.did_type == fields.CONTAINER:
+    if located.did_type == fields.CONTAINER:
         for did, its_lack in shortfalls(view.session.connection(), view.catalogue, amounts):
             return f"{view.rename(did.scope)}:{did.name} in it has {its_lack}"
     return None
 
 
-def _missing(view: PublicView, found: Located) -> Optional[str]:
-    if found.did_type == fields.FILE:
+def _missing(view: PublicView, located: Located) -> Optional[str]:
+    """Says which files a collection has lost or lacks by an inventory: its own, or that of a record
+    in which it lies."""
+    if located.did_type == fields.FILE:
         return None
-    if lost := _lost_here(view, found.did):
+    if lost := _lost_here(view, located.did):
         return f"it has lost {lost} of its files since it was published"
-    for holder in found.within:
-        verdict = comparisons.verdicts(view.session.connection(), [holder]).get(holder)
+    for record in located.within:
+        verdict = comparisons.verdicts(view.session.connection(), [record]).get(record)
         is_complete = verdict is not None and verdict.state == comparisons.COMPLETE  # it may be far larger
-        if not is_complete and (lacks := _lacks(view, holder)) is not None:
-            return f"it may lack files: it is a part of {view.rename(holder.scope)}:{holder.name}, of which {lacks}"
-    return _lacks(view, found.did)
+        if not is_complete and (lacks := _lacks(view, record)) is not None:
+            return f"it may lack files: it is a part of {view.rename(record.scope)}:{record.name}, of which {lacks}"
+    return _lacks(view, located.did)
 
 
 def _lost_here(view: PublicView, did: Did) -> int:
     """Counts what Rucio's daemons have taken out of the own collections in a DID. The node may not
     have noticed it yet."""
     me = view.sums.tx.me
-    own = {found: kind for found, kind in view.collections_in(did).items() if view.charter.is_home(me, found.scope)}
-    counts = {found: sum(sums.links for sums in ranges) for found, ranges in view.sums.of(own).items()}
+    own = {
+        collection: kind
+        for collection, kind in view.collections_in(did).items()
+        if view.charter.is_home(me, collection.scope)
+    }
+    counts = {collection: sum(sums.links for sums in ranges) for collection, ranges in view.sums.of(own).items()}
     return sum(completeness.lost(view.session, counts).values()) if counts else 0
 
 
@@ -196,29 +221,29 @@ def _lacks(view: PublicView, did: Did) -> Optional[str]:
     since the node's last comparison may be older than the last change."""
     if (stated := _inventory(view, did)) is None:
         return None
-    held = sum(sums.links for ranges in view.sums.below(view.datasets_in(did)).values() for sums in ranges)
-    if held < stated.files:
-        return f"{stated.files - held} of the {stated.files} files at its home cannot be listed at {view.me}"
+    files_here = sum(sums.links for ranges in view.sums.below(view.datasets_in(did)).values() for sums in ranges)
+    if files_here < stated.files:
+        return f"{stated.files - files_here} of the {stated.files} files at its home cannot be listed at {view.me}"
     return "some files were lost at its home after it was published" if stated.lacks == comparisons.LOST else None
 
 
 # ---- Tells readers which organisations hold a DID. The numbers are those of `nsync copies`.
 
 
-def counts(view: PublicView, found: Located) -> list[PublicDataset]:
+def counts(view: PublicView, located: Located) -> list[PublicDataset]:
     """Returns the count of a file, of a dataset, or of each dataset in a container.
 
     A stored count costs one row, however many files it is about. What the node has not counted
     since its last change is counted now.
     """
-    if found.state == fields.SUSPENDED:
+    if located.state == fields.SUSPENDED:
         return []
     counting = Counting(view.sums)
-    types = {found.did: found.did_type}
-    if found.did_type == fields.CONTAINER and view.audience is Audience.READER:
-        types = view.datasets_in(found.did)
-    elif found.did_type == fields.CONTAINER:
-        types = dict.fromkeys(counting.visibility.below(found.did), fields.DATASET)
+    types = {located.did: located.did_type}
+    if located.did_type == fields.CONTAINER and view.audience is Audience.READER:
+        types = view.datasets_in(located.did)
+    elif located.did_type == fields.CONTAINER:
+        types = dict.fromkeys(counting.visibility.below(located.did), fields.DATASET)
     stored = copies.of(view.session.connection(), types) if _is_current(view) else {}
     settled = {did: dataset for did, dataset in stored.items() if not dataset.is_due}
     rest = {did: kind for did, kind in types.items() if did not in settled}

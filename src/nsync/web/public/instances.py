@@ -58,15 +58,26 @@ def _behind(connection: Connection, charter: Charter, now_ms: int) -> set[str]:
     """Returns the instances with changes that are known and not applied; all if no node works."""
     if not running_nodes.any_works(connection, now_ms):
         return {instance.name for instance in charter.instances}
-    query = select(_BRANCH.author, func.max(_BRANCH.last), func.max(_BRANCH.applied)).group_by(_BRANCH.author)
-    logs = connection.execute(query).all()
-    applied = {author: seq for author, _, seq in logs}
-    ends = [(author, last) for author, last, _ in logs]
-    ends += [(head.author, head.seq) for head in progress.believed_heads(peer_table.load(connection), charter)]
-    ends += [(head.author, head.seq) for head in backlog.load(connection).targets]
-    authors = {author for author, seq in ends if seq > applied.get(author, 0)}
+    authors = _authors_with_unapplied_ops(connection, charter)
     return {
         instance.name
         for instance in charter.instances
         if any(key.author in authors and key.ends is None for key in instance.keys)  # not what was revoked
     }
+
+
+def _authors_with_unapplied_ops(connection: Connection, charter: Charter) -> set[bytes]:
+    """Returns the logs that go on beyond what is applied: by the stored segments, by what peers
+    have reported, or by the backlog of the node."""
+    query = select(_BRANCH.author, func.max(_BRANCH.last), func.max(_BRANCH.applied)).group_by(_BRANCH.author)
+    applied = {}
+    authors = set()
+    for author, last_stored, last_applied in connection.execute(query).all():
+        applied[author] = last_applied
+        if last_stored > last_applied:
+            authors.add(author)
+    reported = progress.believed_heads(peer_table.load(connection), charter)
+    for head in (*reported, *backlog.load(connection).targets):
+        if head.seq > applied.get(head.author, 0):
+            authors.add(head.author)
+    return authors

@@ -1,8 +1,8 @@
 """Answers in one request what a client needs to open a file.
 
 For an account, files and replicas come from Rucio's own paths, asked as this user, who may read
-private DIDs and RSEs. This is only a shortcut: in any doubt it leaves something out, and the client
-asks for that step by step (client.reader.account).
+private DIDs and RSEs. This is only a shortcut: where it is not sure, it leaves something out, and
+the client asks for that step by step (client.reader.account).
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ class _NoAnswer(Exception):
 def identified(audience: Audience, identifiers: Mapping[str, str]) -> Optional[DidName]:
     """Returns the record with a DOI or a record id, if there is exactly one."""
     with access.viewing(audience, is_search=True) as view:
-        found = records.search(view, identifiers)["records"]
-    return DidName(found[0]["scope"], found[0]["name"]) if len(found) == 1 else None
+        hits = records.search(view, identifiers)["records"]
+    return DidName(hits[0]["scope"], hits[0]["name"]) if len(hits) == 1 else None
 
 
 def record_with_files(audience: Audience, did: DidName, files_max: int, site: Optional[str]) -> Optional[_Json]:
@@ -107,16 +107,17 @@ def _public_files(did: DidName) -> list[_Json]:
 
 
 def _files(audience: Audience, did: DidName, site: Optional[str]) -> list[_Json]:
+    """Returns the files of a DID with their replicas, as Rucio lists them to this user."""
     # Rucio is asked outside of a transaction, so that a request never needs two connections.
     lines = _lines(ask_here(did, "files"))
-    listed = sorted({(line["scope"], line["name"]): FileInRucio.of(line) for line in lines}.values())
+    files_in_rucio = sorted({(line["scope"], line["name"]): FileInRucio.of(line) for line in lines}.values())
     paths: dict[Did, list[str]] = {}
     with access.viewing(audience) as view:
         rses = _rses(view)
-        dids = [Did(view.rename(file.scope), file.name) for file in listed]
+        dids = [Did(view.rename(file.scope), file.name) for file in files_in_rucio]
         with suppress(DataIdentifierNotFound):  # a private file has no other name
             paths = true_names(view, view.locate(*did), dids)
-    files = ReplicaLister(_list_replicas, rses, site).join(listed)
+    files = ReplicaLister(_list_replicas, rses, site).join(files_in_rucio)
     return [{**file, **as_keys(paths.get(its_did, [its_did.name]))} for its_did, file in zip(dids, files)]
 
 

@@ -1,4 +1,4 @@
-"""Keeps the last answer for each record's page, for when many readers open it at once.
+"""Caches the last answer for each record's page, for when many readers open it at once.
 
 A copy is sent only to a reader who would be refused, or who is one of a crowd. Its header `Age`
 counts against the time for which other caches may keep it.
@@ -20,7 +20,7 @@ RENEW_S = 5
 CROWD_S = 1
 """For how long a crowd lasts after its last reader."""
 PAGES_MAX, PAGE_BYTES_MAX = 32, 1 << 20
-"""How many pages a process keeps, and how large each may be."""
+"""How many pages a process caches, and how large each may be."""
 
 
 class _Copy(NamedTuple):
@@ -48,7 +48,7 @@ class RecentPages:
         return flask.Response(copy.body, headers=[*copy.headers, ("Age", str(int(now_s - copy.began_s) + 1))])
 
     def put(self, url: str, began_s: float, page: Optional[flask.Response]) -> None:
-        """Keeps a page, or notes that there is none. Of two requests, the later one counts."""
+        """Caches a page, or notes that there is none. Of two requests, the later one counts."""
         copy = _Copy(began_s)
         if page is not None and page.status_code == 200 and len(page.get_data()) <= PAGE_BYTES_MAX:
             copy = _Copy(began_s, page.get_data(), tuple(page.headers.items()))

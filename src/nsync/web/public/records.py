@@ -63,70 +63,103 @@ _ROW = schema.record.c
 
 def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
     """Returns the next records that meet all PARAMETERS in `args`, the best ones first."""
-    text, wanted_doi = args.get("text", "").strip(), args.get("doi", "")
-    if not wanted_doi and doi.parse(text):
-        text, wanted_doi = "", text
-    after = ranking.Cursor.read(args["after"]) if args.get("after") else ranking.Cursor()
-    if after is None or (after.rank and not text):
-        raise InvalidObject("the parameter 'after' should be the value of 'next' from the previous page")
+    text, pasted_doi = _text_and_doi(args)
+    after = _cursor_in(args, text)
     if args.get("counts", "false") not in ("true", "false"):
         raise InvalidObject("counts should be true or false")
-    asked, limit, connection = _parsed(text), limit_in(args, PAGE), view.session.connection()
-    matching = _indexed(view).where(*_conditions(view, args))
-    if wanted_doi:
-        matching = _with_doi(view, matching, wanted_doi)
-    query = matching.where(is_visible(view))
+    search_for, limit = _parsed(text), limit_in(args, PAGE)
 
-    if asked.choices and view.is_postgresql:  # it does not reckon with the cost of reading a record's words
+    matching = _indexed(view).where(*_conditions(view, args))
+    if pasted_doi:
+        matching = _with_doi(view, matching, pasted_doi)
+    visible = matching.where(is_visible(view))
+
+    connection = view.session.connection()
+    if search_for.choices and view.is_postgresql:  # it does not reckon with the cost of reading a record's words
         connection.exec_driver_sql("SET LOCAL enable_seqscan = off")
-    found, following = ranking.page(connection, query, asked, after, limit)
-    notes = list(asked.notes)
-    if any(map(args.get, FACET_PARAMETERS)) and index.lacks_facets(connection):
-        notes.append(_OLD_INDEX)
+    hits, following = ranking.page(connection, visible, search_for, after, limit)
+    notes = _notes(view, args, search_for)
+
     loose = search_text.parse(text, is_loose=True)
-    needs_second_try = not found and loose != asked
-    if needs_second_try and args.get("after"):  # an empty later page can also be the end of the first try
-        needs_second_try = not _finds(view, matching.where(ranking.has_text(connection, asked)))
-    if needs_second_try:
-        asked = loose
-        found, following = ranking.page(connection, query, asked, after, limit)
-        if found:
+    if not hits and _needs_second_try(view, args, matching, search_for, loose):
+        search_for = loose
+        hits, following = ranking.page(connection, visible, loose, after, limit)
+        if hits:
             notes.append(_SECOND_TRY)
 
     answer: dict[str, Any] = {
-        "records": [_hit(view, row) for row in found],
+        "records": [_hit(view, row) for row in hits],
         "next": following and str(following),
         "notes": notes,
     }
-    if not found and view.audience is Audience.READER and (tombstone := _tombstone(view, {**args, "doi": wanted_doi})):
+    if not hits and (tombstone := _tombstone(view, pasted_doi, args.get("record_id", ""))):
         answer["tombstone"] = tombstone
-    if args.get("counts") == "true":
-        is_narrowed = any(map(args.get, ("text", "filters", *FACET_PARAMETERS)))
-        hits = matching.where(ranking.has_text(connection, asked))
-        if not asked.choices:
-            # The id is a hash, so a capped count has a fair sample. With words, that would read all
-            # hits.
-            hits = hits.order_by(_ROW.id)
-        answer["counts"] = counts.count(
-            connection, hits, is_visible(view), COUNTED_MAX if is_narrowed else ALL_COUNTED_MAX
-        )
+    if args.get("counts") == "true":  # last, since it counts the hits of the try that was shown
+        answer["counts"] = _counts(view, args, matching, search_for)
     return answer
+
+
+def _text_and_doi(args: Mapping[str, str]) -> tuple[str, str]:
+    """Returns the words and the DOI to search for. A text that is a DOI counts as one."""
+    text, pasted_doi = args.get("text", "").strip(), args.get("doi", "")
+    if not pasted_doi and doi.parse(text):
+        return "", text
+    return text, pasted_doi
+
+
+def _cursor_in(args: Mapping[str, str], text: str) -> ranking.Cursor:
+    """Returns where the page begins. Only the cursor of a search for words has a rank."""
+    after = ranking.Cursor.read(args["after"]) if args.get("after") else ranking.Cursor()
+    if after is None or (after.rank and not text):
+        raise InvalidObject("the parameter 'after' should be the value of 'next' from the previous page")
+    return after
+
+
+def _notes(view: PublicView, args: Mapping[str, str], search_for: SearchText) -> list[str]:
+    """Returns what the reader should know about how the search was understood."""
+    notes = list(search_for.notes)
+    if any(map(args.get, FACET_PARAMETERS)) and index.lacks_facets(view.session.connection()):
+        notes.append(_OLD_INDEX)
+    return notes
+
+
+def _needs_second_try(
+    view: PublicView, args: Mapping[str, str], matching: Select[Any], exact: SearchText, loose: SearchText
+) -> bool:
+    """Tells whether the `loose` text is to be tried, after the `exact` one gave an empty page."""
+    if loose == exact:
+        return False
+    if args.get("after"):  # an empty later page can also be the end of the first try
+        return not _finds(view, matching.where(ranking.has_text(view.session.connection(), exact)))
+    return True
+
+
+def _counts(view: PublicView, args: Mapping[str, str], matching: Select[Any], search_for: SearchText) -> Any:
+    """Counts the hits and the values of their facets, up to a limit."""
+    connection = view.session.connection()
+    hits = matching.where(ranking.has_text(connection, search_for))
+    if not search_for.choices:
+        # The id is a hash, so a capped count has a fair sample. With words, that would read all
+        # hits.
+        hits = hits.order_by(_ROW.id)
+    is_narrowed = any(map(args.get, ("text", "filters", *FACET_PARAMETERS)))
+    return counts.count(connection, hits, is_visible(view), COUNTED_MAX if is_narrowed else ALL_COUNTED_MAX)
 
 
 def record(view: PublicView, scope: str, name: str) -> dict[str, Any]:
     """Describes a record, or a DID in one. Raises DataIdentifierNotFound."""
-    found = view.locate(scope, name)
-    entry = view.catalogue.entries([found.did])[found.did]
+    located = view.locate(scope, name)
+    entry = view.catalogue.entries([located.did])[located.did]
     assert isinstance(entry, DidEntry), "what is shared has an entry"
-    if found.within or found.state is None:  # it may be a draft
+    if located.within or located.state is None:  # it may be a draft
         entry = entry._replace(opendata_meta=None, doi=None, record=None)
     document, metadata = rows.document_of(entry), rows.metadata_of(entry)
     title = describe(document, metadata).title or None
     return {
-        **_summary(view, found.did, DIDType(found.did_type), found.state, title, entry.doi, entry.record),
-        **holdings(view, found, document),
-        "related": described(view, found.did, relations_in(document)),
-        "within": [view.named(did) for did in found.within],
+        **_summary(view, located.did, DIDType(located.did_type), located.state, title, entry.doi, entry.record),
+        **holdings(view, located, document),
+        "related": described(view, located.did, relations_in(document)),
+        "within": [view.named(did) for did in located.within],
         "metadata": metadata,
         "document": document,
     }
@@ -169,14 +202,16 @@ def _with_doi(view: PublicView, query: Select[Any], pasted: str) -> Select[Any]:
     return next((narrowed for narrowed in first if _finds(view, narrowed)), last)
 
 
-def _tombstone(view: PublicView, args: Mapping[str, str]) -> Optional[dict[str, Any]]:
-    """Returns the tombstone at the DOI or the record id of a search. Its other terms are not
-    compared, since that would tell what the hidden document has."""
+def _tombstone(view: PublicView, pasted_doi: str, record_id: str) -> Optional[dict[str, Any]]:
+    """Returns to a reader the tombstone at the DOI or the record id of a search. Its other terms
+    are not compared, since that would tell what the hidden document has."""
+    if view.audience is not Audience.READER:
+        return None
     is_named: ColumnElement[bool]
-    if args.get("doi"):
-        is_named = _ROW.doi_key.in_(doi.keys(args["doi"]))
-    elif args.get("record_id"):
-        is_named = _ROW.record_id == int(args["record_id"])
+    if pasted_doi:
+        is_named = _ROW.doi_key.in_(doi.keys(pasted_doi))
+    elif record_id:
+        is_named = _ROW.record_id == int(record_id)
     else:
         return None
     named = view.session.execute(select(_ROW.scope, _ROW.name).where(is_named).order_by(_ROW.id)).all()
@@ -213,19 +248,25 @@ def _indexed(view: PublicView) -> Select[Any]:
 
 
 def _conditions(view: PublicView, args: Mapping[str, str]) -> list[ColumnElement[bool]]:
-    type_, number = args.get("type", "all").lower(), args.get("record_id", "")
+    """Returns the conditions of all parameters but the text and the DOI. Raises InvalidObject."""
+    type_, record_id = args.get("type", "all").lower(), args.get("record_id", "")
     if type_ not in sql.TYPES:
         raise InvalidObject(f"{type_[:20]!r} is not a valid type; use {', '.join(sql.TYPES)}")
-    if number and not (re.fullmatch("[0-9]{1,19}", number) and int(number) <= fields.NUMBER_MAX):
-        raise InvalidObject(f"{number[:30]!r} is not a record id; it should be a whole number")
-    chosen = {facet: args[parameter] for parameter, facet in FACET_PARAMETERS.items() if args.get(parameter)}
-    return [
-        *(ranking.has_facet(view.session.connection(), facet, value) for facet, value in chosen.items()),
-        sql.where_record(sql.parse(args.get("filters", "")), type_),
-        *([_ROW.record_id == int(number)] if number else []),
-        *([_ROW.scope == view.rename(args["scope"])] if args.get("scope") else []),
-        *([matches(_ROW.name, args["name"])] if args.get("name", "") not in ("", "*") else []),
-    ]
+    if record_id and not (re.fullmatch("[0-9]{1,19}", record_id) and int(record_id) <= fields.NUMBER_MAX):
+        raise InvalidObject(f"{record_id[:30]!r} is not a record id; it should be a whole number")
+
+    conditions = []
+    for parameter, facet in FACET_PARAMETERS.items():
+        if args.get(parameter):
+            conditions.append(ranking.has_facet(view.session.connection(), facet, args[parameter]))
+    conditions.append(sql.where_record(sql.parse(args.get("filters", "")), type_))
+    if record_id:
+        conditions.append(_ROW.record_id == int(record_id))
+    if args.get("scope"):
+        conditions.append(_ROW.scope == view.rename(args["scope"]))
+    if args.get("name", "") not in ("", "*"):
+        conditions.append(matches(_ROW.name, args["name"]))
+    return conditions
 
 
 def _parsed(text: str) -> SearchText:

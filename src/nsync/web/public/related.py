@@ -14,20 +14,27 @@ from nsync.web.public.view import PublicView
 
 
 def described(view: PublicView, did: Did, stated: Sequence[Relation]) -> list[dict[str, Any]]:
-    """Returns each relation. Of a record that is not public it has only what the document says."""
+    """Describes the other records that the record `did` names. Of one that is not public it gives
+    only what the document says."""
     relations = list(related_records(view.session.connection(), view.charter, did, stated))
-    dids = {record.did for _, record in relations if record is not None}
-    shown = {}
-    for scope in {other.scope for other in dids}:
-        shown.update(view.visibility.above(scope, [other.name for other in dids if other.scope == scope]))
-    found = []
-    for relation, record in relations:
-        said: dict[str, Any] = {"relation": relation.kind, "scope": None, "name": None, "url": None}
-        said.update({key: getattr(relation, key) or None for key in ("title", "description", "recid", "doi")})
-        if record is not None and record.did in shown and shown[record.did].state == fields.PUBLIC:
-            said.update(
-                view.named(record.did), url=canonical(view, {"scope": record.did.scope, "name": record.did.name})
-            )
-            said.update(title=record.title or said["title"], doi=record.doi or said["doi"])
-        found.append(said)
-    return found
+    public = _public_among(view, {other.did for _, other in relations if other is not None})
+    descriptions = []
+    for relation, other in relations:
+        description: dict[str, Any] = {"relation": relation.kind, "scope": None, "name": None, "url": None}
+        for key in ("title", "description", "recid", "doi"):
+            description[key] = getattr(relation, key) or None
+        if other is not None and other.did in public:
+            description.update(view.named(other.did))
+            description["url"] = canonical(view, {"scope": other.did.scope, "name": other.did.name})
+            description["title"] = other.title or description["title"]
+            description["doi"] = other.doi or description["doi"]
+        descriptions.append(description)
+    return descriptions
+
+
+def _public_among(view: PublicView, dids: set[Did]) -> set[Did]:
+    """Returns those of `dids` that are PUBLIC, with one query for each scope."""
+    located = {}
+    for scope in {did.scope for did in dids}:
+        located.update(view.visibility.above(scope, [did.name for did in dids if did.scope == scope]))
+    return {did for did in located if located[did].state == fields.PUBLIC}

@@ -59,7 +59,7 @@ def _shown_files(session: Session, answer: dict[str, Any]) -> list[dict[str, Any
     is not shared is no matter of the federation, and stays as Rucio lists it."""
     files: list[dict[str, Any]] = answer["files"]
     connection = session.connection()
-    if not inspect(connection).has_table(schema.kept.name):
+    if not inspect(connection).has_table(schema.kept.name):  # nsync's tables are not installed
         return files
     charter, key = documents.in_effect(connection), token_key.load(connection)
     me = charter.by_author(key.author) if charter is not None and key is not None else None
@@ -69,19 +69,26 @@ def _shown_files(session: Session, answer: dict[str, Any]) -> list[dict[str, Any
         connection.exec_driver_sql(f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'")
     with scope_names.in_effect(connection):
         tx, root = RucioTransaction(session, charter, me), _did(answer)
-        if not tx.visibility(Audience.GUEST).above(root.scope, [root.name]):
+        is_shared = bool(tx.visibility(Audience.GUEST).above(root.scope, [root.name]))
+        if not is_shared:
             return files
         dids = list(map(_did, files))
-        links = tx.passing_for_readers(tx.rows.links_above(dids))
-        states = tx.rows.read_states({link.child for link in links})
-        suspended = {did for did, state in states.items() if state.opendata == SUSPENDED}
-        passing = [link for link in links if link.child not in suspended]
-        readers = tx.visibility(Audience.READER)
-        # A local user may have set the state of a foreign DID.
-        roots = readers.public_among([root]) if tx.inheritance.is_foreign(root.scope) else {root}
-        shown = reached_from(roots, children_by_parent(passing))
-        shown |= readers.public_among(set(dids) - shown)
-    return [file for did, file in zip(dids, files) if did in shown]
+        public = _public_below(tx, root, dids)
+    return [file for did, file in zip(dids, files) if did in public]
+
+
+def _public_below(tx: RucioTransaction, root: Did, files: list[Did]) -> set[Did]:
+    """Returns the DIDs on the way to `files` that inherit PUBLIC from `root` without passing a
+    SUSPENDED one, and those of `files` that are public by other ways."""
+    links = tx.passing_for_readers(tx.rows.links_above(files))
+    states = tx.rows.read_states({link.child for link in links})
+    suspended = {did for did, state in states.items() if state.opendata == SUSPENDED}
+    passing = [link for link in links if link.child not in suspended]
+    readers = tx.visibility(Audience.READER)
+    # A local user may have set the state of a foreign DID.
+    roots = readers.public_among([root]) if tx.inheritance.is_foreign(root.scope) else {root}
+    inheriting = reached_from(roots, children_by_parent(passing))
+    return inheriting | readers.public_among(set(files) - inheriting)
 
 
 def _did(named: dict[str, Any]) -> Did:

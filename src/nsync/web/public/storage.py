@@ -47,17 +47,18 @@ class OpenRse(NamedTuple):
 def open_rses(view: PublicView) -> dict[str, OpenRse]:
     """Returns the shared RSEs of all instances, by their ids in this Rucio without dashes."""
     rse, attribute, session = models.RSE, models.RSEAttrAssociation, view.session
-    wanted = select(attribute.rse_id, attribute.key, attribute.value)
-    said = {
-        row[:2]: row[2] for row in session.execute(wanted.where(attribute.key.in_((ORIGIN, SHARED_NAME, *_OF_TAPE))))
-    }
-    shared, found = set(session.execute(select(schema.lent.c.rse_id)).scalars()), {}
+    query = select(attribute.rse_id, attribute.key, attribute.value)
+    query = query.where(attribute.key.in_((ORIGIN, SHARED_NAME, *_OF_TAPE)))
+    attributes = {(row.rse_id, row.key): row.value for row in session.execute(query)}
+    shared = set(session.execute(select(schema.lent.c.rse_id)).scalars())
+    rses = {}
     for row in session.execute(select(rse.id, rse.rse, rse.rse_type, rse.availability_read).where(~rse.deleted)):
-        if row.id in shared or (row.id, ORIGIN) in said:
-            fact = shared_rse(view.me, row.rse, said.get((row.id, ORIGIN)), said.get((row.id, SHARED_NAME)))
-            is_tape = row.rse_type == RSEType.TAPE or any(said.get((row.id, key)) is True for key in _OF_TAPE)
-            found[row.id] = OpenRse(fact.rse, fact.instance, is_tape, not row.availability_read)
-    return found
+        is_foreign = (row.id, ORIGIN) in attributes
+        if is_foreign or row.id in shared:
+            fact = shared_rse(view.me, row.rse, attributes.get((row.id, ORIGIN)), attributes.get((row.id, SHARED_NAME)))
+            is_tape = row.rse_type == RSEType.TAPE or any(attributes.get((row.id, key)) is True for key in _OF_TAPE)
+            rses[row.id] = OpenRse(fact.rse, fact.instance, is_tape, is_down=not row.availability_read)
+    return rses
 
 
 def describe(
@@ -65,42 +66,70 @@ def describe(
 ) -> list[dict[str, Any]]:
     """Returns each of these files with its true name, size, checksums and replicas. A replica has
     the address of its RSE's first protocol, or with `all_protocols` one of each."""
-    rses, schemes = open_rses(view), None
+    rses = open_rses(view)
+    in_rucio = _list_replicas(view, files, all_protocols)
+    counted = Counting(view.sums).of_files(in_rucio)
+    described = {did: _file(view, in_rucio[did], rses, count.reasons) for did, count in counted.items()}
+    without_replica = [did for did, file in described.items() if file["problem"] == NO_REPLICA]
+    for did in _in_shown_archives(view, without_replica):
+        described[did]["problem"] = ARCHIVE
+    return [
+        {**view.named(did), **as_keys(paths.get(did, [did.name])), **described[did]}
+        for did in files
+        if did in described
+    ]
+
+
+def _list_replicas(view: PublicView, files: Sequence[Did], all_protocols: bool) -> dict[Did, Mapping[str, Any]]:
+    """Returns Rucio's own line for each file, with its replicas in all states and at all RSEs."""
+    schemes = None
     if all_protocols:
         schemes = sorted(view.session.execute(select(models.RSEProtocol.scheme).distinct()).scalars())
-    asked = [{"scope": InternalScope(swapped(did.scope)), "name": did.name} for did in files]
-    listed = list_replicas(asked, schemes, all_states=True, domain="wan", resolve_archives=False, session=view.session)
-    by_did = {Did(swapped(file["scope"].external), file["name"]): file for file in listed}
-    judged = Counting(view.sums).of_files(by_did)
-    found = {did: _file(view, by_did[did], rses, file.reasons) for did, file in judged.items()}
-    lost = [names_of(did) for did, file in found.items() if file["problem"] == NO_REPLICA]
-    source, on = "archive_contents c", ("c.child_scope", "c.child_name")
-    for scope, name, is_shown in look_up(
-        view.session, f"{', '.join(on)}, {view.visibility.shows_sql('c.scope', 'c.name')}", source, on, lost
-    ):
-        if is_shown:
-            found[Did(external(scope), name)]["problem"] = ARCHIVE
-    return [{**view.named(did), **as_keys(paths.get(did, [did.name])), **found[did]} for did in files if did in found]
+    dids = [{"scope": InternalScope(swapped(did.scope)), "name": did.name} for did in files]
+    lines = list_replicas(dids, schemes, all_states=True, domain="wan", resolve_archives=False, session=view.session)
+    return {Did(swapped(line["scope"].external), line["name"]): line for line in lines}
+
+
+def _in_shown_archives(view: PublicView, files: Sequence[Did]) -> set[Did]:
+    """Returns those of `files` that lie in an archive which the audience may see."""
+    child = ("c.child_scope", "c.child_name")
+    columns = f"{', '.join(child)}, {view.visibility.shows_sql('c.scope', 'c.name')}"
+    rows = look_up(view.session, columns, "archive_contents c", child, list(map(names_of, files)))
+    return {Did(external(scope), name) for scope, name, is_shown in rows if is_shown}
 
 
 def _file(
-    view: PublicView, listed: Mapping[str, Any], rses: Mapping[str, OpenRse], reasons: Mapping[str, str]
+    view: PublicView, line: Mapping[str, Any], rses: Mapping[str, OpenRse], reasons: Mapping[str, str]
 ) -> dict[str, Any]:
+    """Describes a file by Rucio's `line` about it. `reasons` says by RSE id why a replica does not
+    count as a copy, and is empty for one that does."""
     replicas, problems = [], {NO_REPLICA}
-    for rse_id, state in listed["states"].items():
-        if (rse := rses.get(rse_id)) is None:
+    for rse_id, state in line["states"].items():
+        rse = rses.get(rse_id)
+        if rse is None:  # a private RSE
             continue
         if state != "AVAILABLE":
-            problems.update([DAMAGED] if state in _DAMAGED else [])
-        elif rse.is_tape or rse.is_down:
-            problems.add(TAPE if rse.is_tape else STORAGE_DOWN)
+            if state in _DAMAGED:
+                problems.add(DAMAGED)
+        elif rse.is_tape:
+            problems.add(TAPE)
+        elif rse.is_down:
+            problems.add(STORAGE_DOWN)
         elif rse_id in reasons:  # otherwise its holder has retracted it
-            said = {"rse": rse.rse, "instance": rse.instance}
-            if reasons[rse_id]:
-                said["not_counted"] = reasons[rse_id]
-            pfns = (pfn for pfn in listed["rses"].get(rse_id, ()) if not pfn.startswith("file:"))
-            replicas += [{**said, "pfn": pfn} for pfn in pfns]
-    replicas.sort(key=lambda replica: (replica["instance"] != view.me, listed["pfns"][replica["pfn"]]["priority"]))
-    replicas.sort(key=lambda replica: rank(replica.get("not_counted", "")))
+            replicas += _replicas_at(rse, line["rses"].get(rse_id, ()), reasons[rse_id])
+
+    def preference(replica: Mapping[str, Any]) -> tuple[Any, ...]:
+        is_foreign = replica["instance"] != view.me
+        return rank(replica.get("not_counted", "")), is_foreign, line["pfns"][replica["pfn"]]["priority"]
+
+    replicas.sort(key=preference)
     problem = None if replicas else min(problems, key=PROBLEMS.index)
-    return {**{key: listed[key] for key in ("bytes", "adler32", "md5")}, "replicas": replicas, "problem": problem}
+    return {**{key: line[key] for key in ("bytes", "adler32", "md5")}, "replicas": replicas, "problem": problem}
+
+
+def _replicas_at(rse: OpenRse, pfns: Sequence[str], why_not_counted: str) -> list[dict[str, Any]]:
+    """Returns a replica for each address that can be used from another machine."""
+    location = {"rse": rse.rse, "instance": rse.instance}
+    if why_not_counted:
+        location["not_counted"] = why_not_counted
+    return [{**location, "pfn": pfn} for pfn in pfns if not pfn.startswith("file:")]

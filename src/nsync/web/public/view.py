@@ -67,7 +67,7 @@ class PublicView:
 
     @cached_property
     def sums(self) -> Sums:
-        """Returns the sums of what collections hold."""
+        """Returns the sums of what collections contain."""
         return current_sums(self._tx, QUERY_S_MAX)
 
     def collections_in(self, did: Did) -> dict[Did, str]:
@@ -78,7 +78,9 @@ class PublicView:
 
     def datasets_in(self, did: Did) -> dict[Did, str]:
         """Returns the datasets among these."""
-        return {found: did_type for found, did_type in self.collections_in(did).items() if did_type == DATASET}
+        return {
+            collection: did_type for collection, did_type in self.collections_in(did).items() if did_type == DATASET
+        }
 
     def rename(self, scope: str) -> str:
         """Translates a scope between the catalogue and the request, in both directions.
@@ -95,9 +97,9 @@ class PublicView:
     def locate(self, scope: str, name: str) -> Located:
         """Finds a DID. Raises DataIdentifierNotFound, the same for a private and an absent one."""
         did = Did(self.rename(scope), name)
-        found = self.visibility.above(did.scope, [did.name])
-        if did in found:
-            return found[did]
+        located = self.visibility.above(did.scope, [did.name])
+        if did in located:
+            return located[did]
         if self.audience is Audience.READER:
             if tombstone := self.tombstone(did):
                 raise RecordGone(tombstone)
@@ -106,8 +108,8 @@ class PublicView:
 
     def tombstone(self, did: Did) -> Optional[dict[str, Any]]:
         """Returns the tombstone of a shared record that is SUSPENDED itself, if it has one."""
-        found = self._tx.visibility(Audience.GUEST).above(did.scope, [did.name]).get(did)
-        if found is None or not found.is_record or found.state != SUSPENDED:
+        located = self._tx.visibility(Audience.GUEST).above(did.scope, [did.name]).get(did)
+        if located is None or not located.is_record or located.state != SUSPENDED:
             return None
         if self._tx.backlog.has_changed(self.catalogue, did):  # a withdrawal may follow (R7.21)
             return None

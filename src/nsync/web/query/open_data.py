@@ -1,6 +1,6 @@
 """Adds to the lines about DIDs what they are as open data: state, title, home, DOI and record id.
 
-A DID in a SUSPENDED record is marked too, unless a PUBLIC record holds it as well. A suspension in
+A DID in a SUSPENDED record is marked too, unless a PUBLIC record contains it too. A suspension in
 Rucio counts at once, also while the node is down. Scopes have the names that all instances use.
 """
 
@@ -55,20 +55,20 @@ class OpenData:
     def marks(self, dids: Iterable[DidName]) -> dict[DidName, dict[str, Any]]:
         """Returns the keys of those of `dids` that are records, lie in SUSPENDED ones, or are
         withdrawn."""
-        found: dict[DidName, dict[str, Any]] = {}
+        marks: dict[DidName, dict[str, Any]] = {}
         has_suspended = self._session.scalar(select(exists().where(OPEN.c.state == OpenDataDIDState.SUSPENDED)))
         for scope, names in self._by_scope(dids):
             home = self._charter.home(scope)
             home_name = None if home is None else home.name
             for row in self._session.execute(_MARKS.where(_RECORD.scope == scope, _RECORD.name.in_(names))):
-                found[DidName(scope, row.name)] = {**row._mapping, "home": home_name}
+                marks[DidName(scope, row.name)] = {**row._mapping, "home": home_name}
             # This comes last, because a suspension in Rucio overrides the signed state.
             if has_suspended:
                 for did in self._suspended(scope, names):
-                    found.setdefault(did, {})["state"] = fields.SUSPENDED
+                    marks.setdefault(did, {})["state"] = fields.SUSPENDED
             for name in self._withdrawn(scope, names):
-                found[DidName(scope, name)] = {"state": fields.SUSPENDED, "withdrawn": True}
-        return found
+                marks[DidName(scope, name)] = {"state": fields.SUSPENDED, "withdrawn": True}
+        return marks
 
     def document(self, did: DidName) -> dict[str, Any]:
         """Returns the shared values of the document of a record; none for another DID."""
@@ -107,8 +107,8 @@ class OpenData:
         """Returns those of some DIDs that are SUSPENDED, or whose nearest records all are."""
         inheritance = Inheritance(Transaction(self._session.connection(), self._charter), me=None)
         with scope_names.in_effect(self._session.connection()):
-            found = Visibility(self._session, Audience.QUERY_MARKS, inheritance.passing).above(scope, names)
-        return [DidName(scope, did.name) for did, located in found.items() if located.state == fields.SUSPENDED]
+            with_states = Visibility(self._session, Audience.QUERY_MARKS, inheritance.passing).above(scope, names)
+        return [DidName(scope, did.name) for did, located in with_states.items() if located.state == fields.SUSPENDED]
 
     def _withdrawn(self, scope: str, names: list[str]) -> Iterable[str]:
         """Returns the names whose rows stay here although their home has withdrawn them."""

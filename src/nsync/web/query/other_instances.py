@@ -33,9 +33,9 @@ _POLICY = net.HttpPolicy.OTHER_INSTANCE
 ANSWER_S_MAX = _POLICY.wait_s_max
 """How long an answer may take, from the first connection to its last byte."""
 SLOW_S = 1.0
-"""An instance that fails later than this counts as silent. A quick failure holds no
+"""An instance that fails later than this counts as silent. A quick failure occupies no
 thread."""
-SPREAD_S = 0.2
+JITTER_S = 0.2
 """How much later than `Retry-After` a question can be repeated, so that not all come
 together."""
 LINES_MAX = 100_000
@@ -113,19 +113,34 @@ def reply_in(received: Received) -> Reply:
 
 
 def _call(questions: Mapping[str, Question]) -> dict[str, Received]:
-    problems = {name: _silent.problem(question.server) for name, question in questions.items()}
-    answers = {name: Received(problem=problem) for name, problem in problems.items() if problem is not None}
-    asked = {name: question for name, question in questions.items() if name not in answers}
-    if asked:
-        with turns.question():
-            timed = _run(_ask_all(asked))
-        for name, (received, took_s) in timed.items():
-            answers[name] = received
-            if _is_silent(received, took_s) or (received.wait_s or 0) >= ANSWER_S_MAX:
-                _silent.leave_alone(asked[name].server, str(received.problem), received.wait_s or 0)
-            else:
-                _silent.has_answered(asked[name].server)
+    """Asks the servers that are not known to be silent, all at once. Raises OverLimit."""
+    answers: dict[str, Received] = {}
+    to_ask: dict[str, Question] = {}
+    for name, question in questions.items():
+        problem = _silent.problem(question.server)
+        if problem is None:
+            to_ask[name] = question
+        else:
+            answers[name] = Received(problem=problem)
+    if not to_ask:
+        return answers
+
+    with turns.question():
+        timed = _run(_ask_all(to_ask))
+    for name, (received, took_s) in timed.items():
+        answers[name] = received
+        _note_silence(to_ask[name].server, received, took_s)
     return answers
+
+
+def _note_silence(server: str, received: Received, took_s: float) -> None:
+    """Stops the questions to a server that is silent, or asks for a longer pause than users
+    wait."""
+    pause_s = received.wait_s or 0
+    if _is_silent(received, took_s) or pause_s >= ANSWER_S_MAX:
+        _silent.leave_alone(server, str(received.problem), pause_s)
+    else:
+        _silent.has_answered(server)
 
 
 def _is_silent(received: Received, took_s: float) -> bool:
@@ -174,8 +189,8 @@ async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Receive
     async def get(path: str) -> Received:
         while True:
             received = await _get(http, f"{question.server}{path}", question.token)
-            wait_s = max(1, received.wait_s or 0) + random.uniform(0, SPREAD_S)  # noqa: S311 - no secret
-            if received.wait_s is None or time.monotonic() - began_s + wait_s > ANSWER_S_MAX - SPREAD_S:
+            wait_s = max(1, received.wait_s or 0) + random.uniform(0, JITTER_S)  # noqa: S311 - no secret
+            if received.wait_s is None or time.monotonic() - began_s + wait_s > ANSWER_S_MAX - JITTER_S:
                 return received
             await asyncio.sleep(wait_s)
 

@@ -56,13 +56,13 @@ def check_page(reply: Reply, after: Optional[DidName], limit: int) -> Reply:
 
 def merge(replies: Mapping[str, Reply]) -> list[Line]:
     """Returns each different line once, sorted by DID, with the instances that say so."""
-    found: dict[str, Line] = {}
+    by_content: dict[str, Line] = {}
     for name, reply in replies.items():
         for line in reply.lines:
-            one = found.setdefault(json.dumps(line, sort_keys=True), {**line, "instances": []})
-            if name not in one["instances"]:
-                one["instances"].append(name)
-    return sorted(found.values(), key=did_in)
+            merged = by_content.setdefault(json.dumps(line, sort_keys=True), {**line, "instances": []})
+            if name not in merged["instances"]:
+                merged["instances"].append(name)
+    return sorted(by_content.values(), key=did_in)
 
 
 def merge_pages(replies: Mapping[str, Reply], limit: int) -> tuple[list[Line], Optional[DidName]]:

@@ -25,11 +25,11 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     groups = sql.parse_arguments(arguments)
     sql.refuse_private(groups, private_values.stored(rights.session.connection()))
     common = stored_swaps(rights.session.connection()).get(scope, scope)
-    wanted = sql.where(groups, arguments.get("type", "collection"), common, supports_json(rights.session))
+    meets_filters = sql.where(groups, arguments.get("type", "collection"), common, supports_json(rights.session))
     limit = arguments.get("limit", "")
     query = (
         select(DIDS.c.scope, DIDS.c.name, DIDS.c.did_type, DIDS.c.bytes, DIDS.c.length)
-        .where(DIDS.c.scope == InternalScope(scope), rights.is_seen(scope), wanted)
+        .where(DIDS.c.scope == InternalScope(scope), rights.is_seen(scope), meets_filters)
         .order_by(DIDS.c.name)
         .limit(int(limit) if limit.isdecimal() and limit != "0" else None)
     )

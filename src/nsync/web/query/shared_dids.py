@@ -30,8 +30,8 @@ DIDS_MAX = 1000
 _DID, _PARKED = schema.did.c, schema.parked.c
 
 
-class Wanted(NamedTuple):
-    """Says which DIDs are wanted. Scopes have the names that all instances use."""
+class DidSearch(NamedTuple):
+    """Says which DIDs to find. Scopes have the names that all instances use."""
 
     scope: Optional[str]
     """None for all scopes."""
@@ -43,44 +43,44 @@ class Wanted(NamedTuple):
     limit: int = DIDS_MAX
 
 
-def page(session: Session, wanted: Wanted, names: Mapping[str, str], grants: Sequence[Grant]) -> list[Line]:
+def page(session: Session, search: DidSearch, names: Mapping[str, str], grants: Sequence[Grant]) -> list[Line]:
     """Returns the next DIDs, with the columns of `rucio did list`.
 
     `names` are the scopes that have another name in this Rucio. `grants` also show private DIDs.
     """
-    found: list[Line] = []
-    after = wanted.after or DidName("", "")
+    lines: list[Line] = []
+    after = search.after or DidName("", "")
     is_postgresql = session.connection().dialect.name == "postgresql"
     began_s = monotonic()
-    for scope in _scopes(session, wanted, grants):
+    for scope in _scopes(session, search, grants):
         if scope < after.scope:
             continue
         if is_postgresql and (spent_s := monotonic() - began_s) > 1:
             left_ms = max(1, int((QUERY_S_MAX - spent_s) * 1000))  # for all scopes together
             session.connection().exec_driver_sql(f"SET LOCAL statement_timeout = {left_ms}")
         values = {
-            **parameters(wanted.name),
+            **parameters(search.name),
             "scope": scope,
             "local": InternalScope(names.get(scope, scope)),
             "after": after.name if scope == after.scope else "",
-            "limit": wanted.limit - len(found),
+            "limit": search.limit - len(lines),
         }
-        rows = set(session.execute(_shared(is_postgresql, wanted.type, wanted.filters), values).all())
+        rows = set(session.execute(_shared(is_postgresql, search.type, search.filters), values).all())
         for prefix in {grant.prefix for grant in grants if grant.scope == scope}:
             low, high = prefix_range(prefix)
-            private = _private(is_postgresql, wanted.type, wanted.filters)
+            private = _private(is_postgresql, search.type, search.filters)
             rows.update(session.execute(private, {**values, "low": low, "high": high}).all())
         for row in sorted(rows, key=lambda row: row.name)[: values["limit"]]:
-            found.append({"scope": scope, **row._mapping, "did_type": row.did_type.name})
-        if len(found) == wanted.limit:
+            lines.append({"scope": scope, **row._mapping, "did_type": row.did_type.name})
+        if len(lines) == search.limit:
             break
-    return found
+    return lines
 
 
-def _scopes(session: Session, wanted: Wanted, grants: Sequence[Grant]) -> list[str]:
+def _scopes(session: Session, search: DidSearch, grants: Sequence[Grant]) -> list[str]:
     """Returns the scopes to search, sorted."""
-    if wanted.scope is not None:
-        return [wanted.scope]
+    if search.scope is not None:
+        return [search.scope]
     shared = session.execute(select(schema.entry.c.scope).where(schema.entry.c.scope.is_not(None))).scalars()
     return sorted({*shared, *(grant.scope for grant in grants)})
 

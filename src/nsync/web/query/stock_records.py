@@ -61,11 +61,11 @@ def show_record(call: Call) -> None:
     swaps = stored_swaps(session.connection())
     data, common = OpenData(session, call.rights.charter, swaps), did._replace(scope=swaps.get(did.scope, did.scope))
     marks = data.marks([common]).get(common, {})
-    said = {**row._mapping, **{key: marks.get(key) for key in ("doi", "record_id") if arguments.get(key, "1") == "1"}}
+    record = {**row._mapping, **{key: marks.get(key) for key in ("doi", "record_id") if arguments.get(key, "1") == "1"}}
     if arguments.get("meta") == "1":
-        said["meta"] = data.without_private(data.document(common))
+        record["meta"] = data.without_private(data.document(common))
     if arguments.get("files") != "1":
-        call.answer = flask.Response(render_json(**said), mimetype="application/json")
+        call.answer = flask.Response(render_json(**record), mimetype="application/json")
         return
     if arguments.get("download_urls") == "1":
         raise call.refused("use --download-urls")
@@ -73,18 +73,18 @@ def show_record(call: Call) -> None:
     with suppress(InvalidRSEExpression):  # the guest may see no such RSE
         configured = config_get("opendata", "rse_expression", raise_exception=False, default=None, session=session)
         expression = call.narrowed(configured)
-    said["files_summary"] = summary = {"length": 0, "bytes": 0, "extensions": [], "replicas_missing": 0}
-    call.answer = _streamed(said, "files", _summed(_files(call.rights.guest, did, expression), summary))
+    record["files_summary"] = summary = {"length": 0, "bytes": 0, "extensions": [], "replicas_missing": 0}
+    call.answer = _streamed(record, "files", _summed(_files(call.rights.guest, did, expression), summary))
 
 
 def _shown(session: Session) -> Select[Any]:
     """Returns the query for the records that the request may see, in the state that it asks for."""
     states = [OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED]
-    wanted = "public" if flask.request.path.startswith("/opendata/public/") else flask.request.args.get("state")
-    if wanted is not None:
-        if wanted.upper() not in OpenDataDIDState.__members__:
-            raise InvalidObject(f"{wanted[:20]!r} is not a valid state; use public or suspended")
-        states = [state for state in states if state.name == wanted.upper()]
+    asked_state = "public" if flask.request.path.startswith("/opendata/public/") else flask.request.args.get("state")
+    if asked_state is not None:
+        if asked_state.upper() not in OpenDataDIDState.__members__:
+            raise InvalidObject(f"{asked_state[:20]!r} is not a valid state; use public or suspended")
+        states = [state for state in states if state.name == asked_state.upper()]
     swaps, scope = stored_swaps(session.connection()), type_coerce(OPEN.c.scope, String)
     common = case(swaps, value=scope, else_=scope) if swaps else scope
     columns = (OPEN.c[name] for name in ("scope", "name", "state", "created_at", "updated_at"))
@@ -101,8 +101,8 @@ def _count(parameter: str) -> Optional[int]:
 def _files(guest: Guest, did: DidName, expression: Optional[str]) -> Iterator[dict[str, Any]]:
     """Yields the files that the guest may see, with their addresses on disks of `expression`."""
     with reading() as session:
-        rights, listed = Rights(session, guest), list_files(InternalScope(did.scope), did.name, session=session)
-        while part := list(islice(listed, LINES)):
+        rights, all_files = Rights(session, guest), list_files(InternalScope(did.scope), did.name, session=session)
+        while part := list(islice(all_files, LINES)):
             files = {DidName(file["scope"].external, file["name"]): file for file in part}
             seen = sorted(rights.seen(files))
             uris = _addresses(seen, expression) if seen and expression else {}
@@ -125,7 +125,8 @@ def _summed(files: Iterator[dict[str, Any]], summary: dict[str, Any]) -> Iterato
     for file in files:
         summary["length"] += 1
         summary["bytes"] += file["bytes"] or 0
-        summary["replicas_missing"] += not file["uris"]
+        if not file["uris"]:
+            summary["replicas_missing"] += 1
         extensions.update(PurePosixPath(uri).suffix[1:] for uri in file["uris"])
         yield file
     summary["extensions"] = sorted(extensions - {""})

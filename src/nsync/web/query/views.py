@@ -3,7 +3,7 @@
 
 Without the parameter `instance`, this instance answers from what it has. Otherwise each named
 instance is queried, and the answers are merged. An instance answers a user of another one only what
-its own Rucio server shows her (web.request_filter).
+its own Rucio server shows her (web.guests.request_filter).
 
 A scope can have another name in each Rucio. Users see the names of their own Rucio. Instances use
 the common names among themselves (the parameter `common_names`).
@@ -48,7 +48,7 @@ from nsync.web.query import other_instances, release_0_2
 from nsync.web.query.open_data import OpenData
 from nsync.web.query.other_instances import WANTS_MARKS, Get, Question, Received
 from nsync.web.query.replies import Line, Reply, check_page, merge, merge_pages, read_lines
-from nsync.web.query.shared_dids import DIDS_MAX, Wanted, page
+from nsync.web.query.shared_dids import DIDS_MAX, DidSearch, page
 
 TOKEN = "X-Rucio-Auth-Token"  # noqa: S105 - the name of a header
 
@@ -99,16 +99,16 @@ def answered(view: Callable[..., flask.Response]) -> Callable[..., flask.Respons
 def find() -> flask.Response:
     """Finds DIDs by scope, name, type and metadata."""
     asker = _asker(*ASKED, "scope", "limit")
-    wanted = _wanted(asker)
+    search = _did_search(asker)
     given = {key: value for key, value in flask.request.args.items() if key in ASKED}
-    if wanted.scope is not None:
-        given["scope"] = wanted.scope
+    if search.scope is not None:
+        given["scope"] = search.scope
     if "doi" in given:
         given["doi"] = doi.parse(given["doi"]) or given["doi"]  # release 0.2.0 reads no other form
-    query = urlencode({**given, "limit": wanted.limit, "common_names": "true"})
-    answers = _ask(asker, lambda: _find_here(asker, wanted), lambda get: get(f"/nsync/dids?{query}"))
-    checked = {name: check_page(reply, wanted.after, wanted.limit) for name, reply in answers.items()}
-    lines, last = merge_pages(_marked(asker, checked), wanted.limit)
+    query = urlencode({**given, "limit": search.limit, "common_names": "true"})
+    answers = _ask(asker, lambda: _find_here(asker, search), lambda get: get(f"/nsync/dids?{query}"))
+    checked = {name: check_page(reply, search.after, search.limit) for name, reply in answers.items()}
+    lines, last = merge_pages(_marked(asker, checked), search.limit)
     response = _response(asker, lines, checked)
     if last is not None:
         response.headers["Link"] = f'<{_next_page(asker, checked, last)}>; rel="next"'
@@ -175,8 +175,10 @@ def _details(asker: Asker, did: DidName) -> dict[str, Any]:
         return {}
     with reading() as session:
         data = OpenData(session, asker.host.charter, asker.swaps)
-        found = {"json_metadata": data.json_metadata(did), "document": data.document(did)}
-        return found if asker.guest is None else {key: data.without_private(one) for key, one in found.items()}
+        details = {"json_metadata": data.json_metadata(did), "document": data.document(did)}
+        return (
+            details if asker.guest is None else {key: data.without_private(values) for key, values in details.items()}
+        )
 
 
 def _marked(asker: Asker, answers: Mapping[str, Reply], shown: Optional[DidName] = None) -> Mapping[str, Reply]:
@@ -207,29 +209,38 @@ def _wants_marks() -> bool:
 def _asker(*parameters: str) -> Asker:
     """Finds out who queries whom. Raises InvalidObject if the request has others than the common
     parameters and `parameters`."""
-    token, args = flask.request.headers.get(TOKEN, ""), flask.request.args
-    allowed = ("instance", "common_names", *parameters)
-    if others := sorted(args.keys() - allowed):
-        raise InvalidObject(f"there is no parameter {others[0]!r}; there are {', '.join(allowed)}")
+    _check_parameters(("instance", "common_names", *parameters))
+    account, guest = accounts.logged_in(flask.request.headers.get(TOKEN, ""))
+    with reading() as session:
+        here, swaps = host(session.connection()), stored_swaps(session.connection())
+    instances = _instances_to_query(here)
+    if guest is not None and instances not in (None, [here.me.name]):
+        raise AccessDenied(
+            f"users of other instances can query only this one; query others from {guest.visitor.instance.name}"
+        )
+    return Asker(account, guest, here, swaps, instances)
+
+
+def _check_parameters(allowed: Sequence[str]) -> None:
+    args = flask.request.args
+    if unknown := sorted(args.keys() - allowed):
+        raise InvalidObject(f"there is no parameter {unknown[0]!r}; there are {', '.join(allowed)}")
     if any("\0" in value for value in args.values()):
         raise InvalidObject("the request has a character that is not allowed in names")
     if args.get("common_names", "false") not in ("true", "false"):
         raise InvalidObject("common_names should be true or false")
-    account, guest = accounts.logged_in(token)
-    with reading() as session:
-        here, swaps = host(session.connection()), stored_swaps(session.connection())
-    named = [name for value in args.getlist("instance") for name in value.split(",") if name]
+
+
+def _instances_to_query(here: Host) -> Optional[list[str]]:
+    """Returns the instances that the request names, in the order of the charter; None if it names
+    none."""
+    named = {name for value in flask.request.args.getlist("instance") for name in value.split(",") if name}
     if not named:
-        return Asker(account, guest, here, swaps, None)
-    known = [instance.name for instance in here.charter.instances]
-    if unknown := sorted({*named} - {*known, "all"}):
-        raise InvalidObject(f"there is no instance {unknown[0]!r}; there are {', '.join(known)}")
-    asked = known if "all" in named else [name for name in known if name in named]
-    if guest is not None and asked != [here.me.name]:
-        raise AccessDenied(
-            f"users of other instances can query only this one; query others from {guest.visitor.instance.name}"
-        )
-    return Asker(account, guest, here, swaps, asked)
+        return None
+    members = [instance.name for instance in here.charter.instances]
+    if unknown := sorted(named - {*members, "all"}):
+        raise InvalidObject(f"there is no instance {unknown[0]!r}; there are {', '.join(members)}")
+    return members if "all" in named else [name for name in members if name in named]
 
 
 def _ask(asker: Asker, own: Callable[[], Reply], asking: Callable[[Get], Awaitable[Received]]) -> dict[str, Reply]:
@@ -251,7 +262,7 @@ def _ask(asker: Asker, own: Callable[[], Reply], asking: Callable[[Get], Awaitab
     return {name: answers[name] for name in asked}
 
 
-def _wanted(asker: Asker) -> Wanted:
+def _did_search(asker: Asker) -> DidSearch:
     args = flask.request.args
     type_, limit = args.get("type", "all").lower(), args.get("limit", str(DIDS_MAX))
     if type_ not in sql.TYPES:
@@ -261,7 +272,7 @@ def _wanted(asker: Asker) -> Wanted:
     if len(args.get("name", "")) > fields.NAME_CHARS_MAX:
         raise InvalidObject(f"the pattern has {len(args['name'])} characters; the limit is {fields.NAME_CHARS_MAX + 1}")
     scope, after = args.get("scope"), args.get("after", "")
-    return Wanted(
+    return DidSearch(
         None if scope is None else _common_name(asker, scope),
         args.get("name", "*"),
         type_,
@@ -280,32 +291,38 @@ def _uses_common_names() -> bool:
     return flask.request.args.get("common_names") == "true"
 
 
-def _find_here(asker: Asker, wanted: Wanted) -> Reply:
+def _find_here(asker: Asker, search: DidSearch) -> Reply:
+    """Answers a search from this instance's own database. A DOI narrows it to the DID that has
+    it."""
     with reading() as session:
         if asker.guest is not None:
-            sql.refuse_private(wanted.filters, private_values.stored(session.connection()))
+            sql.refuse_private(search.filters, private_values.stored(session.connection()))
         if pasted := flask.request.args.get("doi"):
             did = OpenData(session, asker.host.charter, asker.swaps).with_doi(pasted, with_drafts=asker.guest is None)
-            is_named = did is not None and fnmatchcase(did.name, re.sub(r"[\[?]", r"[\g<0>]", wanted.name))
-            if did is None or not is_named or wanted.scope not in (None, did.scope):
+            is_named = did is not None and fnmatchcase(did.name, re.sub(r"[\[?]", r"[\g<0>]", search.name))
+            if did is None or not is_named or search.scope not in (None, did.scope):
                 return Reply()
-            wanted = wanted._replace(scope=did.scope, name=did.name)
+            search = search._replace(scope=did.scope, name=did.name)
         grants = () if asker.guest is None else Rights(session, asker.guest).queries
-        found = page(session, wanted, asker.swaps, grants)
-    return Reply(found, has_more=len(found) == wanted.limit)
+        lines = page(session, search, asker.swaps, grants)
+    return Reply(lines, has_more=len(lines) == search.limit)
 
 
 # ---- answering
 
 
 def _response(asker: Asker, lines: Sequence[Line], answers: Mapping[str, Reply]) -> flask.Response:
+    """Returns the lines as a stream of JSON, with the header INSTANCES and the scopes as the asker
+    names them."""
     if asker.instances is None:
         with reading() as session:
             here = asker.host
             ages = ages_s(session.connection(), here.charter, here.me, time.time_ns() // 1_000_000)
-        told: dict[str, Any] = {name: {"age_s": age} for name, age in ages.items()}
+        by_instance: dict[str, Any] = {name: {"age_s": age} for name, age in ages.items()}
     else:
-        told = {name: {} if reply.problem is None else {"problem": reply.problem} for name, reply in answers.items()}
+        by_instance = {
+            name: {} if reply.problem is None else {"problem": reply.problem} for name, reply in answers.items()
+        }
     text = []
     for line in lines:
         shown = dict(line)
@@ -314,7 +331,7 @@ def _response(asker: Asker, lines: Sequence[Line], answers: Mapping[str, Reply])
         if not _uses_common_names():
             shown["scope"] = asker.swaps.get(line["scope"], line["scope"])
         text.append(json.dumps(shown) + "\n")
-    headers = {INSTANCES: json.dumps(told), "Access-Control-Expose-Headers": f"{INSTANCES}, Link"}
+    headers = {INSTANCES: json.dumps(by_instance), "Access-Control-Expose-Headers": f"{INSTANCES}, Link"}
     return flask.Response("".join(text), 200, headers, content_type="application/x-json-stream")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -10,7 +10,7 @@ from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOpera
 from rucio.db.sqla.constants import DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
 
-from nsync.rucio_access.tables.lookup import look_up
+from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.web.uploads import rse_errors
 from nsync.web.uploads.request import Upload, UploadedFiles
@@ -27,52 +27,66 @@ class Missing(NamedTuple):
     rse_id: str
     new: UploadedFiles
     """The files that are not known yet."""
-    stored: UploadedFiles
+    to_store: UploadedFiles
     """The files without a replica at the RSE."""
-    loose: UploadedFiles
+    to_attach: UploadedFiles
     """The files that are not in the dataset."""
 
     @property
     def bytes(self) -> int:
         """Returns how much the RSE gets."""
-        return sum(file["bytes"] for file in self.stored)
+        return sum(file["bytes"] for file in self.to_store)
 
 
 def find(session: Session, upload: Upload) -> Missing:
     """Returns what is missing. Raises DataIdentifierAlreadyExists if a name has other content."""
     rse_id = rse_errors.id_of(session, upload.rse)
-    given = {(file["scope"], file["name"]): file for file in upload.files}
-    known = {(row.scope, row.name): row for row in look_up(session, _OF_DIDS, "dids", _KEY, list(given))}
-    replicas = {
-        (row.scope, row.name): row.state
-        for row in look_up(session, "scope, name, rse_id, state", "replicas", _KEY, list(known))
-        if UUID(str(row.rse_id)) == UUID(rse_id)
-    }
-    edges = [(upload.scope, upload.dataset, *name) for name in known]
-    rows = look_up(session, "child_scope, child_name", "contents", (*_KEY, "child_scope", "child_name"), edges)
-    attached = set(map(tuple, rows))
-    for name, row in known.items():
+    files = {(file["scope"], file["name"]): file for file in upload.files}
+    existing = {(row.scope, row.name): row for row in look_up(session, _OF_DIDS, "dids", _KEY, list(files))}
+    replica_states = _replica_states(session, rse_id, existing)
+    attached = _attached(session, upload, existing)
+
+    for name, row in existing.items():
         did = ":".join(name)
-        _refuse_other(did, row, given[name])
-        if replicas.get(name, ReplicaState.AVAILABLE.value) != ReplicaState.AVAILABLE.value:
+        _refuse_other(did, row, files[name])
+        if name in replica_states and replica_states[name] != ReplicaState.AVAILABLE.value:
             raise DataIdentifierAlreadyExists(f"{did} is currently being copied to {upload.rse}")
         if row.availability == DIDAvailability.LOST.value and name not in attached:
             raise UnsupportedOperation(f"{did} is LOST, and Rucio cannot attach a lost file; give yours another name")
-        given[name] = {**given[name], "adler32": row.adler32, "md5": row.md5, "is_archive": row.is_archive}
-    new, stored, loose = (
-        [one for name, one in given.items() if name not in its] for its in (known, replicas, attached)
-    )
-    return Missing(rse_id, new, stored, loose)
+        files[name] = {**files[name], "adler32": row.adler32, "md5": row.md5, "is_archive": row.is_archive}
+
+    def files_not_in(names: Collection[Names]) -> UploadedFiles:
+        return [file for name, file in files.items() if name not in names]
+
+    return Missing(rse_id, files_not_in(existing), files_not_in(replica_states), files_not_in(attached))
+
+
+def _replica_states(session: Session, rse_id: str, files: Collection[Names]) -> dict[Names, str]:
+    """Returns the state of each of these files that has a replica at the RSE."""
+    rows = look_up(session, "scope, name, rse_id, state", "replicas", _KEY, list(files))
+    return {(row.scope, row.name): row.state for row in rows if UUID(str(row.rse_id)) == UUID(rse_id)}
+
+
+def _attached(session: Session, upload: Upload, files: Collection[Names]) -> set[Names]:
+    """Returns those of `files` that are in the dataset of the upload."""
+    links = [(upload.scope, upload.dataset, *name) for name in files]
+    rows = look_up(session, "child_scope, child_name", "contents", (*_KEY, "child_scope", "child_name"), links)
+    return set(map(tuple, rows))
 
 
 def differs(row: Any, file: Mapping[str, Any], is_read: bool = True) -> bool:
     """Tells whether the row of a DID has other content than a file. Rucio keeps a checksum as it
     was given: in upper case, without leading zeros, or not at all."""
-    return (row.bytes is not None and row.bytes != file.get("bytes")) or any(
-        (held := checksum(getattr(row, kind), length)) is None or held != checksum(file.get(kind), length)
-        for kind, length in _CHECKSUM_BYTES.items()
-        if is_read and getattr(row, kind)
-    )
+    if row.bytes is not None and row.bytes != file.get("bytes"):
+        return True
+    if not is_read:  # the file has no checksums yet
+        return False
+    for kind, length in _CHECKSUM_BYTES.items():
+        if getattr(row, kind):
+            stored = checksum(getattr(row, kind), length)
+            if stored is None or stored != checksum(file.get(kind), length):
+                return True
+    return False
 
 
 def _refuse_other(did: str, row: Any, file: Mapping[str, Any]) -> None:

@@ -117,31 +117,39 @@ class RecordWriter:
             )
         self._registration.prepare_dataset()
         stored = self._stored()
-        if not is_trial and stored.length != record.length:
+        has_other_length = stored.length != record.length
+        if has_other_length and not is_trial:
             raise UnsupportedOperation(
                 f"{self._did} has {stored.length} files now, and the upload {record.length}; run the upload again"
             )
-        document, doi = self._whole_document(stored), record.doi or stored.doi
+
+        document = self._whole_document(stored)
+        doi = record.doi or stored.doi
         self._refuse_unfit_state(stored)
         self._refuse_taken_doi(doi)
         warnings = self._check_federation(document, doi)
 
-        changes: dict[str, Any] = {}
-        if stored.document is None or normal_json(written(document)) != normal_json(written(stored.document)):
-            changes["meta"] = document
-        if doi != stored.doi:
-            changes["doi"] = doi
-        if record.publishes and stored.state is not _PUBLIC:
-            changes["state"] = _PUBLIC
+        changes = self._changes(stored, document, doi)
         closes = record.publishes and stored.is_open
         self._apply(stored, changes, closes)
         return {
             "content": self._content() if is_trial else [],
             "document": {key: value for key, value in document.items() if key != ADDED},
             "doi": doi,
-            "changes": bool(changes) or closes or stored.length != record.length,
+            "changes": bool(changes) or closes or has_other_length,
             "warnings": warnings,
         }
+
+    def _changes(self, stored: _Stored, document: dict[str, Any], doi: Optional[str]) -> dict[str, Any]:
+        """Returns the values that differ, as arguments of Rucio's `update_opendata_did`."""
+        changes: dict[str, Any] = {}
+        if stored.document is None or normal_json(written(document)) != normal_json(written(stored.document)):
+            changes["meta"] = document
+        if doi != stored.doi:
+            changes["doi"] = doi
+        if self._record.publishes and stored.state is not _PUBLIC:
+            changes["state"] = _PUBLIC
+        return changes
 
     def _stored(self) -> _Stored:
         def of_dataset(model: Any, value: Any) -> Any:
@@ -158,8 +166,8 @@ class RecordWriter:
     def _content(self) -> list[str]:
         """Returns the DIDs in the dataset. One more than the upload has is enough to refuse."""
         child = models.DataIdentifierAssociation
-        found = select(child.child_scope, child.child_name).filter_by(**self._key).limit(self._record.length + 1)
-        return [f"{scope.external}:{name}" for scope, name in self._session.execute(found)]
+        query = select(child.child_scope, child.child_name).filter_by(**self._key).limit(self._record.length + 1)
+        return [f"{scope.external}:{name}" for scope, name in self._session.execute(query)]
 
     def _whole_document(self, stored: _Stored) -> dict[str, Any]:
         """Returns the document with the true names. Raises InvalidObject if the node would not
@@ -195,11 +203,12 @@ class RecordWriter:
             )
 
     def _refuse_taken_doi(self, doi: Optional[str]) -> None:
-        """Rucio itself would take the same DOI in other letter case, which the merge does not."""
-        holders = opendata.dids_with_any_case(self._session, _DOI_COLUMN, [doi] if doi else [])
-        for holder in holders.values():
-            if holder != Did(*self._did):
-                named = "another DID" if _is_guest() else str(holder)  # it may be a private draft
+        """Refuses a DOI that another DID has. Rucio itself would take the same DOI in other letter
+        case, which the merge does not."""
+        bearers = opendata.dids_with_any_case(self._session, _DOI_COLUMN, [doi] if doi else [])
+        for bearer in bearers.values():
+            if bearer != Did(*self._did):
+                named = "another DID" if _is_guest() else str(bearer)  # it may be a private draft
                 raise UnsupportedOperation(f"{named} has the DOI {doi} already; each record needs its own")
 
     def _check_federation(self, document: Mapping[str, Any], doi: Optional[str]) -> list[str]:
@@ -230,17 +239,19 @@ class RecordWriter:
         if doi and (doi_home := charter.doi_home(doi)) not in (None, home):
             warnings.append(f"the prefix of {doi} belongs to {doi_home.name}, which can give it to another record")
         private = private_values.stored(connection)
-        if kept := sorted(filter(private.has, document)):
-            warnings.append(f"[nsync] private_metadata keeps these keys from other members: {', '.join(kept)}")
+        if private_keys := sorted(filter(private.has, document)):
+            warnings.append(f"[nsync] private_metadata keeps these keys from other members: {', '.join(private_keys)}")
         return warnings
 
     def _is_rse_shared(self) -> bool:
         shared = schema.shared.c
         rse_id = self._session.scalar(select(models.RSE.id).filter_by(rse=self._upload.rse, deleted=False))
-        found = select(shared.name).where(shared.kind == fields.RSE, shared.name == rse_id)
-        return self._session.scalar(found) is not None
+        query = select(shared.name).where(shared.kind == fields.RSE, shared.name == rse_id)
+        return self._session.scalar(query) is not None
 
     def _apply(self, stored: _Stored, changes: dict[str, Any], closes: bool) -> None:
+        """Makes the draft, closes the dataset and updates the record, each with its permission. The
+        close comes before the update, since Rucio publishes only closed DIDs."""
         session, need, named = self._session, self._registration.need, self._did._asdict()
         if stored.state is None:
             need("add_opendata_did", named)

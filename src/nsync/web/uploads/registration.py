@@ -40,7 +40,7 @@ _ACTIONS = {
     "add_opendata_did": "make {dataset} a record",
     "update_opendata_did": "describe or publish the record {dataset}",
 }
-"""Words the actions of Rucio's permission policy."""
+"""Describes the actions of Rucio's permission policy, for messages."""
 
 
 class UploadRegistration:
@@ -55,41 +55,42 @@ class UploadRegistration:
         session, upload, visit = self._session, self._upload, flask.g.get("nsync_visit")
         if visit is not None:  # each permission of a guest is decided by this body
             flask.g.nsync_visit = visit._replace(body={**visit.body, "files": files})
-        found = missing.find(session, upload._replace(files=files))
+        lacking = missing.find(session, upload._replace(files=files))
         exists = self._has_dataset()
         if visit is None:
-            new = [DidName(file["scope"], file["name"]) for file in found.new]
+            new = [DidName(file["scope"], file["name"]) for file in lacking.new]
             check_grants(session, DidName(upload.scope, upload.dataset), new, upload.create and not exists)
         if not exists:
             self._add_dataset()
             return missing.find(session, upload._replace(files=files))  # a file may have its name
-        return found
+        return lacking
 
     def prepare_dataset(self) -> None:
         """Makes the dataset if it is missing and that is asked for."""
         if not self._has_dataset():
             self._add_dataset()
 
-    def write(self, found: Missing, is_trial: bool = False, is_large: bool = False) -> None:
+    def write(self, lacking: Missing, is_trial: bool = False, is_large: bool = False) -> None:
         """Writes what is missing.
 
         Rucio's policies need some queries for each name that is made. So of a large upload, whose
         names were all asked for when they were reserved, only one of each scope is asked again.
         """
-        upload, rse = self._upload, {"rse": self._upload.rse, "rse_id": found.rse_id}
-        if found.stored:
+        upload, rse = self._upload, {"rse": self._upload.rse, "rse_id": lacking.rse_id}
+        if lacking.to_store:
             rse_errors.refuse_foreign(self._session, upload.rse)
             self.need("add_replicas", rse)
-            if new := list({file["scope"]: file for file in found.new}.values()) if is_large else found.new:
+            new = _one_of_each_scope(lacking.new) if is_large else lacking.new
+            if new:
                 self.need("add_dids", {**rse, "dids": list(map(did_of, new))})
-            self._rows.store(found, is_trial)
+            self._rows.store(lacking, is_trial)
             rule = {**RULE, "account": upload.issuer, "rse_expression": upload.rse}
-            self.need("add_rule", {**rule, "dids": list(map(did_of, found.stored))})
-            self._check_quota(found)
-        if found.loose:
-            attachment = {"dids": list(map(did_of, found.loose))}
+            self.need("add_rule", {**rule, "dids": list(map(did_of, lacking.to_store))})
+            self._check_quota(lacking)
+        if lacking.to_attach:
+            attachment = {"dids": list(map(did_of, lacking.to_attach))}
             self.need("attach_dids", {"scope": upload.scope, "name": upload.dataset, "attachment": attachment})
-            self._rows.attach(found.loose)
+            self._rows.attach(lacking.to_attach)
 
     def _has_dataset(self) -> bool:
         """Tells whether the dataset exists. Raises UnsupportedOperation if another kind of DID has
@@ -115,28 +116,32 @@ class UploadRegistration:
         validate_meta(meta=meta, did_type=DIDType.DATASET, session=session)
         add_did(scope, upload.dataset, DIDType.DATASET, InternalAccount(upload.issuer), meta=meta, session=session)
 
-    def _check_quota(self, found: Missing) -> None:
+    def _check_quota(self, lacking: Missing) -> None:
         """Raises InsufficientAccountLimit if the user has not enough space for all files so far."""
-        self._bytes += found.bytes
+        self._bytes += lacking.bytes
         rses, account = parse_expression(self._upload.rse, session=self._session), InternalAccount(self._upload.issuer)
         RSESelector(account, rses, None, 1, session=self._session).select_rse(self._bytes, [])
 
     def need(self, action: str, kwargs: dict[str, Any]) -> None:
         """Raises AccessDenied unless Rucio's permission policy allows the user an action."""
         upload = self._upload
-        found = has_permission(upload.issuer, action, kwargs, session=self._session)
-        if not found.allowed:
+        permission = has_permission(upload.issuer, action, kwargs, session=self._session)
+        if not permission.allowed:
             what = _ACTIONS[action].format(rse=upload.rse, dataset=f"{upload.scope}:{upload.dataset}")
-            why = f" ({found.message})" if found.message else ""
-            other = (
+            why = f" ({permission.message})" if permission.message else ""
+            alternatives = (
                 ", or choose another RSE, or store the files elsewhere with --instance"
                 if action == "add_replicas"
                 else ""
             )
             raise AccessDenied(
                 f"account {upload.issuer} has no permission to {what}{why}; ask the operator of this Rucio for"
-                f" {action}{other}"
+                f" {action}{alternatives}"
             )
+
+
+def _one_of_each_scope(files: UploadedFiles) -> UploadedFiles:
+    return list({file["scope"]: file for file in files}.values())
 
 
 # ---- Refuses an upload of an own user into a scope of another organisation that has not granted

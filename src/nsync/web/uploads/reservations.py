@@ -1,4 +1,4 @@
-"""Keeps the names of an upload for its user, and its parts for the request that registers them."""
+"""Reserves the names of an upload for its user, and stores its parts until they are registered."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def refuse_taken(session: Session, upload: Upload, missing: Missing) -> None:
     for row in _reserved(session, upload.files):
         if row.owner != upload.owner and row.until_ms > time.time() * 1000:
             raise DataIdentifierAlreadyExists(f"another user is uploading {row.scope}:{row.name}")
-    stored = {(file["scope"], file["name"]) for file in missing.stored}
+    stored = {(file["scope"], file["name"]) for file in missing.to_store}
     for names in chunks([name for _, name in stored]):
         dark = select(_DARK.scope, _DARK.name).where(_DARK.rse_id == missing.rse_id, _DARK.name.in_(names))
         for scope, name in session.execute(dark).all():
@@ -60,15 +60,15 @@ def begin(session: Session, upload: Upload, missing: Missing) -> int:
 def end(session: Session, owner: str, rse_id: str, files: UploadedFiles) -> None:
     """Ends the reservations. Raises InvalidObject unless the user has them, for this content."""
     rows = list(_reserved(session, files))
-    mine = {tuple(row[: len(_OF_FILES)]) for row in rows if (row.owner, row.rse_id) == (owner, rse_id)}
+    mine = {(row.scope, row.name, row.adler32, row.md5) for row in rows if (row.owner, row.rse_id) == (owner, rse_id)}
     for file in files:
         if tuple(file[key] for key in _OF_FILES) not in mine:
             raise InvalidObject(f"{file['scope']}:{file['name']} is not reserved for you; upload it again")
     _delete(session, rows)
 
 
-def keep_part(session: Session, upload: Upload, until_ms: int) -> str:
-    """Keeps the files of a request, and returns their id. The same files get the same id."""
+def store_part(session: Session, upload: Upload, until_ms: int) -> str:
+    """Stores the files of a request, and returns their id. The same files get the same id."""
     packed = zlib.compress(json.dumps(upload.files, sort_keys=True).encode())
     id_ = hashlib.sha256(f"{upload.owner} ".encode() + packed).hexdigest()[:32]
     session.execute(delete(schema.upload_part).where(_PART.id == id_))

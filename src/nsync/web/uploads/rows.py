@@ -51,7 +51,7 @@ class UploadRows:
         """Adds the files, and their replicas with a rule for each. A trial leaves out the rules
         that cannot be copied, which take longer than all else."""
         new = {(file["scope"], file["name"]) for file in missing.new}
-        for files in _by_scope(missing.stored):
+        for files in _by_scope(missing.to_store):
             for are_new in (True, False):
                 if alike := [file for file in files if ((file["scope"], file["name"]) in new) == are_new]:
                     self._store(missing.rse_id, alike, are_new, is_trial)
@@ -62,8 +62,8 @@ class UploadRows:
         scope, name, first = InternalScope(self._upload.scope), self._upload.dataset, _internal(files[0])
         by_rucio = [files[0], *(file for file in files[1:] if file.get("is_archive"))]
         attach_dids(scope, name, list(map(_internal, by_rucio)), self._account, session=self._session)
-        if others := [file for file in files[1:] if not file.get("is_archive")]:
-            self._put(others)
+        if to_copy := [file for file in files[1:] if not file.get("is_archive")]:
+            self._put(to_copy)
             values = {key: _DIDS.c[key] for key in ("bytes", "adler32", "md5", "guid", "events")}
             values.update(child_scope=_STAGED.c.scope, child_name=_STAGED.c.name)
             like = {"scope": scope, "name": name, "child_scope": first["scope"], "child_name": first["name"]}
@@ -71,41 +71,56 @@ class UploadRows:
             self._copy(models.DataIdentifierAssociation, like, values, source)
 
     def _store(self, rse_id: str, files: UploadedFiles, are_new: bool, is_trial: bool) -> None:
-        first, *others = files
-        session, like = self._session, _internal(first)
-        content = {key: first.get(key) for key in ("bytes", "adler32", "md5")}
-        add_replicas(rse_id, [{**like, **content}], self._account, False, session=session)
-        if not others:
-            self._add_rules(files)
+        """Stores files of one scope that are all new, or all known. Rucio's functions write the
+        rows of the first one, which are then copied for the rest if that gives the same result."""
+        first, *rest = files
+        self._add_replicas(rse_id, [first])
+        if not rest:
+            self._add_rules([first])
             return
-        self._put(others)
+        self._put(rest)
         if are_new:
-            self._copy(models.DataIdentifier, like, _FILE)
+            self._copy(models.DataIdentifier, _internal(first), _FILE)
         (rule_id,) = self._add_rules([first])
-        # Tape may need a request for each file, and ATLAS ends a rule by the metadata of its file.
-        is_ok = session.scalar(select(_RULES[0].state).where(_RULES[0].id == rule_id)) == RuleState.OK
-        are_alike = is_ok and (are_new or get_policy() != "atlas")
-        size = sum(file["bytes"] for file in others)
-        if not are_alike:
-            if not is_trial:
-                replicas = [{**_internal(file), **{key: file.get(key) for key in content}} for file in others]
-                add_replicas(rse_id, replicas, self._account, False, session=session)
-                self._add_rules(others)
-            return
+        if self._can_copy_rule(rule_id, are_new):
+            self._copy_replica_and_rule(rse_id, rule_id, first, rest)
+        elif not is_trial:
+            self._add_replicas(rse_id, rest)
+            self._add_rules(rest)
+
+    def _can_copy_rule(self, rule_id: str, are_new: bool) -> bool:
+        """Tells whether the rule of the first file would be the same for the others. Tape may need
+        a request for each file, and ATLAS ends a rule by the metadata of its file."""
+        rule = models.ReplicationRule
+        is_ok = self._session.scalar(select(rule.state).where(rule.id == rule_id)) == RuleState.OK
+        return bool(is_ok and (are_new or get_policy() != "atlas"))
+
+    def _copy_replica_and_rule(self, rse_id: str, rule_id: str, first: Mapping[str, Any], rest: UploadedFiles) -> None:
+        """Copies the replica, the rule and the lock of `first` for the staged files `rest`, and
+        raises Rucio's counters for them."""
+        like = _internal(first)
         self._copy(models.RSEFileAssociation, {**like, "rse_id": rse_id}, _FILE)
         named = {"scope": _STAGED.c.scope, "name": _STAGED.c.name}
         for model in _RULES:
             self._copy(model, {**like, "id": rule_id}, {**named, "id": _STAGED.c.rule_id})
         locks = {**named, "rule_id": _STAGED.c.rule_id, "bytes": _STAGED.c.bytes}
         self._copy(models.ReplicaLock, {**like, "rule_id": rule_id}, locks)
-        rse_counter.increase(rse_id, len(others), size, session=session)
-        account_counter.increase(rse_id, self._account, len(others), size, session=session)
+        size = sum(file["bytes"] for file in rest)
+        rse_counter.increase(rse_id, len(rest), size, session=self._session)
+        account_counter.increase(rse_id, self._account, len(rest), size, session=self._session)
+
+    def _add_replicas(self, rse_id: str, files: UploadedFiles) -> None:
+        replicas = [
+            {**_internal(file), **{key: file.get(key) for key in ("bytes", "adler32", "md5")}} for file in files
+        ]
+        add_replicas(rse_id, replicas, self._account, False, session=self._session)
 
     def _add_rules(self, files: UploadedFiles) -> list[str]:
         dids, rse = list(map(_internal, files)), self._upload.rse
         return list(add_rule(dids=dids, account=self._account, rse_expression=rse, **RULE, session=self._session))
 
     def _put(self, files: UploadedFiles) -> None:
+        """Stages the files for `_copy`, each with a new id for its rule."""
         rows = [
             (file["scope"], file["name"], file.get("adler32"), file.get("md5"), uuid4().hex, file["bytes"])
             for file in files

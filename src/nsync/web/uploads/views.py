@@ -110,25 +110,28 @@ def _check() -> dict[str, Any]:
 def _reserve() -> tuple[dict[str, Any], int]:
     upload = request.upload(request.files(request.DESCRIBED))
     missing = _try(upload)
-    if not missing.stored and not missing.loose:
+    if not missing.to_store and not missing.to_attach:
         return _DONE, 200
 
-    def keep(session: Session) -> Iterator[dict[str, Any]]:
+    def reserve_names(session: Session) -> Iterator[dict[str, Any]]:
         until_ms = reservations.begin(session, upload, missing)
-        answer = {"until_ms": until_ms, "missing": list(map(request.did_of, missing.stored))}
+        answer = {"until_ms": until_ms, "missing": list(map(request.did_of, missing.to_store))}
         if request.body().get("is_part") is True:
-            answer["part"] = reservations.keep_part(session, upload, until_ms)
+            answer["part"] = reservations.store_part(session, upload, until_ms)
         yield answer
 
-    *_, answer = _giving_way(upload, keep)
+    *_, answer = _giving_way(upload, reserve_names)
     return answer, 201
 
 
 def _try(upload: Upload) -> Missing:
+    """Registers the files of a request and undoes that, so it raises what the real registration
+    would. Returns what is missing."""
+
     def rehearse(session: Session) -> Iterator[Missing]:
         registration = UploadRegistration(session, upload, request.bytes_before())
         missing = registration.prepare(upload.files)
-        if missing.stored or missing.loose:
+        if missing.to_store or missing.to_attach:
             registration.write(missing, is_trial=True)
             reservations.refuse_taken(session, upload, missing)
         yield missing
@@ -139,10 +142,10 @@ def _try(upload: Upload) -> Missing:
 
 
 def _record(is_trial: bool) -> dict[str, Any]:
-    upload, wanted = request.upload([]), record.wanted()
+    upload, asked = request.upload([]), record.wanted()
 
     def write(session: Session) -> Iterator[dict[str, Any]]:
-        yield record.RecordWriter(session, upload, wanted).write(is_trial)
+        yield record.RecordWriter(session, upload, asked).write(is_trial)
         if is_trial:
             raise _Undo
 
@@ -179,13 +182,13 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
         all_files = (reservations.part(session, upload.owner, part) for part in parts) if parts else [upload.files]
         for number, files in enumerate(all_files):
             missing = registration.prepare(files)
-            if missing.stored or missing.loose:
+            if missing.to_store or missing.to_attach:
                 reservations.end(session, upload.owner, missing.rse_id, files)
                 registration.write(missing, is_large=len(parts) > 1)
             yield number, len(files)
         failpoint("upload-rows")
 
-    counted = set()
+    counted = set()  # a transaction that is repeated yields its parts again
     for number, count in _giving_way(upload, register_all):
         yield 0 if number in counted else count  # the client adds them up
         counted.add(number)

@@ -82,26 +82,26 @@ def name_of(record: Mapping[str, Any]) -> str:
 
 def commands(server: str, record: Mapping[str, Any], some_files: Collection[Mapping[str, Any]]) -> dict[str, str]:
     """Returns the line for each program that can fetch one of these files of a record."""
-    found, saved = {}, name_of(record)
+    lines, saved = {}, name_of(record)
     for name, program in PROGRAMS.items():
         if any(address_for(name, file) for file in some_files):
             url = shlex.quote(_url(server, record, list=name))
-            found[name] = f"{program.saves_list} {saved} {url} && xargs -L1 sh -c '{program.saves_file}' < {saved}"
-    return found
+            lines[name] = f"{program.saves_list} {saved} {url} && xargs -L1 sh -c '{program.saves_file}' < {saved}"
+    return lines
 
 
 def written(view: PublicView, server: str, record: Mapping[str, Any], program: str, after: str) -> str:
     """Returns the list of the files that follow `after`."""
-    listed: dict[str, Mapping[str, Any]] = {}
+    files_by_did: dict[str, Mapping[str, Any]] = {}
     following: Optional[str] = after
     at_once = min(files.PAGE_MAX, FILES_MAX)
-    while following is not None and len(listed) < FILES_MAX:
+    while following is not None and len(files_by_did) < FILES_MAX:
         page = files.page(view, record["scope"], record["name"], following, at_once, all_protocols=True)
-        listed.update((f"{file['scope']}:{file['name']}", file) for file in page["files"])
+        files_by_did.update((f"{file['scope']}:{file['name']}", file) for file in page["files"])
         following = page["next"]
     folder, lines = f"./{folder_of(record)}/", []
-    for path, did in _paths(listed).items():
-        file = listed[did]
+    for path, did in _paths(files_by_did).items():
+        file = files_by_did[did]
         address = address_for(program, file) or f"unavailable://{file['problem'] or f'not-for-{program}'}"
         lines.append(_line([address, folder + path, str(file["bytes"] or 0), checksum_of(file)]))
     if following is not None:
@@ -111,10 +111,12 @@ def written(view: PublicView, server: str, record: Mapping[str, Any], program: s
     return "".join(lines)
 
 
-def _paths(listed: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
+def _paths(files_by_did: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
     """Returns the DID at each path. A name with a line break gives way to the DID, as does one that
     would leave the folder."""
-    true_names = ((did, path if path.isprintable() else "") for did, file in listed.items() for path in paths_of(file))
+    true_names = (
+        (did, path if path.isprintable() else "") for did, file in files_by_did.items() for path in paths_of(file)
+    )
     return FileTree(true_names).dids
 
 

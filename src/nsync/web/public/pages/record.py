@@ -68,16 +68,17 @@ def show() -> flask.Response:
         if "list" in args:
             lines = file_list.written(view, server, record, args["list"], after)
             return _attachment(file_list.name_of(record), _TEXT, lines)
+        # A part of a record is cited as that record.
         cited = records.record(view, **record["within"][0]) if record["within"] else record
         citation = Citation.of(cited)
         if "cite" in args:
             name, media_type, write = _DOWNLOADS[args["cite"]]
             return _attachment(name, media_type, f"{write(citation)}\n")
-        listed = files.page(view, record["scope"], record["name"], after, FILES_PER_PAGE, all_protocols=True)
+        page_of_files = files.page(view, record["scope"], record["name"], after, FILES_PER_PAGE, all_protocols=True)
         content = _content(view, record, args.get("after_dataset", ""))
         keys = RecordKeys(record["document"], record["metadata"])
         texts = texts_of(view, record, keys)
-    rows = list(map(_row, listed["files"]))
+    rows = list(map(_row, page_of_files["files"]))
     address = addresses.canonical(view, record)
     return render(
         "record.html",
@@ -94,7 +95,7 @@ def show() -> flask.Response:
         relations=HEADINGS,
         stated_types={doi.key(identifier): relation for relation, _, identifier in citation.related},
         after=after,
-        next=listed["next"],
+        next=page_of_files["next"],
         problems=_PROBLEMS,
         plain_commands=file_list.commands(server, record, rows),
         lists=file_list,
@@ -119,8 +120,8 @@ def _asked(view: PublicView, args: Mapping[str, str]) -> tuple[str, str]:
     page = records.search(view, {"doi": args["doi"], "limit": "1"})
     if "tombstone" in page:
         raise RecordGone(page["tombstone"])
-    for found in page["records"]:
-        return found["scope"], found["name"]
+    for hit in page["records"]:
+        return hit["scope"], hit["name"]
     raise DataIdentifierNotFound(f"no public record at {view.me} has the DOI {args['doi']}")
 
 
@@ -173,8 +174,9 @@ def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]
         "Download and verify the files": shlex.join(["nsync", "download", "--true-names", *where]),
         "List their addresses, for ROOT or coffea": shlex.join(["nsync", "files", *where]),
     }
-    for file in [row for row in rows if row["name"].endswith(".root") and row["replicas"]][:1]:
-        path = _stream_url(record, file, rows)
+    root_files = [row for row in rows if row["name"].endswith(".root") and row["replicas"]]
+    if root_files:
+        path = _stream_url(record, root_files[0], rows)
         lines = ["import os, uproot", f"os.environ['NSYNC_FROM'] = {server!r}", f"uproot.open({path!r})"]
         commands["Read a file in Python, without a download"] = "\n".join(lines)
     return commands if rows or has_parts else {}

@@ -28,7 +28,7 @@ def show() -> flask.Response:
     """Shows the records that match, or all of them."""
     typed, after = _typed(), flask.request.args.get("after", "")
     with access.viewing(is_search=True) as view:
-        found = _find(view, typed, after)
+        results = _find(view, typed, after)
     site = {
         "federation": view.charter.name,
         "me": view.me,
@@ -37,10 +37,10 @@ def show() -> flask.Response:
     return render(
         "search.html",
         **site,
-        **found,
+        **results,
         typed=typed,
         chosen=_chosen(typed),
-        facets=[_linked(facet, typed) for facet in found["counts"]["facets"] if facet["values"]],
+        facets=[_linked(facet, typed) for facet in results["counts"]["facets"] if facet["values"]],
         after=after,
         is_doi=doi.parse(typed["text"]) is not None,
     )
@@ -87,8 +87,8 @@ def _find(view: PublicView, typed: dict[str, str], after: str) -> dict[str, Any]
     text = typed["text"]
     if (did := re.fullmatch(r"([^\s:]+):(\S+)", text)) and search(scope=did[1], name=did[2], limit="1")["records"]:
         return {**search(scope=did[1], name=did[2], after=after, counts="true"), "numbered": []}
-    found = search(text=text, after=after, counts="true")
+    results = search(text=text, after=after, counts="true")
     numbered = search(record_id=text)["records"] if re.fullmatch("[0-9]{1,9}", text) and not after else []
-    if numbered and numbered == found["records"][: len(numbered)]:  # it comes first anyway
+    if numbered and numbered == results["records"][: len(numbered)]:  # it comes first anyway
         numbered = []
-    return {**found, "numbered": numbered}
+    return {**results, "numbered": numbered}

@@ -66,7 +66,7 @@ class Texts(NamedTuple):
 
 def texts_of(view: PublicView, record: Mapping[str, Any], keys: RecordKeys) -> Texts:
     """Returns the texts of a record."""
-    sections = {heading: found for heading, names in _SECTIONS.items() if (found := _section(keys, names))}
+    sections = {heading: section for heading, names in _SECTIONS.items() if (section := _section(keys, names))}
     columns, more_columns = _columns(keys)
     texts = [*sections.values(), *(column.meaning for column in columns), more_columns]
     links = _Links(view, record, _source(keys), (paragraph for text in texts for paragraph in text))
@@ -88,10 +88,10 @@ def _source(keys: RecordKeys) -> Optional[str]:
 def _section(keys: RecordKeys, names: tuple[str, ...]) -> list[Paragraph]:
     """Returns a text of the document. The portal's texts end with a list of links."""
     links = next((text.get("links") for text in keys.values(*names) if isinstance(text, dict)), None)
-    return [*keys.paragraphs(*names, read_link=markup.reference), *_listed(links)]
+    return [*keys.paragraphs(*names, read_link=markup.reference), *_link_paragraphs(links)]
 
 
-def _listed(links: Any) -> list[Paragraph]:
+def _link_paragraphs(links: Any) -> list[Paragraph]:
     """Returns a paragraph for each link. One to a record may have no text yet."""
     phrases = []
     for link in links[:LINKS_MAX] if isinstance(links, list) else ():
@@ -108,18 +108,18 @@ def _listed(links: Any) -> list[Paragraph]:
 
 def _columns(keys: RecordKeys) -> tuple[list[Column], list[Paragraph]]:
     """Returns the columns, and what tells of others. The portal has long lists in files."""
-    listed = next((value for value in keys.values("dataset_semantics") if isinstance(value, list)), [])
+    stated = next((value for value in keys.values("dataset_semantics") if isinstance(value, list)), [])
     columns = []
-    for said in (RecordKeys(entry, None) for entry in listed[:COLUMNS_MAX]):
+    for said in (RecordKeys(entry, None) for entry in stated[:COLUMNS_MAX]):
         if name := said.line("variable", "name"):
             kind = ", ".join(filter(None, (said.line("type"), said.line("unit"))))
             columns.append(Column(name, kind, list(said.paragraphs("description", read_link=markup.reference))))
-    others = []
-    if len(listed) > COLUMNS_MAX:
-        others.append({"description": f"The whole document has {len(listed) - COLUMNS_MAX} more."})
+    notes = []
+    if len(stated) > COLUMNS_MAX:
+        notes.append({"description": f"The whole document has {len(stated) - COLUMNS_MAX} more."})
     if url := forms.as_object(next(keys.values("dataset_semantics_files"), None)).get("url"):
-        others.append({"description": "The list of all columns", "url": url})
-    return columns, _listed(others)
+        notes.append({"description": "The list of all columns", "url": url})
+    return columns, _link_paragraphs(notes)
 
 
 class _Links:
@@ -131,15 +131,16 @@ class _Links:
         self.source = source
         addresses = dict.fromkeys(phrase.link for paragraph in paragraphs for phrase in paragraph.phrases)
         recids = [recid for address in addresses if address and (recid := self._recid(address))]
-        wanted = [Relation(OTHER, "", "", recid, "") for recid in recids[:RECORDS_MAX]]
-        found = described(view, Did(record["scope"], record["name"]), wanted)
-        self._records = {other["recid"]: other for other in found if other["name"]}
+        relations = [Relation(OTHER, "", "", recid, "") for recid in recids[:RECORDS_MAX]]
+        records = described(view, Did(record["scope"], record["name"]), relations)
+        self._records = {other["recid"]: other for other in records if other["name"]}
 
     def resolved(self, paragraphs: list[Paragraph]) -> list[Paragraph]:
         """Returns the paragraphs with links that a page may have."""
         return [paragraph._replace(phrases=tuple(map(self._phrase, paragraph.phrases))) for paragraph in paragraphs]
 
     def _phrase(self, phrase: Phrase) -> Phrase:
+        """Returns a phrase with the link that the table of this module gives for its address."""
         text, address = phrase
         if address is None:
             return phrase
@@ -162,7 +163,7 @@ class _Links:
         with suppress(ValueError):
             parts = urlsplit(address)
             if parts.netloc in ("", urlsplit(self.source or "").netloc) and (
-                found := _RECORD_PATH.fullmatch(parts.path)
+                match := _RECORD_PATH.fullmatch(parts.path)
             ):
-                return found[1]
+                return match[1]
         return None
