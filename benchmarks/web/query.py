@@ -93,7 +93,7 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
 
     from nsync.rucio_access.filters.sql import parse
     from nsync.web.guests import accounts
-    from nsync.web.query.shared_dids import Wanted, page
+    from nsync.web.query.shared_dids import DidSearch, page
 
     def ms(ask: Callable[[Any], object], rounds: int = ROUNDS) -> float:
         """Returns the median time of a query in a transaction that has begun."""
@@ -107,7 +107,7 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
         return statistics.median(spent[1:] or spent)
 
     def ours(scope: str | None, name: str, type_: str = "all") -> float:
-        return ms(lambda session: page(session, Wanted(scope, name, type_, limit=PAGE), {}, ()))
+        return ms(lambda session: page(session, DidSearch(scope, name, type_, limit=PAGE), {}, ()))
 
     def rucios(name: str, type_: str) -> float:
         scope = InternalScope("bench3")
@@ -124,7 +124,7 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
 
     def ask_too_much(session: Any) -> None:
         with suppress(OperationalError):
-            page(session, Wanted(None, "*", filters=parse("run_number=1")), {}, ())
+            page(session, DidSearch(None, "*", filters=parse("run_number=1")), {}, ())
 
     yield Row(
         NAMES[4],

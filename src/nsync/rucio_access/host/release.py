@@ -55,14 +55,14 @@ def installed() -> str:
 def _recorded() -> dict[str, str]:
     """Returns the releases that pip has recorded. What comes after the server in Python's path is
     never imported."""
-    found: dict[str, str] = {}
+    releases: dict[str, str] = {}
     for folder in sys.path:
         for name in (_SERVER, _CLIENT):
             for package in metadata.distributions(name=name, path=[folder]):
-                found.setdefault(name, package.version)
-        if _SERVER in found:
+                releases.setdefault(name, package.version)
+        if _SERVER in releases:
             break
-    return found
+    return releases
 
 
 def _numbers(release: str) -> tuple[int, ...]:
@@ -90,12 +90,12 @@ def require_supported() -> None:
 def mixed() -> Optional[str]:
     """Says that rucio and rucio-clients are of different releases, and how to fix it; None if
     they are not."""
-    found = _recorded()
-    if len(set(found.values())) < 2:
+    releases = _recorded()
+    if len(set(releases.values())) < 2:
         return None
-    server = found[_SERVER]
+    server = releases[_SERVER]
     return (
-        f"rucio {server} and rucio-clients {found[_CLIENT]} are installed together, and have files of the same names;"
+        f"rucio {server} and rucio-clients {releases[_CLIENT]} are installed together, and have files of the same names;"
         f" run 'pip install --force-reinstall --no-deps rucio=={server} rucio-clients=={server}', and restart Rucio"
     )
 
@@ -103,9 +103,9 @@ def mixed() -> Optional[str]:
 def pins() -> list[str]:
     """Returns the arguments with which pip keeps the installed Rucio whole, whatever extra of nsync
     it installs."""
-    found = _recorded()
-    release = found.get(_SERVER) or found.get(_CLIENT)
-    return [f"{name}=={release}" for name in ((_SERVER, _CLIENT) if _SERVER in found else found)]
+    releases = _recorded()
+    release = releases.get(_SERVER) or releases.get(_CLIENT)
+    return [f"{name}=={release}" for name in ((_SERVER, _CLIENT) if _SERVER in releases else releases)]
 
 
 def anybody_publishes() -> Optional[str]:
@@ -143,8 +143,8 @@ def has_table(table: str) -> bool:
 
 def own_columns(columns: Mapping[str, str]) -> dict[str, str]:
     """Returns those of `columns`, by table, that this release has."""
-    found = {table: names for table, names in columns.items() if has_table(table)}
-    return found if keeps_record_ids() else {**found, "rules": found["rules"].replace(" deleted_at", "")}
+    existing = {table: names for table, names in columns.items() if has_table(table)}
+    return existing if keeps_record_ids() else {**existing, "rules": existing["rules"].replace(" deleted_at", "")}
 
 
 # ---- priorities of protocols. nsync means them as Rucio 39 does.
@@ -167,7 +167,7 @@ def priority_sql(column: str) -> str:
 
 def without_zero(priorities: Sequence[Optional[int]]) -> list[Optional[int]]:
     """Returns priorities of the same order that mean the same in every release."""
-    step = 0 in priorities
+    step = 1 if 0 in priorities else 0
     return [None if priority is None else min(priority + step, PRIORITY_MAX) for priority in priorities]
 
 
@@ -185,7 +185,9 @@ def off(is_nullable: bool) -> Optional[int]:
     """Returns what is written for an operation that is off. A database that Rucio 38 has made takes
     no NULL, also after its migration. Later releases can then turn nothing off, so the worst
     priority stands for it."""
-    return None if is_nullable else 0 if zero_is_off() else PRIORITY_MAX
+    if is_nullable:
+        return None
+    return 0 if zero_is_off() else PRIORITY_MAX
 
 
 def is_off(meant: Optional[int]) -> bool:
@@ -206,18 +208,24 @@ def same_protocols(shared: tuple[StorageProtocol, ...], rows: tuple[StorageProto
 def for_client(settings: Mapping[str, Any], user_agent: str) -> dict[str, Any]:
     """Returns what `get_rse_protocols` has returned, so that a client of any release reads it as
     this Rucio means it. None is off. A client that names a release before 39 gets no 0."""
-    named = re.match(r"rucio[\w-]*/(\d[\w.]*)", user_agent)
+    client = re.match(r"rucio[\w-]*/(?P<release>\d[\w.]*)", user_agent)
+    takes_zero_for_off = client is not None and zero_is_off(client["release"])
     protocols = [
         {**protocol, "domains": {domain: dict(uses) for domain, uses in protocol["domains"].items()}}
         for protocol in settings["protocols"]
     ]
-    for domain, use in {
-        (domain, use) for protocol in protocols for domain, uses in protocol["domains"].items() for use in uses
-    }:
-        meant = [priority(protocol["domains"][domain][use]) for protocol in protocols]
-        for one, value in zip(protocols, without_zero(meant) if named and zero_is_off(named[1]) else meant):
-            one["domains"][domain][use] = value
+    for domain, use in _domains_and_uses(protocols):
+        priorities = [priority(protocol["domains"][domain][use]) for protocol in protocols]
+        if takes_zero_for_off:
+            priorities = without_zero(priorities)
+        for protocol, value in zip(protocols, priorities):
+            protocol["domains"][domain][use] = value
     return {**settings, "protocols": protocols}
+
+
+def _domains_and_uses(protocols: Sequence[Mapping[str, Any]]) -> set[tuple[str, str]]:
+    """Returns the pairs, such as ("wan", "read"), for which these protocols have priorities."""
+    return {(domain, use) for protocol in protocols for domain, uses in protocol["domains"].items() for use in uses}
 
 
 # ---- other Rucios, which are read over HTTP
@@ -240,8 +248,8 @@ def similar_schemes() -> Mapping[str, Sequence[str]]:
     """Returns the schemes between which Rucio's conveyor copies."""
     from rucio.common import constants, utils
 
-    found: Mapping[str, Sequence[str]] = vars(constants).get("SCHEME_MAP") or vars(utils)["get_transfer_schemas"]()
-    return found
+    schemes: Mapping[str, Sequence[str]] = vars(constants).get("SCHEME_MAP") or vars(utils)["get_transfer_schemas"]()
+    return schemes
 
 
 def filters_listing() -> bool:
@@ -271,7 +279,7 @@ def adapt_commands(text: str) -> str:
         return text
     if _line(installed()) < 40:
         text = _UPDATES_SCOPE.sub("in the table scopes, as this Rucio has no command for it", text)
-    return _SETS.sub(lambda found: f"{found[1]} {'remove' if found[2] else 'add'}", text)
+    return _SETS.sub(lambda match: f"{match[1]} {'remove' if match[2] else 'add'}", text)
 
 
 _UPDATES_SCOPE = re.compile(r"'rucio scope update [^']*'")

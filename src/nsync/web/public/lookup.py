@@ -26,7 +26,7 @@ from nsync.web.guests.rights import DidName
 from nsync.web.inner import ask_rucio
 from nsync.web.public import access, instances, records
 from nsync.web.public.files import page as page_of_files
-from nsync.web.public.paths import true_names
+from nsync.web.public.files import true_names
 from nsync.web.public.view import PublicView
 from nsync.web.query.replies import read_lines
 from nsync.web.query.views import ask_here

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Optional
 
 from rucio.common.exception import InvalidObject
@@ -18,17 +18,18 @@ from nsync.core.namespace.keys import Did
 from nsync.records import doi, search_text, words
 from nsync.records.description import describe
 from nsync.records.facets import FACETS
-from nsync.records.relations import relations_in
+from nsync.records.relations import Relation, relations_in
 from nsync.records.search_text import SearchText
 from nsync.rucio_access.filters import sql
 from nsync.rucio_access.tables.metadata import DIDS
 from nsync.rucio_access.tables.visibility import Audience, Finds, as_in_rucio, is_parked
 from nsync.store import schema
 from nsync.store.records import counts, index, ranking, rows
+from nsync.store.records.documents import related_records
 from nsync.store.sql.name_patterns import matches
+from nsync.web.public.addresses import canonical
 from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.holdings import holdings
-from nsync.web.public.related import described
 from nsync.web.public.view import PublicView
 
 FACET_PARAMETERS = {f"facet.{facet}": facet for facet in FACETS}
@@ -158,7 +159,7 @@ def record(view: PublicView, scope: str, name: str) -> dict[str, Any]:
     return {
         **_summary(view, located.did, DIDType(located.did_type), located.state, title, entry.doi, entry.record),
         **holdings(view, located, document),
-        "related": described(view, located.did, relations_in(document)),
+        "related": describe_related(view, located.did, relations_in(document)),
         "within": [view.named(did) for did in located.within],
         "metadata": metadata,
         "document": document,
@@ -277,3 +278,33 @@ def _parsed(text: str) -> SearchText:
     if text and not asked.choices and not asked.excluded:
         raise InvalidObject("the text has no word to search for; leave it out to list all records")
     return asked
+
+
+# ---- the other records that a record names
+
+
+def describe_related(view: PublicView, did: Did, stated: Sequence[Relation]) -> list[dict[str, Any]]:
+    """Describes the other records that the record `did` names. Of one that is not public it gives
+    only what the document says."""
+    relations = list(related_records(view.session.connection(), view.charter, did, stated))
+    public = _public_among(view, {other.did for _, other in relations if other is not None})
+    descriptions = []
+    for relation, other in relations:
+        description: dict[str, Any] = {"relation": relation.kind, "scope": None, "name": None, "url": None}
+        for key in ("title", "description", "recid", "doi"):
+            description[key] = getattr(relation, key) or None
+        if other is not None and other.did in public:
+            description.update(view.named(other.did))
+            description["url"] = canonical(view, {"scope": other.did.scope, "name": other.did.name})
+            description["title"] = other.title or description["title"]
+            description["doi"] = other.doi or description["doi"]
+        descriptions.append(description)
+    return descriptions
+
+
+def _public_among(view: PublicView, dids: set[Did]) -> set[Did]:
+    """Returns those of `dids` that are PUBLIC, with one query for each scope."""
+    located = {}
+    for scope in {did.scope for did in dids}:
+        located.update(view.visibility.above(scope, [did.name for did in dids if did.scope == scope]))
+    return {did for did in located if located[did].state == fields.PUBLIC}

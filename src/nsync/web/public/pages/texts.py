@@ -22,7 +22,7 @@ from nsync.records.markup import CUT, Paragraph, Phrase
 from nsync.records.relations import OTHER, Relation
 from nsync.web.public.addresses import page_link
 from nsync.web.public.pages.rendering import search_link
-from nsync.web.public.related import described
+from nsync.web.public.records import describe_related
 from nsync.web.public.view import PublicView
 
 LINKS_MAX = 100
@@ -132,7 +132,7 @@ class _Links:
         addresses = dict.fromkeys(phrase.link for paragraph in paragraphs for phrase in paragraph.phrases)
         recids = [recid for address in addresses if address and (recid := self._recid(address))]
         relations = [Relation(OTHER, "", "", recid, "") for recid in recids[:RECORDS_MAX]]
-        records = described(view, Did(record["scope"], record["name"]), relations)
+        records = describe_related(view, Did(record["scope"], record["name"]), relations)
         self._records = {other["recid"]: other for other in records if other["name"]}
 
     def resolved(self, paragraphs: list[Paragraph]) -> list[Paragraph]:
