@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nsync.monitoring.checks.installation import _passed_by
+from nsync.monitoring.checks.installation import _why_not_used
 from tests.support import messages
 
 
@@ -19,4 +19,4 @@ from tests.support import messages
     ],
 )
 def test_an_address_that_others_do_not_use_is_named(own: str, other: str, reason: str | None) -> None:
-    assert _passed_by(own, [own, other]) == (reason and f"{own} {reason}")
+    assert _why_not_used(own, [own, other]) == (reason and f"{own} {reason}")
