@@ -8,10 +8,6 @@ import re
 from collections.abc import Collection, Iterable
 from typing import Optional
 
-NO_ANSWER_IN = "no answer in"
-"""Begins the `problem` of an instance that was too slow for a query. Released servers send these
-words and released commands look for them, so they never change."""
-
 LISTED_MAX = 12
 """Limits the names that a message lists."""
 ALIKE, MISTYPED = 0.7, 0.9

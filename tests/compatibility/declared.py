@@ -8,6 +8,7 @@ import importlib.util
 import inspect
 import pkgutil
 import re
+import sys
 import typing
 from collections.abc import Iterator
 from functools import cache, cached_property
@@ -35,7 +36,7 @@ _IMPORT = re.compile(r"^\s*from (nsync[\w.]*) import ([\w, ]+)$", re.MULTILINE)
 def python_lines(root: Path) -> Iterator[str]:
     """Yields the public names with their signatures, and the types that they hand out. `root` has
     the documents and examples."""
-    errors = [f"nsync.errors.{name}" for name, module in _types().items() if module == "nsync.errors"]
+    errors = [f"nsync.errors.{name}" for name, modules in _types().items() if "nsync.errors" in modules]
     exported = [f"{module}.{name}" for module in MODULES for name in _exported(module)]
     due = [*exported, *NAMED, *errors, *_imported(root)]
     first: dict[Any, str] = {}
@@ -63,13 +64,13 @@ def _imported(root: Path) -> Iterator[str]:
 
 
 @cache
-def _types() -> dict[str, str]:
-    """Returns the module of each class and type alias of nsync. A type name stands only once."""
+def _types() -> dict[str, list[str]]:
+    """Returns the modules that define each name of a class or a type alias of nsync."""
     source, found = Path(nsync.__file__).parent, {}
     for path in sorted(source.rglob("*.py")):
         module = ".".join(("nsync", *path.relative_to(source).with_suffix("").parts)).removesuffix(".__init__")
         for name in re.findall(r"(?m)^(?:class )?([A-Z][a-z]\w*)(?:\(|:$| = )", path.read_text(encoding="utf-8")):
-            found[name] = module
+            found.setdefault(name, []).append(module)
     return found
 
 
@@ -82,8 +83,12 @@ def _handed_out(value: Any) -> Iterator[str]:
         function = getattr(part, "fget", None) or getattr(part, "func", None) or getattr(part, "__func__", part)
         notes += [function.__annotations__.get("return")] if inspect.isfunction(function) else []
     for name in re.findall(r"\w+", str(notes)):
-        if name in _types():
-            yield from _classes(pkgutil.resolve_name(f"{_types()[name]}.{name}"))
+        modules = _types().get(name, [])
+        # Of several types with this name, it is the one that the module has imported or defined.
+        if len(modules) > 1 and hasattr(sys.modules[value.__module__], name):
+            modules = [value.__module__]
+        for module in modules:
+            yield from _classes(pkgutil.resolve_name(f"{module}.{name}"))
 
 
 def _classes(alias: Any) -> Iterator[str]:

@@ -23,6 +23,7 @@ from tests.sites.servers import listens
 from tests.support import messages
 from tests.support.nodes import Federation, Process
 from tests.support.sidecars import Sidecar
+from tests.support.stores.database import set_back_to_0012
 from tests.support.waiting import wait_until
 
 POLICY = """\
@@ -111,8 +112,7 @@ def test_the_node_has_the_servers_policy_and_stays_reachable(template_database: 
             assert status_of(atlas.url + container[probe]["httpGet"]["path"]) == 200
         node.stop()
 
-        with atlas.engine.begin() as connection:
-            connection.exec_driver_sql("UPDATE nsync_alembic_version SET version_num = '0012'")
+        set_back_to_0012(atlas.engine)
         with pytest.raises(AssertionError, match="Error"):  # so the kubelet tries it again
             upgrade_tables(manifests, root)
     finally:

@@ -140,8 +140,8 @@ def _oldest_slot(original: Callable[..., Any]) -> Callable[..., Any]:
     return slots
 
 
-def _echo_stays(self: RowWriter, tx: Any, batch: str, now_ms: int, is_captured: bool = False, **kind: Any) -> bool:
-    return Materialise(tx, **kind).run(batch, now_ms)
+def _echo_stays(self: RowWriter, tx: Any, batch: parked.Batch, now_ms: int, is_captured: bool = False) -> bool:
+    return Materialise(tx).run(batch, now_ms)
 
 
 def _applies_first(original: Callable[..., Any]) -> Callable[..., Any]:

@@ -28,10 +28,11 @@ from nsync.cli.selection import SelectingCommand
 from nsync.client.reader import Reader, printable
 from nsync.client.reader.errors import MembersBehind
 from nsync.core.namespace.fields import NAME_CHARS_MAX
+from nsync.peer_texts import is_too_slow
 from nsync.records import doi as dois
 from nsync.records.facets import FACETS
 from nsync.records.pasted import RECORD_ID_MAX
-from nsync.wording import NO_ANSWER_IN, age
+from nsync.wording import age
 
 if TYPE_CHECKING:
     from nsync.client.client import NsyncClient
@@ -189,7 +190,7 @@ def query(
     if states and not instance and not json_:
         _note(f"age of the data: {_ages(states)}")
     for name, problem in problems.items():
-        is_slow = show in ("files", "replicas") and str(problem).startswith(NO_ANSWER_IN)
+        is_slow = show in ("files", "replicas") and is_too_slow(str(problem))
         _note(f"{name} did not answer: {problem}{'; for many files, use nsync files' if is_slow else ''}")
     if problems:
         raise SystemExit(exit_codes.UNREACHABLE)

@@ -12,8 +12,8 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import groupby
-from operator import itemgetter
-from typing import Any, Optional
+from operator import attrgetter, itemgetter
+from typing import Any, NamedTuple, Optional
 
 import click
 
@@ -58,8 +58,8 @@ def print_dids(lines: Iterable[_Line], show: Optional[str]) -> None:
             for same, cells in _rows(line, show, is_terminal):
                 rows.setdefault(same, (cells, {}))[1].update(dict.fromkeys(line.get("instances", ())))
         ordered = list(rows.values())
-        if show == "metadata":
-            ordered.sort(key=lambda row: row[0][0].partition(" = ")[0])
+        if show == "metadata":  # only by key, so that the elements of a list keep their order
+            ordered = [rows[assignment] for assignment in sorted(rows, key=attrgetter("key"))]
         elif show == "replicas":
             ordered.sort(key=itemgetter(0))
         for cells, instances in ordered:
@@ -85,7 +85,8 @@ def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple
     if show == "metadata":
         values = {key: value for key, value in line.items() if key not in ("scope", "name", "instances", *_OF_KEYS)}
         for some in (values, *map(line.get, _OF_KEYS)):
-            yield from ((text, (text,)) for text in _assignments("", some or {}))
+            for assignment in _assignments("", some or {}):
+                yield assignment, (f"{assignment.key} = {assignment.value}",)
     elif show == "replicas":
         state = SUSPENDED if line.get("state") == SUSPENDED else ""
         replicas = _replicas(line)
@@ -130,11 +131,16 @@ def _facet_values(line: _Line) -> str:
     return ""
 
 
-def _assignments(path: str, value: Any) -> Iterator[str]:
-    """Yields `KEY = VALUE` for each value, with dots in the keys of inner ones. A list has a line
+class _Assignment(NamedTuple):
+    key: str
+    value: str
+
+
+def _assignments(path: str, value: Any) -> Iterator[_Assignment]:
+    """Yields each value with its key, with dots in the keys of inner ones. A list has a line
     for each element. Below a long path, the values are one line of JSON."""
     if isinstance(value, (dict, list)) and len(path) > REPEATED_CHARS_MAX:
-        yield f"{path} = {json.dumps(value, ensure_ascii=False)}"
+        yield _Assignment(path, json.dumps(value, ensure_ascii=False))
     elif isinstance(value, dict):
         for key, inner in value.items():
             yield from _assignments(f"{path}.{key}" if path else key, inner)
@@ -143,7 +149,7 @@ def _assignments(path: str, value: Any) -> Iterator[str]:
             is_plain = not isinstance(inner, (dict, list))
             yield from _assignments(path, inner if is_plain else json.dumps(inner, ensure_ascii=False))
     elif value is not None:
-        yield f"{path} = {' '.join(str(value).split())}"
+        yield _Assignment(path, " ".join(str(value).split()))
 
 
 def _print(did: str, cells: _Cells, is_terminal: bool, has_title: bool) -> None:

@@ -58,7 +58,7 @@ def peer_row(peer: PeerReport, now_ms: int) -> tuple[str, ...]:
         record.name,
         ago(record.contact_ms, now_ms),
         "" if record.round_trip_ms is None else f"{record.round_trip_ms} ms",
-        "" if record.offset_ms is None else clock_offset(record.offset_ms).partition(":")[0],
+        "" if record.offset_ms is None else _ahead_or_behind(record.offset_ms),
         size(record.bytes_in),
         size(record.bytes_out),
         peer.release,
@@ -69,8 +69,14 @@ def clock_offset(offset_ms: Optional[int]) -> str:
     """Says how a peer's clock differs from the local one."""
     if offset_ms is None:
         return "not known"
-    text = f"{abs(offset_ms)} ms {'ahead' if offset_ms > 0 else 'behind'}" if offset_ms else "the same"
+    text = _ahead_or_behind(offset_ms)
     return f"{text}: compare both with the correct time" if abs(offset_ms) > SIGN_AHEAD_MS_MAX else text
+
+
+def _ahead_or_behind(offset_ms: int) -> str:
+    if not offset_ms:
+        return "the same"
+    return f"{abs(offset_ms)} ms {'ahead' if offset_ms > 0 else 'behind'}"
 
 
 def ago(then_ms: Optional[int], now_ms: int) -> str:

@@ -256,7 +256,7 @@ def _print(report: VerifyReport) -> None:
     named = sorted(report.bad, key=lambda replica: replica.declared)[:PRINTED_MAX]
     lines = []
     for replica in named:
-        is_told_below = report.stopped is not None and replica.why in report.stopped
+        is_told_below = replica.why in report.stop_reasons
         lines.append(str(replica._replace(why="not declared") if is_told_below else replica))
     if named and (more := report.bad_files - len(named)):
         lines.append(f"and {more} more bad files (--json lists more)")

@@ -23,6 +23,7 @@ from nsync.client.upload_record import OnPublish, RecordFiles, UploadedRecord, a
 from nsync.client.upload_requests import UploadRequests
 from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError, ProtocolError
+from nsync.peer_texts import why_name_is_taken
 from nsync.rucio_access.host import release
 
 INSTANCES = "Nsync-Instances"
@@ -242,8 +243,8 @@ def _as_new_version() -> Iterator[None]:
     try:
         yield
     except DataIdentifierAlreadyExists as error:
-        cause, is_advised, _ = str(error.args[0]).partition("; give your file")
-        if not is_advised:
+        cause = why_name_is_taken(str(error.args[0]))
+        if cause is None:
             raise
         raise UploadRefused(
             f"{cause}; a file never changes, so give this version of the record another name"

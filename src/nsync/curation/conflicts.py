@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from nsync.core.catalogue import collections, derive, dids, identity, large_fields, opendata, readings
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry
 from nsync.core.charter.charter import Charter
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Rse, ends_of, fact_of, scope_of
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Rse, Scope, ends_of, fact_of, scope_of
 from nsync.instance import config, names
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
@@ -90,7 +90,7 @@ class OpenConflict(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Returns the conflict as `nsync conflict list --json` prints it."""
-        return {"about": str(self.key), **self.conflict._asdict(), "who": self.who}
+        return {"about": str(self.key), **conflict_json(self.conflict), "who": self.who}
 
 
 def listing(tx: Transaction, name: Optional[str] = None) -> list[OpenConflict]:
@@ -104,7 +104,7 @@ def listing(tx: Transaction, name: Optional[str] = None) -> list[OpenConflict]:
 def first_of_each_rule(tx: Transaction, me: str, most: int) -> Iterator[tuple[list[OpenConflict], int]]:
     """Yields for each merge rule at most `most` conflicts, and the number of the others. Those that
     the instance `me` has lost come first."""
-    is_lost_here = _CONFLICT.loser.startswith(f"{me}: ", autoescape=True)
+    is_lost_here = _CONFLICT.loser_instance == me
     query = select(schema.conflict).order_by(is_lost_here.desc(), _CONFLICT.key, _CONFLICT.loser).limit(most)
     counts = select(_CONFLICT.rule, func.count()).group_by(_CONFLICT.rule).order_by(_CONFLICT.rule)
     for rule, count in tx.connection.execute(counts).all():
@@ -138,7 +138,9 @@ def _nodes(key: Key) -> tuple[Key, ...]:
 
 
 def _name(node: Key) -> str:
-    return f"{node[1]}/{node[2]}" if isinstance(node, Rse) else str(node[1]) if len(node) == 2 else str(node)
+    if isinstance(node, Rse):
+        return f"{node.instance}/{node.rse}"
+    return node.scope if isinstance(node, Scope) else str(node)
 
 
 def _with_who(tx: Transaction, found: Sequence[tuple[Key, Conflict]]) -> list[OpenConflict]:
@@ -152,22 +154,22 @@ def _with_who(tx: Transaction, found: Sequence[tuple[Key, Conflict]]) -> list[Op
 
 
 def _who(charter: Charter, key: Key, conflict: Conflict, linkers: list[str]) -> tuple[str, ...]:
+    """Returns the instances that can end a conflict; those of the home if all of them have left."""
     child = key.child.scope if isinstance(key, (Attachment, Constituent)) else None
     parties = {
-        Party.LOSER: [conflict.loser.partition(": ")[0]],
-        Party.WINNER: [conflict.winner.partition(": ")[0]],
+        Party.LOSER: [conflict.loser_instance],
+        Party.WINNER: [conflict.winner_instance],
         Party.HOME: home_instances(charter, scope_of(key)),
         Party.HOME_OF_CHILD: home_instances(charter, child),
         Party.LINKER: linkers,
     }
     able = RESOLVED_BY.get(conflict.rule, Party.LOSER)
-    named = (charter.by_name(name) for party, names in parties.items() if party in able for name in names)
-    return tuple(
-        sorted(
-            {instance.name for instance in named if instance is not None and not instance.is_closed}
-            or parties[Party.HOME]
-        )
-    )
+    members = {instance.name for instance in charter.instances if not instance.is_closed}
+    who: set[str] = set()
+    for party, instances in parties.items():
+        if party in able:
+            who.update(members.intersection(instances))
+    return tuple(sorted(who or parties[Party.HOME]))
 
 
 # ---- Reads what waits for a decision, the conflicts and the parked facts: for `nsync conflict
@@ -304,6 +306,11 @@ def unresolved(name: Optional[str] = None) -> Iterator[Unresolved]:
     settings = config.read_public()
     with reading(get_engine()) as connection, Session(connection) as session:
         yield Unresolved(RucioTransaction(session, settings.charter, settings.me), name)
+
+
+def conflict_json(conflict: Conflict) -> dict[str, str]:
+    """Returns a conflict as `--json` prints it."""
+    return {field: getattr(conflict, field) for field in ("rule", "winner", "loser", "resolve", "stamps")}
 
 
 def fact_json(row: ParkedFact) -> dict[str, Any]:

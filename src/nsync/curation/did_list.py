@@ -17,7 +17,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.parked import BATCH_COLUMNS, Batch
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
@@ -144,8 +144,8 @@ def _pages(
 
 
 def _batches(connection: Connection, condition: ColumnElement[bool]) -> dict[Did, Batch]:
-    rows = connection.execute(select(_PARKED.scope, _PARKED.name, _PARKED.batch, _PARKED.kind).where(condition))
-    return {Did(scope, name): Batch.stored(batch, BatchKind(kind)) for scope, name, batch, kind in rows}
+    rows = connection.execute(select(_PARKED.scope, _PARKED.name, *BATCH_COLUMNS).where(condition))
+    return {Did(row.scope, row.name): Batch.in_row(row) for row in rows}
 
 
 def _describe(

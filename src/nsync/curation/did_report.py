@@ -15,6 +15,7 @@ from nsync.core.catalogue.readings import shown
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, Fact, fact_of, key_bytes
 from nsync.curation import provenance
+from nsync.curation.conflicts import conflict_json
 from nsync.curation.did_list import can_be_stored
 from nsync.curation.provenance import DidHistory, DidProgress, StatementReport
 from nsync.errors import NsyncError, some_of
@@ -71,7 +72,7 @@ class DidExplained(NamedTuple):
                 **explanation._asdict(),
                 "key": str(explanation.key),
                 "lines": [line._asdict() for line in explanation.lines],
-                "conflicts": [conflict._asdict() for conflict in explanation.conflicts],
+                "conflicts": [conflict_json(conflict) for conflict in explanation.conflicts],
             }
             for explanation in self.explanations
         ]
@@ -113,7 +114,7 @@ class DidStatus(NamedTuple):
             "acknowledged": self.progress.acknowledged,
             "instances": {name: instance._asdict() for name, instance in self.progress.instances.items()},
             "here": {"shown": self.shown, "row": self.has_row, "parked": self.parked, "differences": drift},
-            "comparison": self.verdict and self.verdict._asdict(),
+            "comparison": self.verdict and self.verdict.as_json(),
             "withheld": [withheld_value.as_json() for withheld_value in self.withheld],
             "cut": self.cut,
         }

@@ -20,6 +20,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.bridge import Bridge, RowWriter
+from nsync.rucio_bridge.parked import Batch
 from nsync.signing import SigningKey
 from nsync.store import documents, restating
 from nsync.store.logs import stamps
@@ -69,13 +70,13 @@ def go_back(
     def restate(tx: RucioTransaction) -> int:
         bridge.database.require_known(tx, "the key was not rotated")
         for applied in restating.apply_own(tx, way):
-            writer.write(tx, tx.name_of(applied), now_ms)
+            writer.write(tx, Batch.of(tx, applied), now_ms)
         _, refused = documents.learn(tx.connection, signed)
         if refused:
             raise ConfigError("; ".join(refused))
         charter = documents.put_in_effect(tx.connection, bridge.me.organisation)
         count = restating.restate(tx, way, charter, key, now_ms)
-        writer.write(tx, f"charter version {charter.version}", now_ms)
+        writer.write(tx, Batch(f"charter version {charter.version}"), now_ms)
         stale.mark_not_complete(tx)
         return count
 

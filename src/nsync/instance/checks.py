@@ -39,6 +39,14 @@ class Fault(NamedTuple):
     """The other instance that must act; empty if this one must."""
     is_rest: bool = False
     """Tells whether it only counts the things that are not named one by one."""
+    finding: str = ""
+    advice: str = ""
+    """The two parts of `text`, if other faults may have the same advice."""
+
+    @classmethod
+    def advising(cls, finding: str, advice: str, fix: Optional[str] = None, things: int = 1, who: str = "") -> Fault:
+        """Returns a fault that ends with advice. The dashboard gives the same advice only once."""
+        return cls(f"{finding}. {advice}", fix, things, who, finding=finding, advice=advice)
 
 
 class Needs(IntEnum):

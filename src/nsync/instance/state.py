@@ -282,6 +282,9 @@ class Problem(NamedTuple):
     """The other instance that must act; empty if this one must."""
     is_rest: bool = False
     """Tells whether it only counts the things that are not named one by one."""
+    finding: str = ""
+    advice: str = ""
+    """The two parts of `text`, if other problems may have the same advice."""
 
 
 class PeerSummary(NamedTuple):

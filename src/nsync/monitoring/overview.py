@@ -28,7 +28,7 @@ from nsync.preservation.copies.report import CopyOverview
 from nsync.preservation.copies.staleness import Staleness
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.completeness import FIX_UNREADABLE_HERE, first_reason
+from nsync.rucio_bridge.completeness import parked_example
 from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.parked_codes import ReasonCode
@@ -117,6 +117,9 @@ class Case:
     is_did: bool = False
     command: str = ""
     """The command that fixes it, if it is not that of its group."""
+    finding: str = ""
+    advice: str = ""
+    """The two parts of its only line, if it has one without a label, and that ends with advice."""
     alike: int = 0
     """How many more such problems the subject has, or how many more facts have this reason."""
     incomplete: dict[str, list[str]] = field(default_factory=dict)
@@ -202,8 +205,12 @@ class _Grouping:
         for of_rule, more in conflicts.first_of_each_rule(self.tx, self.me, READ_MAX):
             unread += more
             for conflict in of_rule:
-                rule, winner, loser, resolve, _ = conflict.conflict
-                lines = [("in effect", winner), ("overruled", loser), ("to do", resolve)]
+                rule, resolve = conflict.conflict.rule, conflict.conflict.resolve
+                lines = [
+                    ("in effect", conflict.conflict.winner),
+                    ("overruled", conflict.conflict.loser),
+                    ("to do", resolve),
+                ]
                 kind = ProblemKind("conflict", conflict.who, "Conflict", command, rule)
                 self._add(kind, _case(conflict.key, lines), conflict.subject, resolve)
         self._leave_out(unread, "conflicts", command)
@@ -213,10 +220,10 @@ class _Grouping:
         query = select(schema.parked).where(parked.DOES_NOT_FIT).order_by(_PARKED.since_ms, _PARKED.batch, _PARKED.key)
         rows = self.tx.connection.execute(query.limit(READ_MAX + 1)).all() if self.counts["parked"] else []
         for row in rows[:READ_MAX]:
-            who = waiting.who_can_unpark(row.batch, ReasonCode(row.code), self.me)
+            who = waiting.who_can_unpark(ReasonCode(row.code), self.me, row.author)
             kind = ProblemKind("parked", who, "Parked: this Rucio cannot store it", command)
             case = _case(key_in(row), [("reason", row.reason), ("changeset", row.batch)])
-            self._add(kind, case, row.reason, row.reason, row.batch)
+            self._add(kind, case, row.reason, parked_example(row.reason), row.batch)
         if len(rows) > READ_MAX:
             self.left_out.append(f"more parked facts: {command}")
 
@@ -260,7 +267,7 @@ class _Grouping:
         """Adds the effect to the case that causes it, or to one of this DID on which the same
         instance must act. If there is none, it becomes a case."""
         title, is_for_home = CAUSES.get(verdict.cause, (verdict.cause, False))
-        home = home_instances(self.tx.charter, did.scope) if is_for_home and verdict.fix != FIX_UNREADABLE_HERE else []
+        home = home_instances(self.tx.charter, did.scope) if is_for_home and not verdict.is_local else []
         who = tuple(home or [instance])
         case = None
         if home or instance == self.me:  # a cause that lies at a peer is not among the cases here
@@ -278,7 +285,7 @@ class _Grouping:
 
     def _cause_of(self, did: Did, verdict: Verdict, batch: str) -> Optional[Case]:
         """Returns the case with the cause of a verdict, if one of its marks is known."""
-        for mark in (str(did), first_reason(verdict), verdict.fix, batch):
+        for mark in (str(did), verdict.example, verdict.fix, batch):
             if mark and (verdict.cause, mark) in self.causes:
                 return self.causes[verdict.cause, mark]
         return None
@@ -293,10 +300,14 @@ class _Grouping:
             else:
                 by_kind.setdefault((problem.code, () if are_notes else (problem.who or self.me,)), []).append(problem)
         for (code, who), of_kind in by_kind.items():
-            cases = {problem.text: Case("", [("", problem.text)], command=problem.command) for problem in of_kind}
+            cases = {problem.text: _case_of_problem(problem) for problem in of_kind}
             self.groups[ProblemKind(code, who, CHECKS[code].describe(sum(problem.things for problem in of_kind)))] = (
                 cases
             )
+
+
+def _case_of_problem(problem: Problem) -> Case:
+    return Case("", [("", problem.text)], command=problem.command, finding=problem.finding, advice=problem.advice)
 
 
 def _case(key: Key, lines: Sequence[tuple[str, str]]) -> Case:

@@ -11,6 +11,7 @@ from nsync.failpoints import failpoint
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.completeness import unseen_changes
+from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.catalogue.net_changes import NetChanges, NoNetResult
 from nsync.store.logs import retries
@@ -96,7 +97,7 @@ class Applier:
         failpoint("apply-state-moved")
         if tx.rows.read(net.put()):
             raise NoNetResult("this Rucio has a row with the name of a fact that has come and gone")
-        self._writer.write_net(tx, tx.name_of(merged[-1]), now_ms)
+        self._writer.write_net(tx, Batch.of(tx, merged[-1]), now_ms)
         for applied in merged:
             unseen_changes.follow_up(tx, applied)
         for author in {applied.author for applied in merged}:
@@ -155,7 +156,7 @@ class Applier:
             return None
         failpoint("apply-state-moved")
         _warn_of_void(tx, applied)
-        self._writer.write(tx, tx.name_of(applied), now_ms)
+        self._writer.write(tx, Batch.of(tx, applied), now_ms)
         unseen_changes.follow_up(tx, applied)
         failpoint("apply-rows-written")
         return applied

@@ -16,6 +16,7 @@ from nsync.core.log.heads import Head
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import waiting_rules, waiting_states
 from nsync.rucio_bridge.materialise.collections import evaluate_attached
+from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store import backlog
 from nsync.store.backlog import Lag, applied_seqs
@@ -120,7 +121,7 @@ class CatchingUp:
         evaluate_attached(tx.session, waiting_rules.release(tx.connection, finished))
         tx.backlog = tx.backlog._replace(waiting_scopes=tx.backlog.waiting_scopes - finished)
         backlog.save(tx.connection, tx.backlog)
-        self._writer.write(tx, BATCH, now_ms)
+        self._writer.write(tx, Batch(BATCH), now_ms)
 
     def committed(self) -> None:
         """Notes that the transaction has been committed."""

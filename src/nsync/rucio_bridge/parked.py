@@ -9,7 +9,7 @@ partially, each of its facts waits alone, and holds up only the facts that depen
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, Optional
+from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, insert, select, update
 from sqlalchemy.orm import Session
@@ -24,7 +24,12 @@ from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
 from nsync.store.sql.queries import chunks
 
+if TYPE_CHECKING:
+    from nsync.store.transaction import Applied, Transaction
+
 _PARKED = schema.parked.c
+BATCH_COLUMNS = (_PARKED.changeset, _PARKED.kind, _PARKED.author)
+"""The columns that `Batch.in_row` reads."""
 _IS_KEPT = _PARKED.kind == BatchKind.KEPT.value
 _IN_HIDDEN_BATCH = _PARKED.kind == BatchKind.HIDDEN.value
 _IS_HIDDEN = _IN_HIDDEN_BATCH & _PARKED.is_cause
@@ -44,7 +49,6 @@ _AFFIXES = {
 }
 """What stands before and after the changeset in the name of a batch. Names are stored and typed
 into commands, so these never change."""
-_OF_RSE = " RSE "
 
 _HIDDEN = Reason(ReasonCode.HIDDEN, "the operator hides it here; 'nsync did unhide' shows it again")
 
@@ -55,12 +59,19 @@ class Batch(NamedTuple):
     changeset: str
     """The name of the changeset, or of what else has changed the entries."""
     kind: BatchKind = BatchKind.WHOLE
+    author: str = ""
+    """The instance that has published the facts. It is empty if something else has changed the
+    entries, such as a new charter or a rebuild."""
 
     @classmethod
-    def stored(cls, name: str, kind: BatchKind) -> Batch:
-        """Returns the batch that has this name and kind in the table."""
-        prefix, suffix = _AFFIXES[kind]
-        return cls(name.removeprefix(prefix).removesuffix(suffix), kind)
+    def of(cls, tx: Transaction, applied: Applied) -> Batch:
+        """Returns the batch of a signed changeset."""
+        return cls(tx.name_of(applied), author=tx.charter.name_of(applied.author))
+
+    @classmethod
+    def in_row(cls, row: Row[Any]) -> Batch:
+        """Returns the batch of a row that has BATCH_COLUMNS."""
+        return cls(row.changeset, BatchKind(row.kind), row.author)
 
     @property
     def name(self) -> str:
@@ -75,18 +86,13 @@ class Batch(NamedTuple):
 
 def batch_of_rse(rse: Rse) -> Batch:
     """Returns the batch in which a foreign RSE waits with its replicas. Like the name of a
-    changeset, its name begins with that of the instance."""
-    return Batch(f"{rse.instance}{_OF_RSE}{rse.rse}"[:BATCH_CHARS_MAX], BatchKind.PARTIAL)
+    changeset, its name begins with that of the instance, by which peers know it (`peer_texts`)."""
+    return Batch(f"{rse.instance} RSE {rse.rse}"[:BATCH_CHARS_MAX], BatchKind.PARTIAL, rse.instance)
 
 
 def waits_for(fact: Fact, which: str) -> Reason:
     """Returns the reason of a fact that only waits for `fact`. `which` says why that one waits."""
     return Reason(ReasonCode.WAITS, f"waits for {fact}, which {which}")
-
-
-def withdrawal_in(reason: Reason) -> str:
-    """Returns who has withdrawn a kept fact and why, as its reason ends; empty if nobody has."""
-    return reason.text.partition("; ")[2] if reason.code is ReasonCode.WITHDRAWN else ""
 
 
 class ParkedFact(NamedTuple):
@@ -100,11 +106,8 @@ class ParkedFact(NamedTuple):
     since_ms: int
     code: ReasonCode
     kind: BatchKind
-
-    @property
-    def changeset(self) -> str:
-        """Returns the name of the changeset that its batch belongs to."""
-        return Batch.stored(self.batch, self.kind).changeset
+    changeset: str
+    """The name of the changeset that its batch belongs to."""
 
     @property
     def reason_for_peers(self) -> str:
@@ -145,9 +148,9 @@ def coded_reasons(connection: Connection, wanted: Collection[Fact], *only: Colum
     """Returns the reasons of those of `wanted` that are parked, and meet the conditions `only`."""
     found: dict[Fact, Reason] = {}
     for chunk in chunks(sorted(map(key_column, wanted))):
-        query = select(_PARKED.key, _PARKED.whole, _PARKED.code, _PARKED.reason)
+        query = select(_PARKED.key, _PARKED.whole, _PARKED.code, _PARKED.reason, _PARKED.withdrawal)
         for row in connection.execute(query.where(is_among(connection, _PARKED.key, chunk), *only)):
-            found[_fact(row)] = Reason(ReasonCode(row.code), row.reason)
+            found[_fact(row)] = Reason(ReasonCode(row.code), row.reason, row.withdrawal)
     return found
 
 
@@ -194,15 +197,16 @@ def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:
 
 def batches(session: Session) -> list[Batch]:
     """Returns all batches that are tried again, so not what the operator hides."""
-    query = select(_PARKED.batch, _PARKED.kind).where(~_IN_HIDDEN_BATCH).distinct().order_by(_PARKED.batch)
-    return [Batch.stored(name, BatchKind(kind)) for name, kind in session.execute(query)]
+    query = select(_PARKED.batch, *BATCH_COLUMNS).where(~_IN_HIDDEN_BATCH).distinct().order_by(_PARKED.batch)
+    return [Batch.in_row(row) for row in session.execute(query)]
 
 
 def waiting_rse(session: Session, batch: Batch) -> Optional[ParkedFact]:
     """Returns the RSE whose batch this is, if nothing else in it has a reason of its own."""
-    if _OF_RSE not in batch.changeset:  # this only saves the query
+    if batch.kind is not BatchKind.PARTIAL or not batch.author:  # this only saves the query
         return None
-    causes = list(listing(session, batch.name, causes=True))
+    first_two = select(schema.parked).where(_PARKED.batch == batch.name, _PARKED.is_cause).limit(2)
+    causes = [_parked_fact(row) for row in session.execute(first_two)]
     if len(causes) == 1 and isinstance(rse := causes[0].fact, Rse) and batch_of_rse(rse) == batch:
         return causes[0]
     return None
@@ -223,8 +227,12 @@ def listing(session: Session, batch: Optional[str] = None, causes: Optional[bool
     `causes`: only the facts that do not fit themselves, or only the others. The rows are read as a
     stream, since a changeset of a million files may be parked.
     """
-    wanted = [] if batch is None else [_PARKED.batch == batch]
-    return _listing(session, *wanted, *([] if causes is None else [_PARKED.is_cause.is_(causes)]))
+    conditions = []
+    if batch is not None:
+        conditions.append(_PARKED.batch == batch)
+    if causes is not None:
+        conditions.append(_PARKED.is_cause.is_(causes))
+    return _listing(session, *conditions)
 
 
 def first_attachment(connection: Connection, parent: Did) -> Optional[ParkedFact]:
@@ -257,22 +265,30 @@ def count_kept(connection: Connection) -> int:
 def newest_cause(connection: Connection, instance: Optional[str] = None) -> Optional[ParkedFact]:
     """Returns the fact that was parked last for a reason of its own, of all changesets or of those
     of `instance`. It leaves out what is hidden, and what only stays."""
-    wanted = [DOES_NOT_FIT]
-    wanted += [] if instance is None else [_PARKED.batch.startswith(f"{instance} ", autoescape=True)]
-    query = select(schema.parked).where(*wanted).order_by(_PARKED.since_ms.desc(), _PARKED.key).limit(1)
+    query = select(schema.parked).where(DOES_NOT_FIT).order_by(_PARKED.since_ms.desc(), _PARKED.key).limit(1)
+    if instance is not None:
+        query = query.where(_PARKED.author == instance)
     row = connection.execute(query).first()
     return None if row is None else _parked_fact(row)
 
 
-def kept_batches(connection: Connection) -> list[tuple[Batch, Reason, int]]:
-    """Sums up the facts that left the namespace and stay in this Rucio, by batch and code: the
-    first of their reasons, and their number."""
+class KeptRows(NamedTuple):
+    """Sums up the facts of one batch that stay in this Rucio with the same code."""
+
+    changeset: str
+    reason: str
+    """The first of their reasons in alphabetical order."""
+    withdrawal: str
+    """The first of their withdrawals; empty if they are not withdrawn."""
+    facts: int
+
+
+def kept_batches(connection: Connection) -> list[KeptRows]:
+    """Sums up the facts that left the namespace and stay in this Rucio, by batch and code."""
     group = (_PARKED.batch, _PARKED.code)
-    query = select(*group, func.min(_PARKED.reason), func.count()).where(_IS_KEPT).group_by(*group).order_by(*group)
-    return [
-        (Batch.stored(batch, BatchKind.KEPT), Reason(ReasonCode(code), reason), facts)
-        for batch, code, reason, facts in connection.execute(query)
-    ]
+    firsts = (func.min(_PARKED.changeset), func.min(_PARKED.reason), func.min(_PARKED.withdrawal))
+    query = select(*firsts, func.count()).where(_IS_KEPT).group_by(*group).order_by(*group)
+    return [KeptRows(*row) for row in connection.execute(query)]
 
 
 def by_reason(session: Session, causes: bool) -> Iterator[ParkedFact]:
@@ -336,18 +352,19 @@ def park_each(
     return bool(changed)
 
 
-def accept(session: Session, batch: str) -> int:
-    """Accepts `batch` partially: each of its facts waits alone from now on, and the next retry
-    writes those that fit. Returns how many there are. Raises ConfigError if there is nothing to
-    accept."""
-    query = select(func.count(), func.min(_PARKED.kind)).where(_PARKED.batch == batch)
-    facts, kind = session.execute(query).one()
-    if not facts:
-        raise ConfigError(f"nothing is parked as {batch!r}; 'nsync conflict list' lists the parked batches")
-    if BatchKind(kind) is not BatchKind.WHOLE:
-        raise ConfigError(why_not_accepted(batch, BatchKind(kind)))
-    _make_partial(session, Batch(batch))
-    return int(facts)
+def accept(session: Session, name: str) -> tuple[Batch, int]:
+    """Accepts the batch `name` partially: each of its facts waits alone from now on, and the next
+    retry writes those that fit. Returns the batch in which they are now, and how many they are.
+    Raises ConfigError if there is nothing to accept."""
+    query = select(*BATCH_COLUMNS, func.count().label("facts")).where(_PARKED.batch == name)
+    row = session.execute(query.group_by(*BATCH_COLUMNS)).first()
+    if row is None:
+        raise ConfigError(f"nothing is parked as {name!r}; 'nsync conflict list' lists the parked batches")
+    batch = Batch.in_row(row)
+    if batch.kind is not BatchKind.WHOLE:
+        raise ConfigError(why_not_accepted(name, batch.kind))
+    _make_partial(session, batch)
+    return batch.as_kind(BatchKind.PARTIAL), row.facts
 
 
 def hide(session: Session, did: Did, links: Collection[Fact], now_ms: int) -> None:
@@ -400,9 +417,12 @@ def _put(
             "scope": fact.scope if isinstance(fact, Did) else None,
             "name": name_column(fact.name) if isinstance(fact, Did) else None,
             "batch": batch.name,
+            "changeset": batch.changeset,
             "kind": batch.kind.value,
+            "author": batch.author,
             "reason": reason_of[fact].text,
             "code": reason_of[fact].code.value,
+            "withdrawal": reason_of[fact].withdrawal,
             "is_cause": fact in causes,
             "since_ms": now_ms,
             "had_row": fact in had_row,
@@ -416,7 +436,7 @@ def change_reason(session: Session, facts: Collection[Fact], reason: Reason) -> 
     """Gives parked facts another reason until their next retry."""
     for chunk in chunks(sorted(map(key_column, facts))):
         changed = schema.parked.update().where(_among(session, chunk))
-        session.execute(changed.values(reason=reason.text, code=reason.code.value))
+        session.execute(changed.values(reason=reason.text, code=reason.code.value, withdrawal=reason.withdrawal))
 
 
 def release(session: Session, facts: Collection[Fact]) -> None:
@@ -441,7 +461,7 @@ def _among(session: Session, keys: Sequence[bytes]) -> ColumnElement[bool]:
 
 def _parked_fact(row: Row[Any]) -> ParkedFact:
     code, kind = ReasonCode(row.code), BatchKind(row.kind)
-    return ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms, code, kind)
+    return ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms, code, kind, row.changeset)
 
 
 def _fact(row: Row[Any]) -> Fact:

@@ -27,6 +27,7 @@ from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy, outbox_is_empty
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.rucio_bridge.drain.withdraw import next_withdrawal
+from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, offers, own_storage, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
@@ -159,7 +160,7 @@ class Publisher:
             failpoint("publish-logged")
             if is_captured:  # own datasets may hold files at foreign RSEs
                 dataset_replicas.remove_gone(tx)
-            self._writer.write(tx, tx.name_of(applied), now_ms, is_captured)
+            self._writer.write(tx, Batch.of(tx, applied), now_ms, is_captured)
             published.append(applied)
         return published
 
@@ -271,7 +272,7 @@ class Publisher:
         """Parks the foreign RSEs that could reach storage which this site has added since."""
         if closed := OwnStorage(tx.rows).close():
             tx.catalogue.changes.add(closed)
-            self._writer.write(tx, own_storage.BATCH, now_ms)
+            self._writer.write(tx, Batch(own_storage.BATCH), now_ms)
 
     def keep_private(self, tx: RucioTransaction) -> None:
         """Applies the operator's list of private metadata keys. An audit takes back what was shared
@@ -324,14 +325,14 @@ class Publisher:
         if self._has_skipped_a_part:
             return True
         began_s = time.monotonic()
-        if part.reason == withdrawal_parts.LEAVES:
+        if part.kind is withdrawal_parts.LEAVES:
             mine += self._publish_leaving(tx, part, now_ms)
-        elif part.reason == withdrawal_parts.EMPTIED:
+        elif part.kind is withdrawal_parts.EMPTIED:
             outbox.capture_again(tx.connection, part.collections, tx.me.name)
             mine += self.publish(tx, now_ms, plan=PartPlan(emptied=part.collections))
             # Users may have put it into other open data meanwhile. Then the next drain shares it.
             outbox.capture_again(tx.connection, {*part.collections, *tx.rows.links_of(part.collections)}, tx.me.name)
-        elif part.reason == withdrawal_parts.RETURNS:
+        elif part.kind is withdrawal_parts.RETURNS:
             mine += self._publish_returning(tx, part, now_ms)
         else:
             outbox.capture_again(tx.connection, part.collections, tx.me.name)

@@ -11,7 +11,7 @@ from nsync.rucio_bridge.capture import outbox, triggers
 from nsync.rucio_bridge.keeping import own_withdrawals
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.parked import Batch
-from nsync.store.parked_codes import BatchKind, Reason
+from nsync.store.parked_codes import Reason
 from nsync.store.sql.transactions import StaleSnapshot
 
 LOG = logging.getLogger(__name__)
@@ -24,39 +24,30 @@ class RowWriter:
         """`is_new`: foreign collections are new to Rucio's transmogrifier, so local subscriptions
         match them."""
         self._is_new = is_new
-        self._clashed: set[str] = set()
+        self._clashed: set[Batch] = set()
         """The batches whose rows met rows that Rucio had committed since their transaction
         began. They are tried again."""
-        self._failed: dict[str, Reason] = {}
+        self._failed: dict[Batch, Reason] = {}
         """The batches that could not even be parked, with the reasons. The next try parks
         them without reading a row."""
 
-    def write(
-        self,
-        tx: RucioTransaction,
-        changeset: str,
-        now_ms: int,
-        is_captured: bool = False,
-        kind: BatchKind = BatchKind.WHOLE,
-    ) -> bool:
+    def write(self, tx: RucioTransaction, batch: Batch, now_ms: int, is_captured: bool = False) -> bool:
         """Writes the rows of all changed entries, and tells whether all of them are written.
 
         `is_captured`: the changes were just read from the rows here. Raises StaleSnapshot, once for
         each batch, if rows that Rucio committed since this transaction began may prevent it, or if
-        an error has made this transaction useless. `kind` is that of a parked batch which is tried
-        again.
+        an error has made this transaction useless.
         """
         rows_release.note_writing(tx.connection)
-        batch = Batch(changeset, kind).name
         sees_all = batch in self._clashed
-        materialise = Materialise(tx, self._is_new, sees_all, is_captured, kind=kind)
+        materialise = Materialise(tx, self._is_new, sees_all, is_captured)
         with triggers.not_captured(tx.connection):
             earlier_failure = self._failed.pop(batch, None)
             try:
                 if earlier_failure is None:
-                    is_whole = materialise.run(changeset, now_ms)
+                    is_whole = materialise.run(batch, now_ms)
                 else:
-                    materialise.park_unread(changeset, now_ms, earlier_failure)
+                    materialise.park_unread(batch, now_ms, earlier_failure)
                     is_whole = False
             except StaleSnapshot:
                 self._clashed.add(batch)
@@ -64,9 +55,9 @@ class RowWriter:
             except Exception as error:
                 if earlier_failure is not None or failures.is_passing(error):
                     raise
-                LOG.exception("changeset %s cannot be written here", batch)
+                LOG.exception("changeset %s cannot be written here", batch.name)
                 self._failed[batch] = failures.reason_for(error)
-                raise StaleSnapshot(f"changeset {batch} is parked by the next transaction") from error
+                raise StaleSnapshot(f"changeset {batch.name} is parked by the next transaction") from error
             # After the rows, or a suspension would look like an unpublished change of a user.
             own_withdrawals.follow_logs(tx)
         # Not before: on SQLite, `not_captured` deletes all that came into the outbox meanwhile.
@@ -74,7 +65,7 @@ class RowWriter:
         self._clashed.discard(batch)
         return is_whole
 
-    def write_net(self, tx: RucioTransaction, last_changeset: str, now_ms: int) -> None:
+    def write_net(self, tx: RucioTransaction, last_changeset: Batch, now_ms: int) -> None:
         """Writes the net result of several changesets. If any row does not fit or must stay, it
         raises, and the caller must undo all."""
         rows_release.note_writing(tx.connection)

@@ -16,6 +16,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.operations import release_change
+from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import released_rows
 from nsync.rucio_bridge.sums import table as sums
@@ -96,7 +97,7 @@ class Upgrader:
         """Redoes what is needed at this moment, in the order of the list."""
         for upgrade in self._possible():
             if upgrade.moment is moment and upgrade.list_changes(tx, is_polled):
-                self._writer.write(tx, upgrade.batch, now_ms)
+                self._writer.write(tx, Batch(upgrade.batch), now_ms)
 
     def _possible(self) -> list[Upgrade]:
         return [upgrade for upgrade in UPGRADES if self._is_starting or upgrade.can_recur()]

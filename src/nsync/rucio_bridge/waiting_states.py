@@ -27,7 +27,8 @@ REASON = "it becomes PUBLIC when this node has caught up with its peers"
 
 _OF_OPEN_DATA = (fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_META)
 _ROW = schema.unwritten.c
-_WAITS = (_ROW.field == fields.OPENDATA) & (_ROW.reason == REASON)
+_WAITS = (_ROW.field == fields.OPENDATA) & _ROW.reason.is_not(None)
+"""The condition for a postponed state. No other row of this field has a reason."""
 
 
 def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> None:
@@ -91,7 +92,7 @@ def among(connection: Connection, facts: Collection[Fact]) -> dict[Fact, list[st
         query = select(_ROW.key, _ROW.field, _ROW.reason).where(is_among(connection, _ROW.key, some))
         for key, field, reason in connection.execute(query):
             noted.setdefault(by_key[key], []).append(field)
-            if reason == REASON:
+            if field == fields.OPENDATA and reason is not None:
                 waiting.add(by_key[key])
     return {did: noted[did] for did in waiting}
 

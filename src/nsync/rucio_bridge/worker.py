@@ -32,6 +32,7 @@ from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, outbox
 from nsync.rucio_bridge.catching_up import CatchingUp
+from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.upgrades import UpgradeMoment, Upgrader
@@ -357,7 +358,7 @@ class Worker:
             tx.merging = None  # a revocation must not wait
         tx.branches.use_charter(previous)  # as the rows were written
         tx.adopt(charter)
-        self._writer.write(tx, f"charter version {charter.version}", now_ms)
+        self._writer.write(tx, Batch(f"charter version {charter.version}"), now_ms)
         if _prefixes(previous, self.database.me) != _prefixes(charter, self.database.me):
             audit.request(tx.connection, "the prefixes of scopes have changed")
         if previous.instances != charter.instances:  # another one may state an inventory

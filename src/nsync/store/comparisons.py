@@ -66,6 +66,14 @@ class Verdict(NamedTuple):
     fix: str = ""
     files: int = 0
     """How many files this Rucio has in it."""
+    example: str = ""
+    """The first case of `cause`, with which `text` begins."""
+    is_local: bool = False
+    """Whether a file is unreadable only here, so that its home need not act."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Returns the result as `--json` prints it."""
+        return {"state": self.state, "cause": self.cause, "text": self.text, "fix": self.fix, "files": self.files}
 
 
 IS_DUE = Verdict(NOT_COMPARED, DUE, "it has changed, and the node has not compared it since")
@@ -147,7 +155,11 @@ def short_records(connection: Connection) -> dict[Did, str]:
 
 def add(connection: Connection, dids: Collection[Did]) -> None:
     """Adds those of these public collections that are new. They are due."""
-    rows = [(did.scope, did.name, *IS_DUE) for did in dids if name_column(did.name) is not None]
+    rows = [
+        (did.scope, did.name, IS_DUE.state, IS_DUE.cause, IS_DUE.text, IS_DUE.fix, IS_DUE.files)
+        for did in dids
+        if name_column(did.name) is not None
+    ]
     _ADD.run(connection, rows)
 
 
@@ -165,7 +177,7 @@ def _rows(connection: Connection, dids: Collection[Did]) -> Iterator[Row[Any]]:
 
 
 def _verdict(row: Row[Any]) -> Verdict:
-    return IS_DUE if row.due else Verdict(row.state, row.cause, row.text, row.fix, row.files)
+    return IS_DUE if row.due else Verdict(*(getattr(row, field) for field in Verdict._fields))
 
 
 def spoilt_datasets(connection: Connection) -> dict[Did, int]:

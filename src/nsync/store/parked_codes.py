@@ -1,14 +1,16 @@
 """Defines the codes in the table of parked facts: why a fact waits, and how its batch waits (R7.6).
 
 Programs compare these codes. The text of a reason and the name of a batch are for people. The
-values are stored, and those of `ReasonCode` are also sent to peers, so they never change.
+values are stored, and those of `ReasonCode` are also sent to peers, so they never change. The
+texts of the three codes on which the author acts must keep their endings (`peer_texts`).
 """
 
 from __future__ import annotations
 
-import re
 from enum import Enum
 from typing import NamedTuple
+
+from nsync import peer_texts
 
 
 class BatchKind(Enum):
@@ -71,15 +73,8 @@ class Reason(NamedTuple):
 
     code: ReasonCode
     text: str
-
-
-# Nodes up to commit 7a2bc27c send no code, and read none. They tell by these endings whether the
-# author can act, so the texts of these three codes must keep them.
-_RELEASED_ENDINGS = {
-    ReasonCode.OWN_STORAGE: re.compile(r"else \S+ must change it$"),
-    ReasonCode.BAD_NAME: re.compile(r"or the schema here must allow it$"),
-    ReasonCode.BAD_VALUE: re.compile(r"(must change it|must correct the replica)$"),
-}
+    withdrawal: str = ""
+    """With the code WITHDRAWN: who has withdrawn the fact, and why."""
 
 
 def code_from_peer(sent_code: str, text: str) -> ReasonCode:
@@ -88,4 +83,4 @@ def code_from_peer(sent_code: str, text: str) -> ReasonCode:
     try:
         return ReasonCode(sent_code)
     except ValueError:
-        return next((code for code, ending in _RELEASED_ENDINGS.items() if ending.search(text)), ReasonCode.LOCAL)
+        return ReasonCode(peer_texts.code_of_parked(text) or ReasonCode.LOCAL)

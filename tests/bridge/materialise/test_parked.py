@@ -194,8 +194,8 @@ def test_a_changeset_that_fails_here_stops_nobody_elses(
         belle2.fetch(instance)
     run = Materialise.run
 
-    def fails_for_atlas(self: Materialise, batch: str, now_ms: int) -> bool:
-        assert not self.is_net and not batch.startswith("atlas"), "a bug"  # a net result has both
+    def fails_for_atlas(self: Materialise, batch: parked.Batch, now_ms: int) -> bool:
+        assert not self.is_net and batch.author != "atlas", "a bug"  # a net result has both
         return run(self, batch, now_ms)
 
     monkeypatch.setattr(Materialise, "run", fails_for_atlas)
@@ -216,7 +216,7 @@ def test_a_changeset_that_fails_here_stops_nobody_elses(
 def test_the_author_learns_by_the_code_who_must_act(cms, code, told, who):
     did = Did("atlas", "d1")
     with cms.sessions() as session:
-        parked.park_each(session, parked.Batch("atlas 1-2"), {did: Reason(code, "in any words")}, 1)
+        parked.park_each(session, parked.Batch("atlas 1-2", author="atlas"), {did: Reason(code, "in any words")}, 1)
         word = decode_status_report(encode_status_report(status_report_of(session.connection(), cms.bridge.charter)))
     report, sent_code = word.parked_of("atlas")
     peers = [PeerSummary("cms", parked=report, parked_code=sent_code)]

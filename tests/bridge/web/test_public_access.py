@@ -38,6 +38,7 @@ from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import ROOT, Instance, settle
 from tests.support.fixed_keys import AUTHOR, CHARTER
+from tests.support.stores.database import set_back_to_0012
 from tests.support.web.guest_server import application, ask, guest_token, serving
 
 SCOPE = "atlas.open"
@@ -305,6 +306,7 @@ def test_all_members_name_the_same_address_of_a_record():
 
 
 def test_after_an_upgrade_readers_get_no_empty_list_until_the_node_has_filled_the_index(atlas, caplog):
+    set_back_to_0012(atlas.engine)
     with atlas.engine.begin() as connection:
         for table in (WORDS, *(set(schema.TABLES) - TABLES_OF_0003)):
             connection.execute(text(f"DROP TABLE {table}"))

@@ -7,6 +7,8 @@ from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.keys import Did
 from nsync.monitoring import overview
+from nsync.rucio_bridge import parked
+from nsync.store.parked_codes import Reason, ReasonCode
 from tests.support import messages
 from tests.support.bridge.curating import PUBLIC, set_meta, settle_and_compare, status
 
@@ -23,6 +25,17 @@ def grouped(at, instances):
 def cases(found):
     """Returns who must act, the check, the subject, and where which collection is incomplete."""
     return [(*kind.who, kind.code, one.subject, one.incomplete) for kind, its in found.groups.items() for one in its]
+
+
+@pytest.mark.parametrize("name", ["charter version 3", "rebuilt catalogue", "atlas is its first word"])
+def test_a_parked_batch_without_an_author_is_left_to_this_instance(cms, name):
+    did = Did("atlas", "d1")
+    with cms.bridge.database.writing() as tx:
+        parked.park(tx.session, parked.Batch(name), [did], {did: Reason(ReasonCode.BAD_VALUE, "too long")}, 1)
+    summary = status(cms, [cms])
+    with cms.bridge.database.reading() as tx:
+        assert cases(overview.group_problems(tx, summary)) == [("cms", "parked", "atlas:d1", {})]
+        assert parked.newest_cause(tx.connection, name.split()[0]) is None, "no peer is told that it must act"
 
 
 def test_each_instance_sees_its_own_work_first(pair):

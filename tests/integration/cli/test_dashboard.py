@@ -353,12 +353,13 @@ def test_public_datasets_are_one_number_everywhere(template_database: Path, tmp_
 
 
 def test_what_several_problems_have_in_common_is_said_once() -> None:
-    texts = ["a is kept. Ask. Then act", "s:x has left", "b is kept. Wait", "c is kept. Ask. Then act", "s:y has left"]
-    cases = answers.without_repetition([Case("", [("", text)]) for text in texts])
-    assert [text for case in cases for _, text in case.lines] == [
-        *("a is kept", "c is kept", messages.ADVICE_FOR_EACH.format(2, "Ask. Then act")),
-        *("s:x", "s:y", messages.ADVICE_FOR_EACH.format(2, "has left")),
-        "b is kept. Wait",
+    parts = [("a. b is kept", "Ask. Then act"), ("c is kept", "Wait"), ("d is kept", "Ask. Then act")]
+    cases = [Case("", [("", f"{finding}. {advice}")], finding=finding, advice=advice) for finding, advice in parts]
+    cases += [Case(name, [("reason", "it differs"), ("to do", "repair it")]) for name in ("s:x", "s:y")]
+    assert [text for case in answers.without_repetition(cases) for _, text in case.lines] == [
+        *("a. b is kept", "d is kept", "Each of these 2: Ask. Then act"),
+        "c is kept. Wait",
+        *("it differs", "it differs", "Each of these 2: repair it"),
     ]
 
 

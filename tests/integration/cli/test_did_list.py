@@ -15,8 +15,10 @@ from nsync.core.namespace.ops import Assert
 from nsync.curation import did_list, did_search
 from nsync.curation.did_list import HIDDEN, PARKED, DidFilter
 from nsync.curation.did_search import SearchCursor
+from nsync.rucio_bridge.parked import Batch
 from nsync.store import schema
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
+from nsync.store.parked_codes import BatchKind
 from nsync.store.sql.long_keys import key_columns
 from nsync.store.sql.transactions import reading
 
@@ -32,8 +34,9 @@ def store(store_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Namespace
         yield opened
 
 
-def park(store: Namespace, *facts: Fact, batch: str = "atlas 1-2", kind: str = "whole") -> None:
-    other = {"batch": batch, "kind": kind, "reason": "no room", "is_cause": True, "since_ms": 1, "had_row": False}
+def park(store: Namespace, *facts: Fact, changeset: str = "atlas 1-2", kind: str = "whole") -> None:
+    other = {"batch": Batch(changeset, BatchKind(kind)).name, "changeset": changeset, "kind": kind}
+    other |= {"reason": "no room", "is_cause": True, "since_ms": 1, "had_row": False}
     with store.log.engine.begin() as connection:
         rows = [
             {
@@ -58,7 +61,7 @@ def test_open_data_are_listed_with_what_is_missing_here(store: Namespace) -> Non
     with pytest.warns(NoEffectWarning):
         store.publish(Assert(Did("atlas", "-"), dataset("atlas:-").value), *map(dataset, names), *shared, *public)
     park(store, Did("atlas", "d1"), Attachment(Did("atlas", "d2"), Did("atlas", "f")))
-    park(store, Did("atlas", "d3"), batch="hidden: atlas:d3 rest", kind="hidden")
+    park(store, Did("atlas", "d3"), changeset="atlas:d3", kind="hidden")
 
     found = listed(store, DidFilter())
     assert found == {"atlas:d0": COMPLETE, "atlas:d1": PARKED, "atlas:d2": INCOMPLETE, "atlas:d3": HIDDEN}

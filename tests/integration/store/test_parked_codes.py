@@ -1,13 +1,17 @@
-"""Tests of the codes of parked facts: what released nodes have stored, and what peers are told."""
+"""Tests of the codes in the tables: what released nodes have stored, and what peers are told."""
 
 import pytest
 from alembic import command
-from sqlalchemy import create_engine, select, text
+from sqlalchemy import MetaData, Table, create_engine, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
 from nsync.monitoring.checks.waiting import who_can_unpark
+from nsync.preservation.mirrors.tables import NO_QUOTA, REFUSED, WAS_NOT_PUBLIC
 from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture.withdrawal_parts import PartKind
+from nsync.rucio_bridge.parked import Batch
 from nsync.store import migrations, schema
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode, code_from_peer
 
@@ -79,18 +83,127 @@ def test_the_rows_of_a_release_get_their_codes_and_keep_their_texts(engine, revi
     assert {(row.reason, ReasonCode(row.code).value) for row in found} == CODES.items()
 
 
+def upgraded(engine, upgrade, table, rows, columns):
+    """Stores `rows` in the tables of release 0.4.0, upgrades these, and returns `columns`."""
+    with engine.begin() as connection:
+        command.upgrade(migrations._config(connection), "0012")
+        connection.execute(Table(table, MetaData(), autoload_with=connection).insert(), rows)
+    upgrade(engine)
+    with engine.connect() as connection:
+        return set(map(tuple, connection.execute(select(*(schema.metadata.tables[table].c[name] for name in columns)))))
+
+
+both_ways = pytest.mark.parametrize("upgrade", [migrations.upgrade, run_printed_upgrade])
+
+
+@both_ways
+def test_the_batches_of_a_release_get_their_changesets_and_authors(engine, upgrade):
+    batches = {
+        "cms 1-2": Batch("cms 1-2", author="cms"),
+        "cms-b 30-41 rest": Batch("cms-b 30-41", BatchKind.PARTIAL, "cms-b"),
+        "cms 1-2 left": Batch("cms 1-2", BatchKind.KEPT, "cms"),
+        "cms RSE LEFT rest": Batch("cms RSE LEFT", BatchKind.PARTIAL, "cms"),
+        "charter 1-2": Batch("charter 1-2", author="charter"),
+        "charter version 3": Batch("charter version 3"),
+        "foreign RSEs at this site's storage": Batch("foreign RSEs at this site's storage"),
+        "sums": Batch("sums"),
+        "hidden: cms:ü 1 rest": Batch("cms:ü 1", BatchKind.HIDDEN),
+        "cms:d 1 rest": Batch("cms:d 1", BatchKind.PARTIAL),
+    }
+    other = {"reason": "no room; make some", "is_cause": True, "since_ms": 1, "had_row": False}
+    rows = [{"key": name.encode(), "batch": name, "kind": batch.kind.value, **other} for name, batch in batches.items()]
+    found = upgraded(engine, upgrade, "nsync_parked", rows, ["batch", "changeset", "kind", "author", "withdrawal"])
+    assert found == {(batch.name, batch.changeset, batch.kind.value, batch.author, "") for batch in batches.values()}
+
+
+@both_ways
+def test_the_withdrawn_rows_of_a_release_get_their_withdrawal(engine, upgrade):
+    withdrawal = "cms has withdrawn cms:d1: wrong; very wrong"
+    row = {"key": b"k", "batch": "cms 1-2 left", "kind": "kept", "is_cause": True, "since_ms": 1, "had_row": True}
+    row |= {"code": "withdrawn", "reason": f"cms:d1 stays here, since it was made here; {withdrawal}"}
+    assert upgraded(engine, upgrade, "nsync_parked", [row], ["withdrawal"]) == {(withdrawal,)}
+
+
+@both_ways
+def test_the_conflicts_of_a_release_get_their_instances(engine, upgrade):
+    expected = {
+        ("atlas: title a: b", "cms-b: title c", "atlas", "cms-b"),
+        ("the value before", "cms: a value of x that is not whole, or not valid", "", "cms"),
+        ("cms:d is a dataset", "cms:f is a file: 1 B", "", ""),
+    }
+    other = {"key": b"k", "rule": "a rule", "resolve": "", "stamps": ""}
+    rows = [{"id": number, "winner": sides[0], "loser": sides[1], **other} for number, sides in enumerate(expected)]
+    columns = ["winner", "loser", "winner_instance", "loser_instance"]
+    assert upgraded(engine, upgrade, "nsync_conflict", rows, columns) == expected
+
+
+@both_ways
+def test_the_audits_and_withdrawals_of_a_release_get_their_kinds(engine, upgrade):
+    reasons = {
+        "another branch of the own log was applied": audit.OWN_BRANCH,
+        "from time to time": audit.PERIODIC,
+        "data became public": audit.PUBLISHED,
+        "other RSEs are lent": audit.OTHER_RSES,
+        "the name or the paths of a lent RSE have changed": audit.MOVED,
+        "the grants of replica have changed": audit.GRANTED,
+        "publish was granted": audit.PUBLISH_GRANTED,
+        "triggers were installed": (audit.MISSED, "triggers were installed"),
+    }
+    parts = {
+        "withdrawn content leaves": PartKind.LEAVES,
+        "a collection leaves after its content": PartKind.EMPTIED,
+        "withdrawn content returns": PartKind.RETURNS,
+        "a collection becomes public again after its content": PartKind.PUBLIC_AGAIN,
+    }
+    rows = [{"reason": reason} for reason in [*reasons, *parts]]
+    expected = {*reasons.values(), *((kind.value, reason) for reason, kind in parts.items())}
+    assert upgraded(engine, upgrade, "nsync_audit", rows, ["kind", "reason"]) == expected
+
+
+@both_ways
+def test_the_mirrored_datasets_of_a_release_get_their_causes(engine, upgrade):
+    no_quota = "there is not enough quota or space"
+    other = {"mirror": "m", "scope": "cms", "state": "wanted", "is_made_locked": False}
+    other |= dict.fromkeys(("files", "bytes", "shared_files", "shared_bytes"), 0)
+    rows = [{"name": why, "why": why, **other} for why in ("", "its data were not public", no_quota, "no such RSE")]
+    expected = {("", ""), (WAS_NOT_PUBLIC, ""), (NO_QUOTA, no_quota), (REFUSED, "no such RSE")}
+    assert upgraded(engine, upgrade, "nsync_mirrored", rows, ["cause", "why"]) == expected
+
+
+@both_ways
+def test_the_verifications_of_a_release_say_whether_they_read(engine, upgrade):
+    reads = {
+        "nsync verify --read": True,
+        "nsync verify cms:d --read --threads=2": True,
+        "nsync verify a:b--read": False,
+    }
+    rows = [{"key": line[-30:], "command": line, "began_ms": 1, "seen_ms": 1} for line in reads]
+    assert upgraded(engine, upgrade, "nsync_verify_run", rows, ["command", "by_reading"]) == reads.items()
+
+
+@both_ways
+def test_the_records_of_earlier_nodes_keep_their_keys(engine, upgrade):
+    stored = ("boot pid:[1] 7 8", "boot pid:[1] 9 10|0123456789ab|0123456789abcdef", "boot pid:[1] 11 12||")
+    rows = [{"process": process, "seen_ms": 1, "ended": False, "problem": ""} for process in stored]
+    assert upgraded(engine, upgrade, "nsync_node", rows, ["process", "key", "key_file"]) == {
+        ("boot pid:[1] 7 8", "", ""),
+        ("boot pid:[1] 9 10", "0123456789ab", "0123456789abcdef"),
+        ("boot pid:[1] 11 12", "", ""),
+    }
+
+
 def test_the_code_decides_what_peers_are_told_and_not_the_wording(session):
     for code in ReasonCode:
-        parked.park(session, parked.Batch("cms 1-2"), [DID], {DID: Reason(code, "a secret must change it")}, 1)
+        parked.park(session, Batch("cms 1-2"), [DID], {DID: Reason(code, "a secret must change it")}, 1)
         told = parked.newest_cause(session.connection()).reason_for_peers
         assert ("secret" in told) == (code.value in ("error", "bad-value", "bad-name", "own-storage"))
 
 
 def test_the_kind_decides_how_a_batch_waits_and_not_its_name(session):
-    batch = parked.Batch("hidden: what is left")
+    batch = Batch("hidden: what is left")
     parked.park(session, batch, [DID], {DID: Reason(ReasonCode.LOCAL, "no room")}, 1)
     assert parked.batches(session) == [batch] and not list(parked.kept(session)) and not parked.hides_any(session)
-    assert parked.accept(session, batch.name) == 1
+    assert parked.accept(session, batch.name) == (batch.as_kind(BatchKind.PARTIAL), 1)
     assert parked.batches(session) == [batch.as_kind(BatchKind.PARTIAL)]
 
 
@@ -98,7 +211,7 @@ def test_the_kind_decides_how_a_batch_waits_and_not_its_name(session):
 def test_a_peer_without_a_known_code_is_understood_by_its_text(sent_code):
     for reason, code in CODES.items():
         found = code_from_peer(sent_code, reason)
-        assert who_can_unpark("cms 1-2", found, "atlas") == who_can_unpark("cms 1-2", ReasonCode(code), "atlas")
+        assert who_can_unpark(found, "atlas", "cms") == who_can_unpark(ReasonCode(code), "atlas", "cms")
 
 
 def test_the_code_of_a_peer_counts_also_if_its_text_was_cut():

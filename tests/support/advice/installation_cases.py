@@ -18,6 +18,7 @@ from tests.support.advice.bed import cures
 from tests.support.bridge import storage
 from tests.support.nodes import LOOPBACK
 from tests.support.scenarios.daemons import FTS
+from tests.support.stores.database import set_back_to_0012
 
 _END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{}'"
 _FAILING_TRIGGER = """
@@ -43,7 +44,7 @@ def as_dba(at, sql):
 @cures("outdated-tables")
 def tables_of_the_last_release(bed):
     bed.atlas.stop()
-    bed.atlas.edit(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '0012'")
+    set_back_to_0012(bed.atlas.engine)
     bed.publish()
     bed.advice(bed.atlas, "outdated-tables").paste("nsync bridge install")
     bed.atlas.serve()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from importlib import import_module
 from typing import Any
 
 from sqlalchemy import Engine, create_engine, select
@@ -154,3 +155,12 @@ def reference_contents(state: MemoryNamespace) -> dict[str, Any]:
         "catalogue": catalogue,
         "conflicts": {fact: sorted(found) for fact, found in conflicts.items()},
     }
+
+
+def set_back_to_0012(engine: Engine) -> None:
+    """Gives current tables the columns and the revision of release 0.4.0."""
+    added = import_module("nsync.store.migrations.versions.0014_codes_for_texts").COLUMNS
+    with engine.begin() as connection:
+        for table, column, _, _ in added:
+            connection.exec_driver_sql(f"ALTER TABLE {table} DROP COLUMN {column}")
+        connection.exec_driver_sql("UPDATE nsync_alembic_version SET version_num = '0012'")

@@ -58,7 +58,7 @@ def _report_of(conflict: Conflict) -> Report:
     rule = RULES[conflict.rule]
     if rule in ("types", "limit"):  # no instance has lost to another
         return Report(rule)
-    return Report(rule, conflict.loser.partition(": ")[0], conflict.stamps)
+    return Report(rule, conflict.loser_instance, conflict.stamps)
 
 
 def by_the_rules(history: History) -> Outcome:

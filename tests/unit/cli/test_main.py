@@ -220,6 +220,7 @@ def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path
         {
             "key": key_bytes(Scope(s)),
             "batch": f"atlas {s[-1]}",
+            "changeset": f"atlas {s[-1]}",
             "reason": reason,
             "is_cause": not reason.startswith("waits for"),
             "since_ms": 1,

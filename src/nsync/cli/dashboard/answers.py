@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
@@ -205,33 +204,31 @@ def _group(kind: ProblemKind, cases: list[Case], me: str) -> dict[str, Any]:
 
 
 def without_repetition(cases: Sequence[Case]) -> list[Case]:
-    """Puts the cases together that end with the same words, and says these once, after them."""
-    by_ending: dict[str, list[Case]] = {}
+    """Puts the cases together that have the same advice, and gives it once, after them."""
+    by_advice: dict[str, list[Case]] = {}
     for case in cases:
-        _, ending = _split_ending(case.lines)
-        by_ending.setdefault(ending, []).append(case)
+        _, advice = _lines_and_advice(case)
+        by_advice.setdefault(advice, []).append(case)
     shortened = []
-    for ending, alike in by_ending.items():
-        if not ending or len(alike) == 1:
+    for advice, alike in by_advice.items():
+        if not advice or len(alike) == 1:
             shortened += alike
             continue
         for case in alike:
-            own_lines, _ = _split_ending(case.lines)
+            own_lines, _ = _lines_and_advice(case)
             shortened.append(replace(case, lines=own_lines))
-        shortened.append(library.overview.Case("", [("", f"Each of these {len(alike)}: {ending}")]))
+        shortened.append(library.overview.Case("", [("", f"Each of these {len(alike)}: {advice}")]))
     return shortened
 
 
-def _split_ending(lines: Sequence[CaseLine]) -> tuple[Sequence[CaseLine], str]:
-    """Splits off what other cases may say too: what to do, or all after the first sentence, or all
-    after the DID with which a single sentence begins."""
-    *before, (label, text) = lines
-    if label:
-        return (before, text) if label == "to do" else (lines, "")
-    beginning, _, ending = text.partition(". ")
-    if not ending and re.match(r"\S+:\S+ ", text):
-        beginning, _, ending = text.partition(" ")
-    return [*before, ("", beginning)], ending
+def _lines_and_advice(case: Case) -> tuple[Sequence[CaseLine], str]:
+    """Returns the lines of a case without its advice, and that advice; empty if it has none."""
+    if case.advice:
+        return [("", case.finding)], case.advice
+    *before, (label, text) = case.lines
+    if label == "to do":
+        return before, text
+    return case.lines, ""
 
 
 def _case(case: Case, me: str) -> dict[str, Any]:

@@ -26,8 +26,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Optional
 
-from nsync.core.catalogue.entries import Conflict, stamps_of
-from nsync.core.catalogue.readings import SlotReader, attachable_key, close_key, open_data_key
+from nsync.core.catalogue.entries import Conflict
+from nsync.core.catalogue.readings import Side, SlotReader, attachable_key, close_key, open_data_key
 from nsync.core.namespace.fields import CONTAINER, DATASET, FILE, Identity
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.crdt import Slot
@@ -111,23 +111,20 @@ def marks(reader: SlotReader, scope: str, slots: Sequence[Slot]) -> list[Slot]:
 
 
 def mark_conflict(reader: SlotReader, edge: Attachment, mark: Slot, statement: Slot) -> Conflict:
-    winner = f"{reader.name(mark.dot.author)}: scope {edge.child.scope} is not attachable"
+    winner = Side(mark, f"scope {edge.child.scope} is not attachable")
     resolve = f"the home of scope {edge.child.scope} makes it attachable, or the attachment's author detaches it"
-    return Conflict(ATTACHABLE_RULE, winner, _describe(reader, edge, statement), resolve, stamps_of(mark, statement))
+    return reader.conflict(ATTACHABLE_RULE, winner, Side(statement, str(edge)), resolve)
 
 
 def closed_conflict(reader: SlotReader, edge: Attachment, closed_by: Slot, statement: Slot) -> Conflict:
     what = f"closed {edge.parent}" if closed_by.value is True else f"made {edge.parent} {closed_by.value}"
-    winner = f"{reader.name(closed_by.dot.author)}: {what}"
     resolve = f"the home of {edge.parent} closes it again, which accepts the attachment, or its author detaches it"
-    return Conflict(CLOSED_RULE, winner, _describe(reader, edge, statement), resolve, stamps_of(closed_by, statement))
+    return reader.conflict(CLOSED_RULE, Side(closed_by, what), Side(statement, str(edge)), resolve)
 
 
 def cycle_conflict(reader: SlotReader, edge: Attachment, statement: Slot) -> Conflict:
     winner = "the older attachments of the cycle"
-    return Conflict(
-        CYCLE_RULE, winner, _describe(reader, edge, statement), "its author detaches it", stamps_of(None, statement)
-    )
+    return reader.conflict(CYCLE_RULE, winner, Side(statement, str(edge)), "its author detaches it")
 
 
 def content(candidates: Iterable[tuple[Attachment, Candidate]]) -> tuple[str, Optional[tuple[Attachment, Candidate]]]:
@@ -149,20 +146,10 @@ def mixed_conflicts(
     of the deciding one."""
     first, chosen = deciding
     children = _PLURALS[chosen.child_type]
-    winner = f"{reader.name(chosen.statement.dot.author)}: {first.parent} holds {children}, since {first}"
+    winner = Side(chosen.statement, f"{first.parent} holds {children}, since {first}")
     resolve = f"its author detaches it, or the {children} are detached"
     return {
-        edge: Conflict(
-            MIXED_RULE,
-            winner,
-            _describe(reader, edge, candidate.statement),
-            resolve,
-            stamps_of(chosen.statement, candidate.statement),
-        )
+        edge: reader.conflict(MIXED_RULE, winner, Side(candidate.statement, str(edge)), resolve)
         for edge, candidate in candidates.items()
         if candidate.child_type != chosen.child_type
     }
-
-
-def _describe(reader: SlotReader, edge: Attachment, statement: Slot) -> str:
-    return f"{reader.name(statement.dot.author)}: {edge}"

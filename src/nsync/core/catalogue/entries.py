@@ -188,6 +188,10 @@ class Conflict(NamedTuple):
     stamps: str = ""
     """When the statements were made, by their authors' clocks: `winner …, loser …`. The winner
     is left out if it is not a single statement."""
+    winner_instance: str = ""
+    """The instance that made the statement in effect; empty if that is not a single statement."""
+    loser_instance: str = ""
+    """The instance that made the overruled statement; empty if that is not a single statement."""
 
 
 def stamps_of(winner: Optional[Slot], loser: Slot) -> str:

@@ -11,8 +11,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from nsync.core.catalogue.entries import Conflict, stamps_of
-from nsync.core.catalogue.readings import SlotReader
+from nsync.core.catalogue.entries import Conflict
+from nsync.core.catalogue.readings import SlotReader, side_of
 from nsync.core.namespace.fields import FILE, Identity
 from nsync.core.namespace.keys import Did, Replica
 from nsync.crdt import Slot
@@ -41,10 +41,7 @@ def conflicts(reader: SlotReader, did: Did, first: Slot, standing_slots: Sequenc
     """Returns a conflict for each standing claim of `did` that differs from the first one."""
     losers = [slot for slot in reader.maximal(standing_slots) if not first.value.agrees(slot.value)]
     resolve = advice(did, first.value)
-    return sorted(
-        Conflict(RULE, reader.describe(did, first), reader.describe(did, slot), resolve, stamps_of(first, slot))
-        for slot in losers
-    )
+    return sorted(reader.conflict(RULE, side_of(did, first), side_of(did, slot), resolve) for slot in losers)
 
 
 def replica_conflicts(
@@ -69,11 +66,7 @@ def replica_conflicts(
     if claim is None or identity.agrees(claim.value):
         return []
     resolve = advice(replica.did, identity)
-    return [
-        Conflict(
-            RULE, f"{replica.did} is a {identity}", reader.describe(replica.did, claim), resolve, stamps_of(None, claim)
-        )
-    ]
+    return [reader.conflict(RULE, f"{replica.did} is a {identity}", side_of(replica.did, claim), resolve)]
 
 
 def _of_same_instance(reader: SlotReader, statement: Slot, slots: Sequence[Slot]) -> list[Slot]:

@@ -10,8 +10,8 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Optional
 
-from nsync.core.catalogue.entries import Conflict, stamps_of
-from nsync.core.catalogue.readings import SlotReader
+from nsync.core.catalogue.entries import Conflict
+from nsync.core.catalogue.readings import Side, SlotReader
 from nsync.core.catalogue.state import DidStatements, State
 from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.keys import Attribute, Did, Key, did_of
@@ -93,5 +93,5 @@ def _same(reader: SlotReader, one: Slot, other: Slot) -> bool:
 
 def _conflict(reader: SlotReader, field: Attribute, slot: Slot) -> Conflict:
     author = reader.name(slot.dot.author)
-    loser = f"{author}: a value of {field.field} that is not whole, or not valid"
-    return Conflict(RULE, "the value before", loser, f"{author} sets {field} again", stamps_of(None, slot))
+    loser = Side(slot, f"a value of {field.field} that is not whole, or not valid")
+    return reader.conflict(RULE, "the value before", loser, f"{author} sets {field} again")

@@ -18,8 +18,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Optional, Union
 
-from nsync.core.catalogue.entries import Conflict, stamps_of
-from nsync.core.catalogue.readings import SlotReader
+from nsync.core.catalogue.entries import Conflict
+from nsync.core.catalogue.readings import Side, SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Key
 from nsync.crdt import Slot
@@ -76,22 +76,18 @@ def closed(reader: SlotReader, did: Did, slots: Sequence[Slot], state: Optional[
     maximal_slots = reader.current(Attribute(did, fields.CLOSED), slots)
     closes = [slot for slot in maximal_slots if slot.value]
     reopens = [slot for slot in maximal_slots if not slot.value]
+    winner: Union[Side, str]
     if closes:
         close = max(closes, key=lambda slot: slot.order)
-        rule, winner = CLOSE_RULE, f"{reader.name(close.dot.author)}: closed"
+        rule, winner = CLOSE_RULE, Side(close, "closed")
         resolve = f"the home of {did} reopens it, having seen the close"
     elif state is not None:
-        close = None
         rule, winner = REOPEN_RULE, f"{did} is {state}"
         resolve = "the instance that reopened it closes it again: open data cannot be reopened"
     else:
         return False, []
-    conflicts = [Conflict(rule, winner, _reopen(reader, slot), resolve, stamps_of(close, slot)) for slot in reopens]
+    conflicts = [reader.conflict(rule, winner, Side(slot, "reopened"), resolve) for slot in reopens]
     return True, sorted(conflicts)
-
-
-def _reopen(reader: SlotReader, slot: Slot) -> str:
-    return f"{reader.name(slot.dot.author)}: reopened"
 
 
 def winning_claim(reader: SlotReader, field: str, claims: Sequence[NameClaim]) -> NameClaim:
@@ -108,8 +104,6 @@ def _order(reader: SlotReader, field: str, slot: Slot) -> tuple[Any, ...]:
 
 
 def name_conflict(reader: SlotReader, field: str, winner: NameClaim, loser: NameClaim) -> Conflict:
-    one, other = (
-        f"{reader.name(claim.slot.dot.author)}: {claim.slot.value} is {claim.did}" for claim in (winner, loser)
-    )
+    one, other = (Side(claim.slot, f"{claim.slot.value} is {claim.did}") for claim in (winner, loser))
     resolve = f"give {loser.did} a {'DOI' if field == fields.DOI else 'record id'} of its own"
-    return Conflict(UNIQUE_RULES[field], one, other, resolve, stamps_of(winner.slot, loser.slot))
+    return reader.conflict(UNIQUE_RULES[field], one, other, resolve)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Optional, Protocol
+from typing import Any, NamedTuple, Optional, Protocol, Union
 
 from nsync.core.catalogue.entries import Conflict, stamps_of
 from nsync.core.charter.charter import Charter, organisation_of
@@ -45,6 +45,13 @@ class ReadingContext(Protocol):
     def doi_position(self, doi: str, slot: Slot) -> tuple[Any, ...]:
         """Returns when the organisation that decides about a DOI made a claim, or first saw it."""
         ...
+
+
+class Side(NamedTuple):
+    """One side of a conflict: a statement, and what it says."""
+
+    slot: Slot
+    text: str
 
 
 class SlotReader:
@@ -131,20 +138,24 @@ class SlotReader:
 
     # ---- what a rule took away
 
-    def describe(self, key: Key, slot: Slot) -> str:
-        """Returns an Assert as a conflict shows it: its instance and its value."""
-        what = f"{key.field} " if isinstance(key, Attribute) else ""
-        return f"{self.name(slot.dot.author)}: {what}{shown(slot.value)}"
+    def conflict(self, rule: str, winner: Union[Side, str], loser: Side, resolve: str) -> Conflict:
+        """Returns the conflict in which `loser` is overruled. The winner is only a text if it is
+        not a single statement."""
+        loser_instance = self.name(loser.slot.dot.author)
+        loser_text = f"{loser_instance}: {loser.text}"
+        if isinstance(winner, str):
+            return Conflict(rule, winner, loser_text, resolve, stamps_of(None, loser.slot), "", loser_instance)
+        winner_instance = self.name(winner.slot.dot.author)
+        winner_text = f"{winner_instance}: {winner.text}"
+        stamps = stamps_of(winner.slot, loser.slot)
+        return Conflict(rule, winner_text, loser_text, resolve, stamps, winner_instance, loser_instance)
 
     def value_conflicts(
         self, rule: str, key: Key, winner: Slot, maximal_slots: Sequence[Slot], resolve: str
     ) -> list[Conflict]:
         """Returns a conflict for each maximal statement whose value differs from the winner's."""
         losers = [slot for slot in maximal_slots if slot.value != winner.value]
-        return sorted(
-            Conflict(rule, self.describe(key, winner), self.describe(key, slot), resolve, stamps_of(winner, slot))
-            for slot in losers
-        )
+        return sorted(self.conflict(rule, side_of(key, winner), side_of(key, slot), resolve) for slot in losers)
 
     def attribute(self, key: Attribute, slots: Sequence[Slot]) -> tuple[Optional[Slot], list[Conflict]]:
         """Returns the statement that gives an attribute its value, and a conflict for each
@@ -156,6 +167,12 @@ class SlotReader:
         assert chosen is not None
         resolve = f"an instance sets {key} again, having seen both values"
         return chosen, self.value_conflicts(NEWEST_RULE, key, chosen, self.maximal(standing_slots), resolve)
+
+
+def side_of(key: Key, slot: Slot) -> Side:
+    """Returns an Assert about `key` as a conflict shows it: by its value."""
+    field = f"{key.field} " if isinstance(key, Attribute) else ""
+    return Side(slot, f"{field}{shown(slot.value)}")
 
 
 def shown(value: Any) -> str:

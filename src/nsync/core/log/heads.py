@@ -11,6 +11,7 @@ from typing import NamedTuple, Optional
 from nsync.core.charter.charter import ID_BYTES, Place
 from nsync.core.log.segment import NO_HASH
 from nsync.core.namespace import codec
+from nsync.peer_texts import is_batch_of
 
 BEGINNING = Place(0, NO_HASH)
 """The position before the first op, which every log has."""
@@ -132,7 +133,7 @@ class PeerStatusReport(NamedTuple):
     def parked_of(self, instance: str) -> tuple[Optional[tuple[str, str]], str]:
         """Returns the item of `parked` that concerns `instance`, if any, and its code or ""."""
         for batch, reason in self.parked:
-            if batch.startswith(f"{instance} "):
+            if is_batch_of(instance, batch):
                 return (batch, reason), dict(self.parked_codes).get(batch, "")
         return None, ""
 

@@ -27,7 +27,9 @@ def incomplete(subject: Subject) -> Iterator[Fault]:
     named = comparisons.incomplete(subject.connection, NAMED_MAX, is_open)
     for did, verdict in named:
         advice = _advice(subject, verdict)
-        yield Fault(f"{did} ({verdict.cause}): {verdict.text}. To do: {advice}", f"nsync did status {quote(str(did))}")
+        yield Fault.advising(
+            f"{did} ({verdict.cause}): {verdict.text}", f"To do: {advice}", f"nsync did status {quote(str(did))}"
+        )
     if (more := comparisons.count_incomplete(subject.connection, is_open) - len(named)) > 0:
         causes = ", ".join(f"{count} {cause}" for cause, count in tally.incomplete)
         yield Fault(f"{more} more are incomplete; in all: {causes}", things=more, is_rest=True)
@@ -95,10 +97,10 @@ def erased(subject: Subject) -> Iterator[Fault]:
     """Finds the PUBLIC collections that a user or a daemon has erased here lately."""
     erased_ms = completeness.erased(subject.connection, subject.now_ms)
     for did, ms in islice(erased_ms.items(), NAMED_MAX):
-        yield Fault(
-            f"{did} was PUBLIC, and was erased from this Rucio {age((subject.now_ms - ms) // 1000)} ago. If no user"
-            " erased it, a Rucio daemon did: put what is left of it into a new collection, and protect that with a"
-            " rule"
+        yield Fault.advising(
+            f"{did} was PUBLIC, and was erased from this Rucio {age((subject.now_ms - ms) // 1000)} ago",
+            "If no user erased it, a Rucio daemon did: put what is left of it into a new collection, and protect that"
+            " with a rule",
         )
     if (more := len(erased_ms) - NAMED_MAX) > 0:
         at_least = "at least " if len(erased_ms) == completeness.ERASED_MAX else ""
@@ -117,7 +119,7 @@ def too_many(subject: Subject) -> Iterator[Fault]:
     if not count:
         return
     for row in islice(withheld.listing(subject.connection, [withheld.TOO_MANY], NAMED_MAX), NAMED_MAX):
-        yield Fault(f"{row}. Allow it only if they are meant to be public", row.allow_command)
+        yield Fault.advising(str(row), "Allow it only if they are meant to be public", row.allow_command)
     if (more := count - NAMED_MAX) > 0:
         yield Fault(f"{more} more are held back", things=more, is_rest=True)
 
@@ -130,7 +132,7 @@ def withheld_values(subject: Subject) -> Iterator[Fault]:
 def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:
     count = withheld.count(subject.connection, codes)
     named = list(islice(withheld.listing(subject.connection, codes, NAMED_MAX), NAMED_MAX)) if count else []
-    yield from (Fault(f"{withheld_value}. To do: {withheld_value.fix}") for withheld_value in named)
+    yield from (Fault.advising(str(withheld_value), f"To do: {withheld_value.fix}") for withheld_value in named)
     if (more := count - len(named)) > 0:
         at_least = "at least " if count == withheld.COUNT_MAX else ""
         yield Fault(f"{at_least}{more} more are withheld", things=more, is_rest=True)

@@ -156,9 +156,9 @@ def leaked_data(subject: Subject) -> Iterator[Fault]:
     for collection, names in by_collection.items():
         quoted = shlex.join(names)
         withdraw_each = f'for did in {quoted}; do nsync did withdraw "$did"; done'
-        yield Fault(
-            f"{some_of(names)}: shared only because of {collection}, a collection of another member. All members have"
-            " the names and addresses, and readers may have got them (docs/operator/taking_back.md)",
+        yield Fault.advising(
+            f"{some_of(names)}: shared only because of {collection}, a collection of another member",
+            "All members have the names and addresses, and readers may have got them (docs/operator/taking_back.md)",
             f"nsync did withdraw {quoted}" if len(names) == 1 else withdraw_each,
             len(names),
         )
@@ -201,9 +201,10 @@ def unreadable_files(subject: Subject) -> Iterator[Fault]:
         yield Fault(f"this check could not run: {error}", "nsync doctor")
         return
     for unshared in at_unshared_rses:
-        yield Fault(
+        yield Fault.advising(
             f"others cannot read {unshared.files} of the public files, which are only at {unshared.rse}:"
-            f" '{settings.rse_expression}' does not select it. Correct that expression, or share the RSE",
+            f" '{settings.rse_expression}' does not select it",
+            "Correct that expression, or share the RSE",
             shared_rses.how_to_share(unshared.rse, settings.rse_expression),
             unshared.files,
         )

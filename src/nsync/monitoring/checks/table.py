@@ -62,7 +62,11 @@ class HealthCheck(NamedTuple):
         problems = []
         for fault in self.find(subject):
             command = self.fix if fault.fix is None else fault.fix
-            problems.append(Problem(self.code, fault.text, command, fault.things, fault.who, fault.is_rest))
+            problems.append(
+                Problem(
+                    self.code, fault.text, command, fault.things, fault.who, fault.is_rest, fault.finding, fault.advice
+                )
+            )
         return problems
 
     def describe(self, count: int) -> str:

@@ -9,10 +9,10 @@ from shlex import quote
 from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.parked import KeptRows
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches
-from nsync.store.parked_codes import POLICIES, Reason, ReasonCode, code_from_peer
+from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
 
 
 def stamps_ahead(subject: Subject) -> Iterator[Fault]:
@@ -25,15 +25,14 @@ def stamps_ahead(subject: Subject) -> Iterator[Fault]:
             yield Fault(text, who=instance or "")
 
 
-def who_can_unpark(batch: str, code: ReasonCode, instance: str) -> tuple[str, ...]:
+def who_can_unpark(code: ReasonCode, instance: str, author: str) -> tuple[str, ...]:
     """Returns who can remove the reason for which `instance` has parked a batch: that instance, the
-    author of the batch, or either."""
+    author of the batch, or either. A batch without an author is left to that instance."""
     who = set()
     if POLICIES[code].operator_acts:
         who.add(instance)
     if POLICIES[code].author_acts:
-        author, _, _ = batch.partition(" ")
-        who.add(author)
+        who.add(author or instance)
     return tuple(sorted(who))
 
 
@@ -60,17 +59,18 @@ def parked_at_peers(subject: Subject) -> Iterator[Fault]:
 def kept_rows(subject: Subject) -> Iterator[Fault]:
     """Finds the rows that stay because something here needs them, with one line for each withdrawal
     or other changeset. One that has a line about its kept files gets no second one."""
-    events: dict[str, list[tuple[Batch, Reason, int]]] = {}
-    for batch, reason, rows in parked.kept_batches(subject.connection) if subject.report.counts.parked else ():
-        events.setdefault(parked.withdrawal_in(reason) or batch.changeset, []).append((batch, reason, rows))
+    if not subject.report.counts.parked:
+        return
+    by_event: dict[str, list[KeptRows]] = {}
+    for kept in parked.kept_batches(subject.connection):
+        by_event.setdefault(kept.withdrawal or kept.changeset, []).append(kept)
     with_files = set[str]()
-    if events and subject.has(Needs.KNOWN_RUCIO):
+    if by_event and subject.has(Needs.KNOWN_RUCIO):
         with_files = changesets_of_files(subject.connection)
-    lines = [
-        (min(reason.text for _, reason, _ in parts), sum(rows for _, _, rows in parts))
-        for parts in events.values()
-        if with_files.isdisjoint(batch.changeset for batch, _, _ in parts)
-    ]
+    lines = []
+    for batches in by_event.values():
+        if with_files.isdisjoint(kept.changeset for kept in batches):
+            lines.append((min(kept.reason for kept in batches), sum(kept.facts for kept in batches)))
     for reason_text, rows in lines[:NAMED_MAX]:
         more = f" ({rows} rows in all)" if rows > 1 else ""
         yield Fault(reason_text + more, things=rows)
@@ -141,9 +141,10 @@ def _kept(
         at_least = "at least " if count == COUNT_MAX else ""
         others = f" and {at_least}{count - 1} more" if count > 1 else ""
         rules = f" (one of {len(groups)} rules on {file.rule_did})" if len(groups) > 1 else ""
-        yield Fault(
+        yield Fault.advising(
             f"rule {file.rule} of {file.account}{rules} keeps {file.did}{others} at {', '.join(file.rses) or 'no RSE'},"
-            f" which changeset {file.changeset} took out of {file.taken_from}. {advice(groups)}",
+            f" which changeset {file.changeset} took out of {file.taken_from}",
+            advice(groups),
             f"nsync did kept {quote(file.rule_did)}",
             count,
         )

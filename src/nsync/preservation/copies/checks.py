@@ -56,8 +56,8 @@ def _beyond_repair(subject: Subject) -> Iterator[Fault]:
     is_lost = comparisons.is_beyond_repair(subject.settings.charter)
     named = comparisons.incomplete(subject.connection, NAMED_MAX, is_lost)
     for did, verdict in named:
-        yield Fault(
-            f"{did} ({verdict.cause}): {verdict.text}. To do: {verdict.fix}", f"nsync did status {quote(str(did))}"
+        yield Fault.advising(
+            f"{did} ({verdict.cause}): {verdict.text}", f"To do: {verdict.fix}", f"nsync did status {quote(str(did))}"
         )
     if (more := comparisons.count_incomplete(subject.connection, is_lost) - len(named)) > 0:
         yield Fault(f"{more} more lack files", "nsync did list --here incomplete", more, is_rest=True)
@@ -112,7 +112,7 @@ def _too_few_own(subject: Subject) -> Iterator[Fault]:
         return
     for dataset in _without_lost(subject, named, [comparisons.LOST]):
         text = f"{dataset.did} has {copies_of(dataset.copies)}{_where(dataset)}, and should have {settings.copies_min}"
-        yield Fault(f"{text}. To do: {_advice(dataset, settings)}", f"nsync copies {quote(str(dataset.did))}")
+        yield Fault.advising(text, f"To do: {_advice(dataset, settings)}", f"nsync copies {quote(str(dataset.did))}")
     sums = copies.tally(subject.connection, settings.me.organisation).by_copies
     if (
         more := sum(copy_count.datasets for count, copy_count in sums.items() if count < settings.copies_min)

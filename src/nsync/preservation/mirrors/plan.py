@@ -170,12 +170,12 @@ def plan(tx: RucioTransaction, mirror: Mirror, anew: bool = False) -> MirrorPlan
             else:
                 after[dataset.did] = row._replace(state=LEFT_OUT)
     if anew:
-        after = {did: row._replace(why="") if row.state == WANTED else row for did, row in after.items()}
+        after = {did: row.without_cause() if row.state == WANTED else row for did, row in after.items()}
     return MirrorPlan(mirror, before, after, left_behind)
 
 
 def _wanted_again(row: MirroredDataset) -> MirroredDataset:
-    return row._replace(state=WANTED, rule_id=None, is_made_locked=False, why="") if row.state == RULED else row
+    return row._replace(state=WANTED, rule_id=None, is_made_locked=False).without_cause() if row.state == RULED else row
 
 
 def _followed(
@@ -196,13 +196,13 @@ def _followed(
             has_rule = row.rule_id in locks
             if did in not_public:
                 if has_rule:
-                    yield _with_size(tx, row._replace(why=WAS_NOT_PUBLIC), None, locks[row.rule_id])
-            elif row.why == WAS_NOT_PUBLIC and did in public and (not has_rule or row.rule_id in ending):
+                    yield _with_size(tx, row._replace(cause=WAS_NOT_PUBLIC), None, locks[row.rule_id])
+            elif row.cause == WAS_NOT_PUBLIC and did in public and (not has_rule or row.rule_id in ending):
                 continue  # it is planned like a new dataset
             elif has_rule:
-                yield _with_size(tx, row._replace(why=""), public.get(did), locks[row.rule_id])
+                yield _with_size(tx, row.without_cause(), public.get(did), locks[row.rule_id])
             else:
-                yield row._replace(state=DELETED, why="")
+                yield row._replace(state=DELETED).without_cause()
         elif row.state == DELETED or (row.state == WANTED and did in public and not _has_changed(row, public[did])):
             yield row
 

@@ -12,13 +12,14 @@ from sqlalchemy import ColumnElement, Select, exists, func, select
 from sqlalchemy import text as sql
 
 from nsync.errors import some_of
-from nsync.preservation.mirrors import causes, moves, rules, tables, targets
+from nsync.preservation.mirrors import causes, moves, tables, targets
 from nsync.preservation.mirrors.causes import RuleCause
 from nsync.preservation.mirrors.tables import (
     DELETED,
     LEFT_OUT,
     LOCKS,
     MIRRORED,
+    NO_QUOTA,
     RULED,
     RULES,
     WANTED,
@@ -169,11 +170,13 @@ def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime, in_status: boo
 
 
 def _refused(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
-    whys = select(MIRRORED.why).where(MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED, MIRRORED.why != "")
-    for why in tx.connection.execute(whys.distinct().order_by(MIRRORED.why).limit(EXAMINED_MAX)).scalars().all():
+    whys = select(MIRRORED.why, MIRRORED.cause).where(
+        MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED, MIRRORED.why != ""
+    )
+    for why, cause in tx.connection.execute(whys.distinct().order_by(MIRRORED.why).limit(EXAMINED_MAX)).all():
         text = f"no rule for {_named(tx, mirror, MIRRORED.why == why)}: {why}"
         fix = "the node tries again each minute"
-        if why == rules.NO_QUOTA:
+        if cause == NO_QUOTA:
             text += f" for {mirror.account} at {mirror.rse_expression}"
             yield MirrorProblem("quota", text, f"run '{targets.more_quota(mirror.account)}'; {fix}")
         else:

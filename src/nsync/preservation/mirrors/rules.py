@@ -36,8 +36,6 @@ RETRIED_MAX = 20
 PAGE_ROWS = 200
 """How many rules are ended in one transaction at most."""
 
-NO_QUOTA = "there is not enough quota or space"
-
 
 class EndedRules(NamedTuple):
     """Counts what has become of the rules of a mirror."""
@@ -117,13 +115,13 @@ def _make_some(database: RucioDatabase, mirror: Mirror, pending: deque[PendingRu
         while done < len(pending) and (not done or time.monotonic() < end):
             did, refusal = pending[done].did, refusal_of_all or pending[done].refusal
             for row in tables.datasets(tx.connection, mirror.name, tables.is_row(did), MIRRORED.state == WANTED):
-                new = row._replace(why=refusal) if refusal else _with_rule(tx, mirror, row)
+                new = row.refused(refusal) if refusal else _with_rule(tx, mirror, row)
                 tables.replace(tx.connection, mirror.name, [row], [new])
                 if new.state == RULED:
                     made += 1
                 if row.why and not new.why:  # the cause is gone, so all that it has held up are wanted again
                     is_refused = (MIRRORED.mirror == mirror.name) & (MIRRORED.why == row.why)
-                    tx.connection.execute(update(schema.mirrored).where(is_refused).values(why=""))
+                    tx.connection.execute(update(schema.mirrored).where(is_refused).values(why="", cause=""))
             done += 1
         failpoint("mirror-rules")
     return done, made
@@ -151,17 +149,17 @@ def _with_rule(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Mi
                 logger=_debug,
             )
     except (exception.InsufficientAccountLimit, exception.RSEOverQuota):
-        return row._replace(why=NO_QUOTA)
+        return row.refused("there is not enough quota or space", tables.NO_QUOTA)
     except exception.DataIdentifierNotFound:
-        return row._replace(why="it is parked or hidden in this Rucio; see 'nsync conflict list'")
+        return row.refused("it is parked or hidden in this Rucio; see 'nsync conflict list'")
     except (exception.RucioException, OperationalError) as error:
         if is_lock_timeout(error):
-            return row._replace(why="one of Rucio's daemons was working on its files")
+            return row.refused("one of Rucio's daemons was working on its files")
         if isinstance(error, OperationalError):
             raise
-        return row._replace(why=" ".join(str(error).split()))
+        return row.refused(" ".join(str(error).split()))
     is_locked = tx.session.execute(select(RULES.c.locked).where(RULES.c.id == made)).scalar_one()
-    return row._replace(state=RULED, rule_id=made, is_made_locked=bool(is_locked), why="")
+    return row._replace(state=RULED, rule_id=made, is_made_locked=bool(is_locked)).without_cause()
 
 
 def _unused_expression(tx: RucioTransaction, mirror: Mirror, scope: InternalScope, name: str) -> str:

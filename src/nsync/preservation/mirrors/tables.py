@@ -16,8 +16,10 @@ from nsync.store import schema
 
 WANTED, RULED, LEFT_OUT, DELETED = "wanted", "ruled", "left-out", "deleted"
 
-WAS_NOT_PUBLIC = "its data were not public"
-"""The `why` of a RULED dataset from when it stops being public until it is public again. A rule
+NO_QUOTA, REFUSED = "no-quota", "refused"
+"""The `cause` of a WANTED dataset whose rule was refused: for lack of quota, or otherwise."""
+WAS_NOT_PUBLIC = "not-public"
+"""The `cause` of a RULED dataset from when it stops being public until it is public again. A rule
 that ends meanwhile does so because of the home, and is no decision against the dataset."""
 OLD = "@old"
 """Marks the name of a mirror that a move has left behind. No other name can have it."""
@@ -95,7 +97,17 @@ class MirroredDataset(NamedTuple):
     is_made_locked: bool = False
     """Tells whether Rucio locked the rule when it was made, as it does for tape."""
     why: str = ""
-    """Why a rule that is WANTED was refused; empty until it was tried. See also WAS_NOT_PUBLIC."""
+    """Why a rule that is WANTED was refused; empty until it was tried."""
+    cause: str = ""
+    """NO_QUOTA, REFUSED, WAS_NOT_PUBLIC or empty. Programs compare this, and people read `why`."""
+
+    def refused(self, why: str, cause: str = REFUSED) -> MirroredDataset:
+        """Returns the row of a dataset that has got no rule."""
+        return self._replace(why=why, cause=cause)
+
+    def without_cause(self) -> MirroredDataset:
+        """Returns the row without its `cause` and its `why`."""
+        return self._replace(why="", cause="")
 
     @property
     def is_taken(self) -> bool:

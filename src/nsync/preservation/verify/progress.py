@@ -106,8 +106,11 @@ class OpenRun(NamedTuple):
 
     key: str
     command: str
+    """The command that resumes it, for the operator."""
     began_ms: int
     seen_ms: int
+    by_reading: bool
+    """Whether it reads all bytes."""
 
 
 # ---- datasets

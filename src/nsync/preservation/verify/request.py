@@ -113,8 +113,13 @@ class VerifyReport(NamedTuple):
     bad: tuple[BadReplicaReport, ...]
     """The first of the replicas that are bad at the end."""
     unchecked: tuple[Unchecked, ...]
-    stopped: Optional[str]
-    """Where too many files were bad; None if nowhere."""
+    stop_reasons: tuple[str, ...]
+    """For each RSE at which too many files were bad, why the repair has stopped."""
+
+    @property
+    def stopped(self) -> Optional[str]:
+        """Says where too many files were bad; None if nowhere."""
+        return "; ".join(self.stop_reasons) or None
 
 
 class VerifyWatcher(Dialogue):

@@ -176,7 +176,8 @@ class Verification:
     def _note_run(self, tx: RucioTransaction) -> None:
         self._ticked_ms = self._now_ms()
         progress.note_run(
-            tx.connection, OpenRun(self._wanted.key, self._wanted.command, self._began_ms, self._ticked_ms)
+            tx.connection,
+            OpenRun(self._wanted.key, self._wanted.command, self._began_ms, self._ticked_ms, self._wanted.by_reading),
         )
         self._worker.beat(tx.session)
 
@@ -186,7 +187,7 @@ class Verification:
         is_all = not (self._wanted.names or self._wanted.rses) and not self._wanted.is_continuous
         with self._database.writing() as tx:
             left = [run for run in progress.open_runs(tx.connection) if is_all and run.seen_ms < self._began_ms]
-            done = [run.key for run in left if self._wanted.by_reading or "--read" not in run.command.split()]
+            done = [run.key for run in left if self._wanted.by_reading or not run.by_reading]
             progress.end_runs(tx.connection, [self._wanted.key, *done])
 
     @retried
@@ -364,7 +365,7 @@ class Verification:
             self._tick()
         numbers = (sums.files, sums.bytes, sums.files - sums.bad, sums.by_checksum)
         unchecked = tuple(sorted(sums.unchecked.values()))
-        return VerifyReport(*numbers, count, tuple(listed), unchecked, "; ".join(stops.values()) or None)
+        return VerifyReport(*numbers, count, tuple(listed), unchecked, tuple(stops.values()))
 
     # ---- signing
 

@@ -33,7 +33,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Collection, Sequence
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import Connection, Row, delete, insert, select, update
 
@@ -64,18 +64,32 @@ OWN_BRANCH_PAUSE_MS = 20_000
 """The shortest time between two audits that another branch of the own log requests. Two machines
 with different rows would otherwise correct each other without a pause."""
 
-OWN_BRANCH = "another branch of the own log was applied"
-PERIODIC = "from time to time"
-PUBLISHED = "data became public"
-OTHER_RSES = "other RSEs are lent"
-MOVED = "the name or the paths of a lent RSE have changed"
-GRANTED = "the grants of replica have changed"
-PUBLISH_GRANTED = "publish was granted"
-ROUTINE_REASONS = frozenset((PERIODIC, PUBLISHED, OTHER_RSES, MOVED, GRANTED, PUBLISH_GRANTED))
-"""Reasons that do not mean that a user's change was missed."""
-_TEXTS = {OTHER_RSES: "other RSEs are shared", MOVED: "the name or the paths of a shared RSE have changed"}
-"""Words some reasons for operators. The reasons themselves are stored and compared, so they
-stay."""
+
+class AuditReason(NamedTuple):
+    """Says why an audit is requested."""
+
+    kind: str
+    """The code that is stored and compared."""
+    text: str
+    """What operators read."""
+
+    def columns(self) -> dict[str, str]:
+        """Returns the values of a mark with this reason."""
+        return {"kind": self.kind, "reason": self.text}
+
+
+MISSED = "missed"
+"""The kind of all other audits: a user's change may have been missed. It is the default of the
+column, so triggers and administrators give only a text."""
+OWN_BRANCH = AuditReason("own-branch", "another branch of the own log was applied")
+PERIODIC = AuditReason("periodic", "from time to time")
+PUBLISHED = AuditReason("published", "data became public")
+OTHER_RSES = AuditReason("other-rses", "other RSEs are shared")
+MOVED = AuditReason("moved", "the name or the paths of a shared RSE have changed")
+GRANTED = AuditReason("granted", "the grants of replica have changed")
+PUBLISH_GRANTED = AuditReason("publish-granted", "publish was granted")
+ROUTINE_KINDS = [reason.kind for reason in (PERIODIC, PUBLISHED, OTHER_RSES, MOVED, GRANTED, PUBLISH_GRANTED)]
+"""The kinds that do not mean that a user's change was missed."""
 
 ROOTS_MAX = 1000
 """How many DIDs one mark may name."""
@@ -87,7 +101,7 @@ _AUDITED = "audited"
 _BRANCH_AUDITED = "branch audited"
 """The same for the last one with the reason OWN_BRANCH."""
 
-_AUDITS = select(schema.audit).where(schema.audit.c.reason.not_in(withdrawal_parts.REASONS))
+_AUDITS = select(schema.audit).where(schema.audit.c.kind.not_in(withdrawal_parts.STORED_KINDS))
 
 
 class _Progress(NamedTuple):
@@ -102,9 +116,12 @@ class _Progress(NamedTuple):
 # ---- marks
 
 
-def request(connection: Connection, reason: str, scope: Optional[str] = None) -> None:
-    """Requests an audit of all that may be shared, or of all in `scope`."""
-    connection.execute(insert(schema.audit).values(reason=reason, scope=scope))
+def request(connection: Connection, reason: Union[AuditReason, str], scope: Optional[str] = None) -> None:
+    """Requests an audit of all that may be shared, or of all in `scope`. A reason that is only a
+    text has the kind MISSED."""
+    if isinstance(reason, str):
+        reason = AuditReason(MISSED, reason)
+    connection.execute(insert(schema.audit).values(**reason.columns(), scope=scope))
     if scope is None:
         connection.execute(delete(schema.kept).where(schema.kept.c.name == _AUDITED))
 
@@ -113,7 +130,7 @@ def request_for_own_branch(connection: Connection) -> None:
     """Requests a full audit, unless one waits for this reason. What another database has said in
     the name of this instance may contradict the rows here (R4.5)."""
     marks = schema.audit.c
-    if connection.execute(select(marks.id).where(marks.reason == OWN_BRANCH, marks.place.is_(None))).first() is None:
+    if connection.execute(select(marks.id).where(marks.kind == OWN_BRANCH.kind, marks.place.is_(None))).first() is None:
         request(connection, OWN_BRANCH)
 
 
@@ -134,18 +151,18 @@ def request_for_dids(connection: Connection, dids: Collection[Did]) -> None:
     """
     for some in chunks(sorted(dids), ROOTS_MAX):
         names = json.dumps([(swapped(did.scope), did.name) for did in some])
-        connection.execute(insert(schema.audit).values(reason=PUBLISHED, roots=names))
+        connection.execute(insert(schema.audit).values(**PUBLISHED.columns(), roots=names))
 
 
 def request_for_rses(connection: Connection, rse_ids: Sequence[str]) -> None:
     """Requests an audit of these RSEs and their replicas."""
-    connection.execute(insert(schema.audit).values(reason=OTHER_RSES, rses=json.dumps(rse_ids)))
+    connection.execute(insert(schema.audit).values(**OTHER_RSES.columns(), rses=json.dumps(rse_ids)))
 
 
 def request_for_replicas(connection: Connection, scope: str) -> None:
     """Requests an audit of this instance's replicas in a scope of another organisation."""
     rse_ids = connection.execute(select(schema.lent.c.rse_id).order_by(schema.lent.c.rse_id)).scalars().all()
-    connection.execute(insert(schema.audit).values(reason=GRANTED, scope=scope, rses=json.dumps(rse_ids)))
+    connection.execute(insert(schema.audit).values(**GRANTED.columns(), scope=scope, rses=json.dumps(rse_ids)))
 
 
 def reason_to_run(connection: Connection, now_ms: int) -> Optional[str]:
@@ -162,14 +179,16 @@ def is_next_full(connection: Connection, now_ms: int) -> bool:
 
 def pending(connection: Connection) -> list[str]:
     """Describes the requested audits, and how far they are."""
-    found = [f"{reason} (parts to do: {count})" for reason, count in withdrawal_parts.remaining(connection).items()]
+    found = []
+    for kind, count in withdrawal_parts.remaining(connection).items():
+        found.append(f"{withdrawal_parts.DESCRIPTIONS[kind]} (parts to do: {count})")
     for mark in connection.execute(_AUDITS.order_by(schema.audit.c.id)):
         progress, scope = _progress_of(mark), "" if mark.scope is None else f" (scope {mark.scope})"
         begun = "" if progress.unit is None else ": begun"
         waits = "" if progress.transaction is None else _waits_for(connection, progress.transaction)
         if _can_pause(mark) and ended_ms(connection) is not None:
             waits = f": within {PAUSE_MS // 60_000} min after the last one; 'nsync bridge audit' begins it now"
-        found.append(f"{_text_of(mark)}{scope}{begun}{waits}")
+        found.append(f"{mark.reason}{scope}{begun}{waits}")
     return found
 
 
@@ -183,12 +202,8 @@ def describe_blocked(connection: Connection) -> Optional[str]:
     """Describes an audit that waits for open transactions; None if none does."""
     for mark in connection.execute(_AUDITS):
         if (transaction := _progress_of(mark).transaction) is not None:
-            return f"{_text_of(mark)}{_waits_for(connection, transaction)}"
+            return f"{mark.reason}{_waits_for(connection, transaction)}"
     return None
-
-
-def _text_of(mark: Row[Any]) -> str:
-    return _TEXTS.get(mark.reason, str(mark.reason))
 
 
 def _waits_for(connection: Connection, transaction: int) -> str:
@@ -214,7 +229,7 @@ def is_old(connection: Connection, now_ms: int, interval_ms: int) -> bool:
 def request_if_old(connection: Connection, now_ms: int, interval_ms: int) -> None:
     """Requests a full audit if the last one is old and no other audit is requested."""
     if is_old(connection, now_ms, interval_ms) and connection.execute(select(schema.audit.c.id)).first() is None:
-        connection.execute(insert(schema.audit).values(reason=PERIODIC))
+        connection.execute(insert(schema.audit).values(**PERIODIC.columns()))
 
 
 def _next(connection: Connection, now_ms: int) -> Optional[Row[Any]]:
@@ -237,7 +252,7 @@ def _is_full(mark: Row[Any]) -> bool:
 
 def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
     """Tells whether this mark requests a full audit that should not begin yet."""
-    if mark.reason == OWN_BRANCH and mark.place is None:
+    if mark.kind == OWN_BRANCH.kind and mark.place is None:
         if backlog.load(connection).lags:  # a restored database first gets back what is known to exist
             return True
         ended = named_values.read(connection, _BRANCH_AUDITED)
@@ -247,7 +262,7 @@ def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
 
 
 def _can_pause(mark: Row[Any]) -> bool:
-    return mark.place is None and _is_full(mark) and mark.reason not in (PERIODIC, MOVED, OWN_BRANCH)
+    return mark.place is None and _is_full(mark) and mark.kind not in (PERIODIC.kind, MOVED.kind, OWN_BRANCH.kind)
 
 
 # ---- the audit
@@ -320,13 +335,14 @@ def _begin(connection: Connection, mark: Row[Any], progress: _Progress) -> bool:
         if not running_transactions.sees_all_before(connection, first):
             if first != progress.transaction:
                 _save_progress(connection, mark, _Progress(transaction=first))
-                LOG.info("an audit waits until the transactions that run now have ended: %s", _text_of(mark))
+                LOG.info("an audit waits until the transactions that run now have ended: %s", mark.reason)
             return False
     if _is_full(mark):
-        LOG.info("a full audit begins: %s", _text_of(mark))
-        missed = select(schema.audit.c.reason).where(schema.audit.c.reason.not_in(sorted(ROUTINE_REASONS)))
-        if mark.reason in ROUTINE_REASONS and (reason := connection.execute(missed.limit(1)).scalar()):
-            connection.execute(update(schema.audit).where(schema.audit.c.id == mark.id).values(reason=reason))
+        LOG.info("a full audit begins: %s", mark.reason)
+        marks = schema.audit.c
+        missed = select(marks.kind, marks.reason).where(marks.kind.not_in(ROUTINE_KINDS))
+        if mark.kind in ROUTINE_KINDS and (other := connection.execute(missed.limit(1)).first()):
+            connection.execute(update(schema.audit).where(marks.id == mark.id).values(other._asdict()))
         connection.execute(delete(schema.audit).where(schema.audit.c.id != mark.id))
     return True
 
@@ -336,7 +352,7 @@ def _end(connection: Connection, mark: Row[Any], now_ms: int) -> None:
     if _is_full(mark):
         named_values.write(connection, _AUDITED, b"%d" % now_ms)
         LOG.info("the full audit has ended")
-    if mark.reason == OWN_BRANCH:
+    if mark.kind == OWN_BRANCH.kind:
         named_values.write(connection, _BRANCH_AUDITED, b"%d" % now_ms)
 
 

@@ -14,15 +14,13 @@ from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract, Statement
+from nsync.peer_texts import REPLACED_IN, is_correction
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, names_of
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CORRECTED
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
-
-_REASON = "replaced by a corrected file in "
-"""How the reason begins. It tells these withdrawals from those of the operator, and is stored."""
 
 FileRecords = Mapping[Did, Did]
 """Files, each with the record that was corrected."""
@@ -61,7 +59,7 @@ def undo_corrections(tx: RucioTransaction, listed: FileRecords) -> None:
         return
     stated, box = withdrawals.of(tx.catalogue, files), schema.outbox.c
     waiting = files_in(tx.connection.execute(select(box.kind, box.a, box.b, box.c, box.d).where(box.kind == CORRECTED)))
-    corrected = {file for file, withdrawal in stated.items() if withdrawal.reason.startswith(_REASON)}
+    corrected = {file for file, withdrawal in stated.items() if is_correction(withdrawal.reason)}
     corrected |= files.intersection(waiting).difference(stated)
     for file in sorted(corrected):
         withdrawn.remove(tx.connection, file)
@@ -91,6 +89,6 @@ def statements(tx: RucioTransaction, files: FileRecords) -> list[Statement]:
     listed, stated = withdrawn.among(tx.connection, files), withdrawals.of(tx.catalogue, files)
     found: list[Statement] = [Retract(withdrawals.key(file)) for file in sorted(stated.keys() - listed)]
     for file in sorted(listed - stated.keys()):
-        reason = f"{_REASON}{files[file]}"[: withdrawals.REASON_CHARS_MAX]
+        reason = f"{REPLACED_IN}{files[file]}"[: withdrawals.REASON_CHARS_MAX]
         found.append(withdrawals.statement(file, reason, is_finished=True))
     return found

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Sequence
+from enum import Enum
 from itertools import islice
 from typing import NamedTuple, Optional
 
@@ -30,19 +31,33 @@ from nsync.store import schema
 from nsync.store.inheritance import ContentLink
 from nsync.store.sql import query_cache
 
-LEAVES = "withdrawn content leaves"
-EMPTIED = "a collection leaves after its content"
-RETURNS = "withdrawn content returns"
-PUBLIC_AGAIN = "a collection becomes public again after its content"
-REASONS = (LEAVES, EMPTIED, RETURNS, PUBLIC_AGAIN)
-"""The reasons of the marks, in the order in which they are done. They are stored."""
+
+class PartKind(Enum):
+    """Says what a part publishes. Parts are done in this order. The values are stored."""
+
+    LEAVES = "leaves"
+    EMPTIED = "emptied"
+    RETURNS = "returns"
+    PUBLIC_AGAIN = "public-again"
+
+
+LEAVES, EMPTIED, RETURNS, PUBLIC_AGAIN = PartKind
+STORED_KINDS = [kind.value for kind in PartKind]
+"""The values of the column `kind` that tell a part from an audit."""
+
+DESCRIPTIONS = {
+    LEAVES: "withdrawn content leaves",
+    EMPTIED: "a collection leaves after its content",
+    RETURNS: "withdrawn content returns",
+    PUBLIC_AGAIN: "a collection becomes public again after its content",
+}
 
 ROWS_PER_LINK = 8
 """For how many rows of an audit one link counts. Its file goes fact by fact, and not in a sheet."""
 
 
 _MARK = schema.audit.c
-_KINDS: dict[int, type[ContentLink]] = {fields.ATTACHMENT: Attachment, fields.CONSTITUENT: Constituent}
+_LINK_TYPES: dict[int, type[ContentLink]] = {fields.ATTACHMENT: Attachment, fields.CONSTITUENT: Constituent}
 _CONTENT_SIZE = """
     CASE WHEN c.child_type = 'F' THEN 0
     ELSE (SELECT count(*) FROM contents i WHERE i.scope = c.child_scope AND i.name = c.child_name) END
@@ -54,7 +69,7 @@ class WithdrawalPart(NamedTuple):
     """A mark that waits."""
 
     id: int
-    reason: str
+    kind: PartKind
     collections: set[Did]
     links: list[ContentLink]
 
@@ -94,19 +109,19 @@ def is_large(session: Session, dids: Collection[Did], links_max: int) -> bool:
     return False
 
 
-def request(session: Session, reason: str, dids: Collection[Did], links_max: int) -> None:
+def request(session: Session, kind: PartKind, dids: Collection[Did], links_max: int) -> None:
     """Adds parts for what `dids` hold directly. A collection among that counts with its own links,
     since the rules derive all of them when it comes or goes."""
     links: list[ContentLink] = []
     size = 0
     for link, content_size in _content(session, dids):
         if links and size + 1 + content_size > links_max:
-            _add(session.connection(), reason, set(map(did_of, links)), links)
+            _add(session.connection(), kind, set(map(did_of, links)), links)
             links, size = [], 0
         links.append(link)
         size += 1 + content_size
     if links:
-        _add(session.connection(), reason, set(map(did_of, links)), links)
+        _add(session.connection(), kind, set(map(did_of, links)), links)
 
 
 def holding_more(session: Session, dids: Collection[Did], links_max: int) -> set[Did]:
@@ -116,37 +131,37 @@ def holding_more(session: Session, dids: Collection[Did], links_max: int) -> set
     return {Did(external(scope), name) for scope, name, has_more in rows if has_more}
 
 
-def request_last(connection: Connection, reason: str, did: Did) -> None:
+def request_last(connection: Connection, kind: PartKind, did: Did) -> None:
     """Adds the last part of a withdrawal or of an undo: EMPTIED or PUBLIC_AGAIN."""
-    _add(connection, reason, [did], [])
+    _add(connection, kind, [did], [])
 
 
-def waiting_for(connection: Connection, reason: str) -> set[Did]:
+def waiting_for(connection: Connection, kind: PartKind) -> set[Did]:
     """Returns the DIDs that wait for such a last part."""
     if query_cache.is_known_empty(connection, schema.audit):
         return set()
-    marks = connection.execute(select(_MARK.roots).where(_MARK.reason == reason)).scalars()
+    marks = connection.execute(select(_MARK.roots).where(_MARK.kind == kind.value)).scalars()
     return {did for roots in marks for did in _dids_in(roots)}
 
 
-def remaining(connection: Connection) -> dict[str, int]:
-    """Returns how many parts wait, for each reason that has any."""
-    query = select(_MARK.reason, func.count()).where(_MARK.reason.in_(REASONS)).group_by(_MARK.reason)
-    counts = dict(map(tuple, connection.execute(query)))
-    return {reason: counts[reason] for reason in REASONS if reason in counts}
+def remaining(connection: Connection) -> dict[PartKind, int]:
+    """Returns how many parts wait, for each kind that has any, in the order of the kinds."""
+    query = select(_MARK.kind, func.count()).where(_MARK.kind.in_(STORED_KINDS)).group_by(_MARK.kind)
+    counts = {PartKind(kind): count for kind, count in connection.execute(query)}
+    return {kind: counts[kind] for kind in PartKind if kind in counts}
 
 
 def next_part(connection: Connection) -> Optional[WithdrawalPart]:
     """Returns the part whose turn it is, or None."""
-    reason = next(iter(remaining(connection)), None)
-    if reason is None:
+    kind = next(iter(remaining(connection)), None)
+    if kind is None:
         return None
-    mark = connection.execute(select(schema.audit).where(_MARK.reason == reason).order_by(_MARK.id).limit(1)).one()
+    mark = connection.execute(select(schema.audit).where(_MARK.kind == kind.value).order_by(_MARK.id).limit(1)).one()
     links = [
-        _KINDS[kind](Did(scope, name), Did(child_scope, child_name))
-        for kind, scope, name, child_scope, child_name in json.loads(mark.place)
+        _LINK_TYPES[link_type](Did(scope, name), Did(child_scope, child_name))
+        for link_type, scope, name, child_scope, child_name in json.loads(mark.place)
     ]
-    return WithdrawalPart(mark.id, reason, _dids_in(mark.roots), links)
+    return WithdrawalPart(mark.id, kind, _dids_in(mark.roots), links)
 
 
 def finish(connection: Connection, part: WithdrawalPart) -> None:
@@ -154,9 +169,10 @@ def finish(connection: Connection, part: WithdrawalPart) -> None:
     connection.execute(delete(schema.audit).where(_MARK.id == part.id))
 
 
-def _add(connection: Connection, reason: str, collections: Collection[Did], links: Sequence[ContentLink]) -> None:
+def _add(connection: Connection, kind: PartKind, collections: Collection[Did], links: Sequence[ContentLink]) -> None:
     roots = json.dumps(sorted(map(names_of, collections)))
-    connection.execute(insert(schema.audit).values(reason=reason, roots=roots, place=json.dumps(links)))
+    mark = {"kind": kind.value, "reason": DESCRIPTIONS[kind], "roots": roots, "place": json.dumps(links)}
+    connection.execute(insert(schema.audit).values(mark))
 
 
 def _dids_in(roots: str) -> set[Did]:
@@ -166,8 +182,8 @@ def _dids_in(roots: str) -> set[Did]:
 def _content(session: Session, dids: Collection[Did]) -> Iterator[tuple[ContentLink, int]]:
     """Yields the links in Rucio to what `dids` hold, each with the number of attachments in it."""
     names = list(map(names_of, dids))
-    for kind, source, content_size in _SOURCES:
+    for link_type, source, content_size in _SOURCES:
         columns = f"c.scope, c.name, c.child_scope, c.child_name, {content_size} AS content_size"
         rows = look_up(session, columns, source, ("c.scope", "c.name"), names, many=True)
         for scope, name, child_scope, child_name, size in rows:
-            yield kind(Did(external(scope), name), Did(external(child_scope), child_name)), size
+            yield link_type(Did(external(scope), name), Did(external(child_scope), child_name)), size

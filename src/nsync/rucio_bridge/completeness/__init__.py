@@ -1,18 +1,17 @@
 """Compares each public collection in this Rucio with what its home holds (R7.9)."""
 
-from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE, first_reason
+from nsync.rucio_bridge.completeness.causes import parked_example
 from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.completeness.losses import ERASED_MAX, erased, lost
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts, concerned_by_outbox, current_sums
 
 __all__ = [
     "ERASED_MAX",
-    "FIX_UNREADABLE_HERE",
     "CurrentVerdicts",
     "RowDigester",
     "concerned_by_outbox",
     "current_sums",
     "erased",
-    "first_reason",
     "lost",
+    "parked_example",
 ]

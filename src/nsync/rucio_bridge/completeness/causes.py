@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from shlex import quote
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.entries import Conflict, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import shown
@@ -14,7 +14,7 @@ from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.core.namespace.storage import DOWN
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import is_json
-from nsync.rucio_bridge import changed_fields, parked, waiting_states
+from nsync.rucio_bridge import changed_fields, parked
 from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.rucio_bridge.sums.values import CauseCount
 from nsync.store import comparisons as codes
@@ -94,7 +94,16 @@ def is_lost(tx: RucioTransaction, did: Did) -> bool:
     return any(instance.is_closed or instance.name == tx.me.name for instance in of_home)
 
 
-def fix_of_unreadable(tx: RucioTransaction, did: Did, root: Did) -> str:
+class Advice(NamedTuple):
+    """Says what to do about a file that cannot be read."""
+
+    fix: str = ""
+    """Empty for the usual advice."""
+    is_local: bool = False
+    """Whether the cause is in this Rucio."""
+
+
+def advice_for_unreadable(tx: RucioTransaction, did: Did, root: Did) -> Advice:
     """Returns the advice for a file of `root` that another instance offers; otherwise nothing."""
     offered = _foreign_offers(tx, did)
     absent = absent_instances(tx)
@@ -109,8 +118,8 @@ def fix_of_unreadable(tx: RucioTransaction, did: Did, root: Did) -> str:
         elif DOWN in entry.attributes:
             fix = f"{rse.instance} has closed {rse.rse} for reading; this ends with its downtime"
         else:  # one offer that should work outweighs all others
-            return FIX_UNREADABLE_HERE
-    return fix
+            return Advice(FIX_UNREADABLE_HERE, is_local=True)
+    return Advice(fix)
 
 
 def _foreign_offers(tx: RucioTransaction, did: Did) -> list[tuple[Rse, RseEntry]]:
@@ -126,8 +135,9 @@ def _foreign_offers(tx: RucioTransaction, did: Did) -> list[tuple[Rse, RseEntry]
     return offers
 
 
-# `first_reason` finds these again in the text of a stored verdict.
-_PARKED, _MORE = "parked: ", " (and "
+def parked_example(reason: str) -> str:
+    """Returns how a verdict names a fact that is parked for `reason`."""
+    return f"parked: {reason}"
 
 
 class Causes:
@@ -135,6 +145,7 @@ class Causes:
 
     def __init__(self) -> None:
         self._counts: dict[str, CauseCount] = {}
+        self._is_unreadable_only_here = False
 
     def add(self, cause: str, text: str, fix: str = "", cases: int = 1) -> None:
         """Adds cases. Without `fix`, the usual advice for the cause is given."""
@@ -148,6 +159,12 @@ class Causes:
         """Adds what the inventory names. A later version may know other causes."""
         understood = cause if cause in AT_HOME else codes.WITHHELD
         self.add(understood, AT_HOME[understood].format(home=home))
+
+    def add_unreadable(self, text: str, advice: Advice, files: int = 1) -> None:
+        """Adds files without a replica that can be read. The advice for the first one is given."""
+        if codes.UNREADABLE not in self._counts:
+            self._is_unreadable_only_here = advice.is_local
+        self.add(codes.UNREADABLE, text, advice.fix, files)
 
     def add_lost(self, tx: RucioTransaction, file: Did, root: Did, files: int = 1) -> None:
         """Adds files of `root` for which `is_lost` holds."""
@@ -167,15 +184,11 @@ class Causes:
         """Returns the verdict; None if there is no cause."""
         if not (counts := self.counts()):
             return None
-        texts = (f"{count.text}{_MORE}{count.cases - 1} more)" if count.cases > 1 else count.text for count in counts)
+        texts = (f"{count.text} (and {count.cases - 1} more)" if count.cases > 1 else count.text for count in counts)
         closing = CLOSING.format(root=root)
         fix = counts[0].fix or FIXES[counts[0].cause].format(scope=root.scope, home=home, closing=closing)
-        return Verdict(INCOMPLETE, counts[0].cause, "; ".join(texts), fix, files)
-
-
-def first_reason(verdict: Verdict) -> str:
-    """Returns the first example of a verdict, as the list of parked or withheld facts has it."""
-    return verdict.text.removeprefix(_PARKED).partition(_MORE)[0]
+        is_local = counts[0].cause == codes.UNREADABLE and self._is_unreadable_only_here
+        return Verdict(INCOMPLETE, counts[0].cause, "; ".join(texts), fix, files, counts[0].text, is_local)
 
 
 class Troubles:
@@ -225,8 +238,7 @@ class Troubles:
             causes.add(codes.TAKEN, reason)
             unexplained = [field for field in unexplained if field != fields.RECORD]
         if reason := unwritten.get(fields.OPENDATA):
-            fix = "nothing; this ends when the node has caught up" if reason == waiting_states.REASON else ""
-            causes.add(codes.PARKED, f"{did} waits: {reason}", fix)
+            causes.add(codes.PARKED, f"{did} waits: {reason}", "nothing; this ends when the node has caught up")
             unexplained = [field for field in unexplained if field not in unwritten]
         if lacks_json and any(map(is_json, unexplained)):
             causes.add(codes.NO_JSON, f"this Rucio cannot store the JSON of {did}")
@@ -240,7 +252,7 @@ class Troubles:
         with the cause `otherwise`."""
         reasons, conflicts = self._parked, self._conflicts
         if fact in reasons:
-            causes.add(codes.PARKED, f"{_PARKED}{reasons[fact]}")
+            causes.add(codes.PARKED, parked_example(reasons[fact]))
         elif fact in conflicts:
             causes.add(codes.CONFLICT, f"{text}: {conflicts[fact][0].rule}", conflicts[fact][0].resolve)
         else:

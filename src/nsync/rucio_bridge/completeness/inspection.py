@@ -18,7 +18,15 @@ from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.records.file_lists import shortfall
 from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.completeness.causes import AT_HOME, Causes, Troubles, fix_of_unreadable, how_to_close, is_lost
+from nsync.rucio_bridge.completeness.causes import (
+    AT_HOME,
+    Advice,
+    Causes,
+    Troubles,
+    advice_for_unreadable,
+    how_to_close,
+    is_lost,
+)
 from nsync.rucio_bridge.completeness.digests import AS_AUTHOR, AS_PEER, THOROUGH, Member, RowDigester
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.summing import Sums, shared_types
@@ -259,8 +267,8 @@ class _Inspection:
     def _add_unreadable(self, did: Did, files: int) -> None:
         is_example = not self.is_author and codes.UNREADABLE not in self.causes.found
         text = f"{did} has no replica that {'others' if self.is_author else 'users here'} can read"
-        fix = fix_of_unreadable(self.tx, did, self.root.did) if is_example else ""
-        self.causes.add(codes.UNREADABLE, text, fix, files)
+        advice = advice_for_unreadable(self.tx, did, self.root.did) if is_example else Advice()
+        self.causes.add_unreadable(text, advice, files)
 
 
 def _absent(fact: Fact, parked_for: Optional[Reason], is_hidden: bool = False) -> tuple[str, str]:

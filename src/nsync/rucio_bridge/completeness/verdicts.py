@@ -21,7 +21,7 @@ from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
 from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_bridge.capture.captured_tables import RANGE, RSE
 from nsync.rucio_bridge.capture.outbox import facts_in
-from nsync.rucio_bridge.completeness.causes import Causes, Troubles, fix_of_unreadable, is_lost
+from nsync.rucio_bridge.completeness.causes import Causes, Troubles, advice_for_unreadable, is_lost
 from nsync.rucio_bridge.storage.readable import readable_rses
 from nsync.rucio_bridge.sums.content import ChildDid, ContentReader
 from nsync.rucio_bridge.sums.summing import Sums
@@ -116,7 +116,7 @@ class CurrentVerdicts:
             causes.add_lost(self._tx, did, did)
         elif file.placement.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable_rse_ids):
             text = f"{did} has no replica that users here can read"
-            causes.add(comparisons.UNREADABLE, text, fix_of_unreadable(self._tx, did, did))
+            causes.add_unreadable(text, advice_for_unreadable(self._tx, did, did))
 
 
 def _compare_row(causes: Causes, troubles: Troubles, did: Did, entry: DidEntry, row: Optional[DidEntry]) -> None:

@@ -32,6 +32,7 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.parked import Batch
 from nsync.store.sql.fact_set import FactSet
 
 LOG = logging.getLogger(__name__)
@@ -255,7 +256,7 @@ class Repair:
         while facts:
             self.tx.catalogue.changes.add(sorted(facts, key=key_bytes))
             with self.session.begin_nested() as attempt:
-                Materialise(self.tx, repairs=self._comparison.target).run(BATCH, now_ms)
+                Materialise(self.tx, repairs=self._comparison.target).run(Batch(BATCH), now_ms)
                 unfit = list(parked.listing(self.session, BATCH))
                 if not unfit:
                     break

@@ -97,7 +97,7 @@ def _with_withdrawal(connection: Connection, keeping: Keeping, group: KeptGroup)
     swaps = scope_names.stored_swaps(connection)
     file, whole = Did(swaps.get(scope, scope), name), Did(swaps.get(keeping.scope, keeping.scope), keeping.name)
     reasons = parked.coded_reasons(connection, [file, whole])
-    stated = {did: parked.withdrawal_in(reason) for did, reason in reasons.items()}
+    stated = {did: reason.withdrawal for did, reason in reasons.items()}
     of_mirror = select(schema.mirrored.c.mirror).where(schema.mirrored.c.rule_id == group.example.rule)
     return group._replace(
         withdrawal=stated.get(file, ""),

@@ -323,10 +323,10 @@ class Attempt:
         own_rses = {rse for rse in by_rse if rse.instance == self.instance}
         foreign_rses = by_rse.keys() - own_rses
 
-        author = self.charter.by_name(self.parking.batch.changeset.partition(" ")[0])
+        author = self.parking.batch.author
         if self.is_captured:
             own_rses = set()  # their statements were just made from the rows
-        elif author is not None and author.name != self.instance:
+        elif author and author != self.instance:
             # Another instance has shown a file again, and with it an old statement (R7.17).
             for rse in own_rses:
                 self._note_outdated_statements(by_rse[rse])

@@ -33,7 +33,7 @@ from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
 from nsync.store import withdrawn, withheld
-from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
+from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
 
@@ -53,7 +53,6 @@ class Materialise:
         sees_all: bool = True,
         is_captured: bool = False,
         repairs: Optional[RowTarget] = None,
-        kind: BatchKind = BatchKind.WHOLE,
         is_net: bool = False,
     ) -> None:
         """Prepares to write within `tx`.
@@ -64,13 +63,11 @@ class Materialise:
           to park
         - `is_captured`: the changes were just read from the rows here, so no row comes back or goes
         - `repairs`: what each row is to be. Without it, only the fields that changed are written.
-        - `kind`: that of the parked batch which is tried again
         - `is_net`: the changes are those of several changesets. Parked facts, leftover rows and
           kept copies must name their own changeset. So `run` raises instead of making any, and the
           caller undoes it.
         """
         self.tx, self.catalogue = tx, tx.catalogue
-        self.kind = kind
         self.is_net = is_net
         self.is_new = is_new
         self.sees_all = sees_all
@@ -81,10 +78,10 @@ class Materialise:
         self.to_read_again: set[Fact] = set()
         """What the next drain must read, after `run`."""
 
-    def run(self, changeset: str, now_ms: int) -> bool:
+    def run(self, batch: Batch, now_ms: int) -> bool:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
         written. Raises StaleSnapshot and RowsInUse."""
-        self.parking = Parking(self.tx, self.checks, self.changed, Batch(changeset, self.kind), now_ms)
+        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
         writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches()
         last_attempt, outdated = self._write_or_park()
@@ -120,9 +117,9 @@ class Materialise:
         if not self.is_captured:
             self.to_read_again |= private_content.links_to_read(self.tx)
 
-    def park_unread(self, changeset: str, now_ms: int, why: Reason) -> None:
+    def park_unread(self, batch: Batch, now_ms: int, why: Reason) -> None:
         """Parks all that changed without reading a row, after `run` has failed even to park it."""
-        self.parking = Parking(self.tx, self.checks, self.changed, Batch(changeset, self.kind), now_ms)
+        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
         self._take_sheets_apart()
         self.parking.park_unread(why, self.is_captured)
         self.parking.report()

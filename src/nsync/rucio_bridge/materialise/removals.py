@@ -179,7 +179,7 @@ class Removal:
         for fact in facts:
             text = f"{fact} left the shared namespace and stays here, unshared, since it was made here"
             if withdrawal := covering.get(did_of(fact)):
-                reasons[fact] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawal}")
+                reasons[fact] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawal}", str(withdrawal))
             else:
                 reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; 'nsync conflict publish' shares it again")
         return reasons
@@ -267,7 +267,7 @@ class Removal:
         for did, use in first_use.items():
             text = f"{did} left the shared namespace and stays here, suspended and unshared, since local {use} hold it"
             if did in withdrawn:
-                reasons[did] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawn[did]}")
+                reasons[did] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawn[did]}", str(withdrawn[did]))
             else:
                 reasons[did] = Reason(ReasonCode.LOCAL, text)
         return reasons

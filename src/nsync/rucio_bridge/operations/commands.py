@@ -113,7 +113,7 @@ class Commands:
             self.publisher.publish(tx, now_ms, catalogue=False)
         self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written
         changed_count = tx.rebuild_with_changes()
-        self._writer.write(tx, "rebuilt catalogue", now_ms)
+        self._writer.write(tx, Batch("rebuilt catalogue"), now_ms)
         stale.renew_all(tx)
         return changed_count
 
@@ -128,7 +128,7 @@ class Commands:
             return False
         if not _list_batch(tx, batch.name):
             return batch.name != RECORD_IDS
-        released = self._writer.write(tx, batch.changeset, now_ms, kind=batch.kind)
+        released = self._writer.write(tx, batch, now_ms)
         if released and batch.name != RECORD_IDS:
             granted_scopes.audit_unparked(tx)
             # The shared DID may have replaced an erased one. Only a drain takes the claim of that
@@ -149,11 +149,10 @@ class Commands:
 
     def accept(self, tx: RucioTransaction, batch: str, now_ms: int) -> Accepted:
         """Accepts `batch` partially, and writes what fits."""
-        count = parked.accept(tx.session, batch)
-        name = Batch(batch, BatchKind.PARTIAL).name  # accepting has renamed it
-        before = parked.list_batch(tx.session, name, tx.catalogue.changes)
-        self._writer.write(tx, batch, now_ms, kind=BatchKind.PARTIAL)
-        rest = tuple(parked.listing(tx.session, name))
+        partial, count = parked.accept(tx.session, batch)
+        before = parked.list_batch(tx.session, partial.name, tx.catalogue.changes)
+        self._writer.write(tx, partial, now_ms)
+        rest = tuple(parked.listing(tx.session, partial.name))
         return Accepted(min(count, before - len(rest)), rest)
 
 

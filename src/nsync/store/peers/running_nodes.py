@@ -36,8 +36,6 @@ STALLED_MS = 30_000
 delays the record."""
 
 _NODE = schema.node.c
-_SEPARATOR = "|"
-"""The column `process` holds the process, the key and the key file, with this between them."""
 _REFUSED = "refused settings"
 """Names the value that says, for each process, why it has not taken its new settings."""
 _READ_ONLY = text(
@@ -113,14 +111,12 @@ def write(engine: Engine, record: NodeRecord) -> None:
     """
     # A record that a wrong clock has dated ahead would otherwise count as running until then.
     is_old = ~_NODE.seen_ms.between(record.seen_ms - SILENT_MS_MAX, record.seen_ms + BUSY_MS_MAX)
-    is_own = _NODE.process.startswith(record.process + _SEPARATOR, autoescape=True)
-    process = _SEPARATOR.join((record.process, record.key, record.key_file))
-    row = {"process": process, "seen_ms": record.seen_ms, "ended": record.ended, "problem": record.problem}
+    is_own = _NODE.process == record.process
     with writing(engine) if engine.dialect.name == "sqlite" else engine.begin() as connection:
         if engine.dialect.name == "postgresql":  # else a session that is cut off here would keep the row locked
             connection.exec_driver_sql(f"SET LOCAL idle_in_transaction_session_timeout = '{IDLE_TRANSACTION_S_MAX}s'")
         connection.execute(delete(schema.node).where(is_own | is_old))
-        connection.execute(insert(schema.node).values(row))
+        connection.execute(insert(schema.node).values(record._asdict()))
 
 
 def note_end(engine: Engine, now_ms: int) -> None:
@@ -133,11 +129,8 @@ def note_end(engine: Engine, now_ms: int) -> None:
 
 def load(connection: Connection) -> list[NodeRecord]:
     """Returns the nodes of this database, the one that wrote last first."""
-    records = []
-    for row in connection.execute(select(schema.node).order_by(_NODE.seen_ms.desc())):
-        process, *key_and_file = row.process.split(_SEPARATOR)
-        records.append(NodeRecord(process, row.seen_ms, row.ended, row.problem, *key_and_file))
-    return records
+    query = select(*(_NODE[field] for field in NodeRecord._fields)).order_by(_NODE.seen_ms.desc())
+    return [NodeRecord(*row) for row in connection.execute(query)]
 
 
 # ---- keys

@@ -12,6 +12,7 @@ from sqlalchemy import (
     Table,
     Text,
     UniqueConstraint,
+    false,
 )
 
 from nsync.store.schema.columns import SERIAL, by_bytes, metadata, partial_index
@@ -109,10 +110,11 @@ audit = Table(
     Column("roots", Text),
     Column("rses", Text),
     Column("place", Text),
+    Column("kind", String(32), nullable=False, server_default="missed"),
 )
 """The audits that are to be done, each with its reason: of everything that may be shared, of
 one scope, of all below some DIDs (`roots`), or of the replicas at some RSEs (`rses`). `place` tells
-how far an audit has come (rucio_bridge.capture.audit)."""
+how far an audit has come (rucio_bridge.capture.audit). Programs compare `kind`, not `reason`."""
 
 parked = Table(
     "nsync_parked",
@@ -128,6 +130,9 @@ parked = Table(
     Column("name", by_bytes(1024)),
     Column("kind", String(16), nullable=False, server_default="whole"),
     Column("code", String(32), nullable=False, server_default="local"),
+    Column("changeset", String(128), nullable=False, server_default=""),
+    Column("author", Text, nullable=False, server_default=""),
+    Column("withdrawal", Text, nullable=False, server_default=""),
     Index("nsync_parked_batch", "batch"),
     Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
     sqlite_with_rowid=False,
@@ -135,8 +140,9 @@ parked = Table(
 """The facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.parked).
 
 `is_cause` is set if the fact has a reason of its own, and does not only wait for another one.
-`had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs. `kind` is that
-of the batch, and `code` that of the reason (store.parked_codes).
+`had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs. `batch` is the
+name that operators type. `changeset`, `kind` and `author` are the fields of that batch, and `code`
+and `withdrawal` those of the reason (store.parked_codes).
 """
 
 unwritten = Table(
@@ -223,6 +229,8 @@ comparison = Table(
     Column("fix", Text, nullable=False),
     Column("files", BigInteger, nullable=False),
     Column("compared_ms", BigInteger, nullable=False),
+    Column("example", Text, nullable=False, server_default=""),
+    Column("is_local", Boolean, nullable=False, server_default=false()),
     Index("nsync_comparison_due", "compared_ms", **partial_index("due > 0")),
     sqlite_with_rowid=False,
 )

@@ -62,6 +62,8 @@ conflict = Table(
     Column("loser", Text, nullable=False),
     Column("resolve", Text, nullable=False),
     Column("stamps", Text, nullable=False),
+    Column("winner_instance", Text, nullable=False, server_default=""),
+    Column("loser_instance", Text, nullable=False, server_default=""),
     Index("nsync_conflict_key", "key"),
 )
 """The statements that a rule of the catalogue has overruled."""

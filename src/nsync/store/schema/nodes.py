@@ -53,6 +53,8 @@ node = Table(
     Column("seen_ms", BigInteger, nullable=False),
     Column("ended", Boolean, nullable=False),
     Column("problem", Text, nullable=False),
+    Column("key", String(16), nullable=False, server_default=""),
+    Column("key_file", String(16), nullable=False, server_default=""),
     sqlite_with_rowid=False,
 )
 """The nodes that run on this database, or ran last (store.peers.running_nodes)."""

@@ -3,7 +3,7 @@ have no dashes."""
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, Boolean, Column, Index, Integer, String, Table, Text, Uuid
+from sqlalchemy import BigInteger, Boolean, Column, Index, Integer, String, Table, Text, Uuid, false
 
 from nsync.store.schema.columns import by_bytes, metadata, partial_index
 
@@ -54,6 +54,7 @@ verify_run = Table(
     Column("command", Text, nullable=False),
     Column("began_ms", BigInteger, nullable=False),
     Column("seen_ms", BigInteger, nullable=False),
+    Column("by_reading", Boolean, nullable=False, server_default=false()),
 )
 """The runs that have not ended, each by the digest of what it was asked for."""
 
@@ -133,6 +134,7 @@ mirrored = Table(
     Column("rule_id", Uuid(as_uuid=False)),
     Column("is_made_locked", Boolean, nullable=False),
     Column("why", Text, nullable=False),
+    Column("cause", String(16), nullable=False, server_default=""),
 )
 """For each dataset that a mirror has chosen which rule it has made, or why it has none. Shared
 files are those that another dataset of the mirror pays for."""

@@ -21,12 +21,12 @@ from yarl import URL
 from nsync import net
 from nsync.errors import ConfigError
 from nsync.instance import server_limits
+from nsync.peer_texts import NO_ANSWER_IN
 from nsync.transport.http.client import connection_problem
 from nsync.web.inner import ANSWER_BYTES_MAX
 from nsync.web.limits import turns
 from nsync.web.limits.silence import SilentServers
 from nsync.web.query.replies import Reply, read_lines
-from nsync.wording import NO_ANSWER_IN
 
 _POLICY = net.HttpPolicy.OTHER_INSTANCE
 

@@ -10,6 +10,7 @@ from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOpera
 from rucio.db.sqla.constants import DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
 
+from nsync.peer_texts import RENAME_YOUR_FILE
 from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.web.uploads import rse_errors
@@ -98,4 +99,4 @@ def _refuse_other(did: str, row: Any, file: Mapping[str, Any]) -> None:
         why = "exists without a checksum, so it cannot be compared"
     else:
         return
-    raise DataIdentifierAlreadyExists(f"{did} {why}; give your file or its folder another name")
+    raise DataIdentifierAlreadyExists(f"{did} {why}{RENAME_YOUR_FILE} or its folder another name")

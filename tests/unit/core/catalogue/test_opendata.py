@@ -145,6 +145,8 @@ def test_of_public_and_suspended_at_once_suspended_wins_and_it_is_told() -> None
                 f"{publisher_name}: opendata PUBLIC",
                 messages.PUBLISH_AGAIN,
                 f"winner 2023-11-14T22:13:{second}.000Z, loser 2023-11-14T22:13:30.000Z",
+                suspender_name,
+                publisher_name,
             )
 
 

@@ -1,0 +1,65 @@
+"""Reads the texts that released peers and servers send in place of a code or a field.
+
+This is the only module that takes nsync's own messages or the name of a batch apart. Released
+programs also read these texts from us, so the parts that are named here never change.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Optional
+
+# ---- in the status report of a peer
+
+# Nodes up to commit 7a2bc27c send no code with the reason of a parked fact, and read none.
+_ENDINGS_BY_CODE = {
+    "own-storage": re.compile(r"else \S+ must change it$"),
+    "bad-name": re.compile(r"or the schema here must allow it$"),
+    "bad-value": re.compile(r"(must change it|must correct the replica)$"),
+}
+
+
+def code_of_parked(reason: str) -> Optional[str]:
+    """Returns the code of a reason that the author of the parked fact can remove; None for any
+    other reason."""
+    for code, ending in _ENDINGS_BY_CODE.items():
+        if ending.search(reason):
+            return code
+    return None
+
+
+def is_batch_of(instance: str, batch: str) -> bool:
+    """Tells whether a batch that a peer reports as parked came from `instance`. The report has no
+    field for the author."""
+    return batch.startswith(f"{instance} ")
+
+
+# ---- in a signed log
+
+REPLACED_IN = "replaced by a corrected file in "
+"""The beginning of the reason with which an import withdraws a file."""
+
+
+def is_correction(reason: str) -> bool:
+    """Tells whether an import has signed the withdrawal with this reason, and not an operator."""
+    return reason.startswith(REPLACED_IN)
+
+
+# ---- in the answer of a server
+
+NO_ANSWER_IN = "no answer in"
+"""The beginning of the `problem` of an instance that was too slow for a query."""
+
+RENAME_YOUR_FILE = "; give your file"
+"""The beginning of the advice with which a server refuses an upload under a name that is taken."""
+
+
+def is_too_slow(problem: str) -> bool:
+    """Tells whether the `problem` of an instance is that it did not answer a query in time."""
+    return problem.startswith(NO_ANSWER_IN)
+
+
+def why_name_is_taken(message: str) -> Optional[str]:
+    """Returns such a refusal without its advice; None for any other message."""
+    cause, separator, _ = message.partition(RENAME_YOUR_FILE)
+    return cause if separator else None
