@@ -15,7 +15,7 @@ from sqlalchemy import (
     false,
 )
 
-from nsync.store.schema.columns import SERIAL, by_bytes, metadata, partial_index
+from nsync.store.schema.columns import EMPTY, SERIAL, by_bytes, metadata, partial_index
 
 outbox = Table(
     "nsync_outbox",
@@ -130,9 +130,9 @@ parked = Table(
     Column("name", by_bytes(1024)),
     Column("kind", String(16), nullable=False, server_default="whole"),
     Column("code", String(32), nullable=False, server_default="local"),
-    Column("changeset", String(128), nullable=False, server_default=""),
-    Column("author", Text, nullable=False, server_default=""),
-    Column("withdrawal", Text, nullable=False, server_default=""),
+    Column("changeset", String(128), nullable=False, server_default=EMPTY),
+    Column("author", Text, nullable=False, server_default=EMPTY),
+    Column("withdrawal", Text, nullable=False, server_default=EMPTY),
     Index("nsync_parked_batch", "batch"),
     Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
     sqlite_with_rowid=False,
@@ -229,7 +229,7 @@ comparison = Table(
     Column("fix", Text, nullable=False),
     Column("files", BigInteger, nullable=False),
     Column("compared_ms", BigInteger, nullable=False),
-    Column("example", Text, nullable=False, server_default=""),
+    Column("example", Text, nullable=False, server_default=EMPTY),
     Column("is_local", Boolean, nullable=False, server_default=false()),
     Index("nsync_comparison_due", "compared_ms", **partial_index("due > 0")),
     sqlite_with_rowid=False,

@@ -17,7 +17,7 @@ from sqlalchemy import (
     table,
 )
 
-from nsync.store.schema.columns import ID, SERIAL, by_bytes, metadata, partial_index
+from nsync.store.schema.columns import EMPTY, ID, SERIAL, by_bytes, metadata, partial_index
 
 entry = Table(
     "nsync_entry",
@@ -62,8 +62,8 @@ conflict = Table(
     Column("loser", Text, nullable=False),
     Column("resolve", Text, nullable=False),
     Column("stamps", Text, nullable=False),
-    Column("winner_instance", Text, nullable=False, server_default=""),
-    Column("loser_instance", Text, nullable=False, server_default=""),
+    Column("winner_instance", Text, nullable=False, server_default=EMPTY),
+    Column("loser_instance", Text, nullable=False, server_default=EMPTY),
     Index("nsync_conflict_key", "key"),
 )
 """The statements that a rule of the catalogue has overruled."""

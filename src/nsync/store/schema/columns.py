@@ -19,6 +19,9 @@ metadata = MetaData()
 ID = LargeBinary(16)
 SERIAL = BigInteger().with_variant(Integer, "sqlite")  # SQLite numbers rows only by an INTEGER primary key
 
+EMPTY = text("''")
+"""The default of a text column. On SQLite, alembic would report a plain "" as a difference."""
+
 
 def by_bytes(chars: int) -> String:
     """Returns the type of a text that each database orders in the same way: by the bytes of

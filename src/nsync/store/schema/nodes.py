@@ -13,7 +13,7 @@ from sqlalchemy import (
     Text,
 )
 
-from nsync.store.schema.columns import metadata
+from nsync.store.schema.columns import EMPTY, metadata
 
 kept = Table(
     "nsync_kept", metadata, Column("name", String(32), primary_key=True), Column("value", LargeBinary, nullable=False)
@@ -53,8 +53,8 @@ node = Table(
     Column("seen_ms", BigInteger, nullable=False),
     Column("ended", Boolean, nullable=False),
     Column("problem", Text, nullable=False),
-    Column("key", String(16), nullable=False, server_default=""),
-    Column("key_file", String(16), nullable=False, server_default=""),
+    Column("key", String(16), nullable=False, server_default=EMPTY),
+    Column("key_file", String(16), nullable=False, server_default=EMPTY),
     sqlite_with_rowid=False,
 )
 """The nodes that run on this database, or ran last (store.peers.running_nodes)."""

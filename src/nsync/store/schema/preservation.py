@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from sqlalchemy import BigInteger, Boolean, Column, Index, Integer, String, Table, Text, Uuid, false
 
-from nsync.store.schema.columns import by_bytes, metadata, partial_index
+from nsync.store.schema.columns import EMPTY, by_bytes, metadata, partial_index
 
 verified = Table(
     "nsync_verified",
@@ -134,7 +134,7 @@ mirrored = Table(
     Column("rule_id", Uuid(as_uuid=False)),
     Column("is_made_locked", Boolean, nullable=False),
     Column("why", Text, nullable=False),
-    Column("cause", String(16), nullable=False, server_default=""),
+    Column("cause", String(16), nullable=False, server_default=EMPTY),
 )
 """For each dataset that a mirror has chosen which rule it has made, or why it has none. Shared
 files are those that another dataset of the mirror pays for."""
