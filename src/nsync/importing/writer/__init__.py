@@ -2,8 +2,8 @@
 these rows like those of any user.
 
 An *item* is what a source gives at once: a dataset, a container, or a single file. Its *parts* are
-its own DID and each DID in it. For each part, the importer keeps the values that it has written. A
-row that still has such a value is the importer's to change. Any other is somebody else's.
+its own DID and each DID in it. For each part, the importer stores the values that it has written.
+It may change a row that still has such a value. Any other value belongs to somebody else.
 
     items.py          what a source gives, and what it gets back
     importer.py       the transactions, the order of the steps, and dry runs

@@ -29,52 +29,62 @@ from nsync.rucio_access.tables import metadata
 from nsync.rucio_access.tables.rows import foreign_state
 
 AT = "at:"
-"""Comes before the id of an RSE, in the name of a replica's value: its path and state."""
+"""The prefix of a replica's key, before the id of its RSE. The value is its path and state."""
 MADE = "made"
-"""Names the value which says that an import has made the DID."""
+"""The key of the mark which says that an import has made the DID."""
+KEEP_STATE = ""
+"""The desired open-data state of an item whose source leaves the state as it is."""
 RECORD_MAX = (1 << 31) - 1
-"""The greatest record id that Rucio's column holds."""
+"""The greatest record id that Rucio's column can store."""
 
 Values = dict[str, Any]
 
 _NOT_IN_JSONB = re.compile(r"(?<!\\)(?:\\\\)*\\u0000|[\ud800-\udfff]")
-_OF_RUCIO = frozenset(metadata.DIDS.columns.keys())
+_DID_COLUMNS = frozenset(metadata.DIDS.columns.keys())
 
 
-class Wish(NamedTuple):
-    """Says what an item wants of one DID. Of a container's child it wants only the attachment, and
-    has no identity."""
+class DesiredState(NamedTuple):
+    """What an item asks for one DID. For a container's child it asks only for the attachment, so
+    the identity is None and there are no values."""
 
     identity: Optional[Identity]
     values: Values
 
 
-class WishMaker:
-    """Makes wishes within one transaction."""
+class DesiredStates:
+    """Derives the desired states of items within one transaction."""
 
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
         self._own_scopes: set[str] = set()
 
-    def of(self, item: ImportedDid, report: ItemReport) -> Iterator[tuple[Did, Wish]]:
-        """Yields the parts of an item. Raises ItemRefused."""
+    def of(self, item: ImportedDid, report: ItemReport) -> Iterator[tuple[Did, DesiredState]]:
+        """Yields the desired state of the item's own DID, and then of each DID in it. Raises
+        ItemRefused, possibly after it has yielded some."""
         self._check_name(item.did)
-        own = _metadata(item.did, item.did_type, item.metadata, report)
+        own_values = _metadata(item.did, item.did_type, item.metadata, report)
         if item.opendata is not None:
-            own.update(_open_data(item.opendata, report))
+            own_values.update(_open_data(item.opendata, report))
+
         if item.did_type == fields.FILE:
             files = [self._file(file, report) for file in item.files]
             if [did for did, _ in files] != [item.did]:
                 raise ItemRefused("content", f"the source gives no size and checksums for the file {item.did}")
-            yield item.did, Wish(files[0][1].identity, {**files[0][1].values, **own})
+            _, as_file = files[0]
+            yield item.did, DesiredState(as_file.identity, {**as_file.values, **own_values})
             return
-        yield item.did, Wish(Identity(item.did_type), {**own, fields.CLOSED: not item.is_open})
-        if item.did_type == fields.DATASET:
-            yield from (self._file(file, report) for file in item.files)
-        else:
-            yield from ((child, Wish(None, {})) for child in item.children if can_be_stored(child))
 
-    def _file(self, file: ImportedFile, report: ItemReport) -> tuple[Did, Wish]:
+        yield item.did, DesiredState(Identity(item.did_type), {**own_values, fields.CLOSED: not item.is_open})
+        if item.did_type == fields.DATASET:
+            for file in item.files:
+                yield self._file(file, report)
+        else:
+            for child in item.children:
+                if can_be_stored(child):  # for any other, `Refusals` reports a missing child
+                    yield child, DesiredState(None, {})
+
+    def _file(self, file: ImportedFile, report: ItemReport) -> tuple[Did, DesiredState]:
+        """Returns the DID of a file and its desired state. Raises ItemRefused."""
         did = Did(file.scope, file.name)
         self._check_name(did)
         if type(file.bytes) is not int or not 0 <= file.bytes <= fields.BYTES_MAX:
@@ -86,36 +96,42 @@ class WishMaker:
             key, value = self._replica(did, replica)
             if values.setdefault(key, value) != value:
                 raise ItemRefused("twice", f"{did} has two replicas at {replica.rse}; keep one at the source")
-        return did, Wish(identity, values)
+        return did, DesiredState(identity, values)
 
     def _replica(self, did: Did, replica: ImportedReplica) -> tuple[str, tuple[str, str]]:
-        rows, path = self._tx.rows, replica.path.lstrip("/")
-        rse = rows.rse_of(Rse(self._tx.me.name, replica.rse))
+        """Returns the key of a replica, and its path and state. Raises ItemRefused."""
+        path = replica.path.lstrip("/")
+        rse = self._tx.rows.rse_of(Rse(self._tx.me.name, replica.rse))
         if rse is None:
             raise ItemRefused("rse", f"{did} is at {replica.rse!r}, which is not an RSE of this instance; add it first")
         if not (fields.is_text(path, fields.PATH_CHARS_MAX) and _is_unicode(path) and is_path_below(path)):
             raise ItemRefused("path", f"{did} has the path {fields.show(path)}, which names no file below {rse.name}")
-        if rse.deterministic and path != (computed := rows.path_rule(rse).path(did.scope, did.name, None)):
-            why = f"{rse.name} is deterministic, and has {did} at {computed!r} instead of {path!r}"
-            raise ItemRefused("path", f"{why}; use an RSE that is not deterministic")
+        if rse.deterministic:
+            computed = self._tx.rows.path_rule(rse).path(did.scope, did.name, None)
+            if path != computed:
+                why = f"{rse.name} is deterministic, and has {did} at {computed!r} instead of {path!r}"
+                raise ItemRefused("path", f"{why}; use an RSE that is not deterministic")
+            path = ""  # Rucio stores no path that it can compute
         if replica.state not in fields.STATES:
             raise ItemRefused("rse", f"{did} has the state {replica.state!r} at {rse.name}, which cannot be shared")
-        return AT + rse.id, ("" if rse.deterministic else path, foreign_state(replica.state))
+        return AT + rse.id, (path, foreign_state(replica.state))
 
     def _check_name(self, did: Did) -> None:
+        """Raises ItemRefused unless this Rucio can store the DID and this instance may share it."""
         if did.scope not in self._own_scopes:
-            if (wrong := name_problem("scope", did.scope)) is not None:
-                raise ItemRefused("scope", f"{wrong}; choose another scope")
+            if (problem := name_problem("scope", did.scope)) is not None:
+                raise ItemRefused("scope", f"{problem}; choose another scope")
             if not self._tx.charter.is_home(self._tx.me, did.scope):
-                raise ItemRefused("scope", f"scope {did.scope!r} would never be shared, {self._prefixes}")
+                raise ItemRefused("scope", f"scope {did.scope!r} would never be shared, {self._advice_on_prefixes}")
             self._own_scopes.add(did.scope)
-        is_text = fields.is_text(did.name, fields.NAME_CHARS_MAX) and _is_unicode(did.name)
-        wrong = name_problem("name", did.name) or (None if is_text else f"name {did.name!r} is not plain text")
-        if wrong is not None:
-            raise ItemRefused("name", f"{wrong}; rename it at the source, or let this Rucio's schema allow it")
+        problem = name_problem("name", did.name)
+        if not problem and not (fields.is_text(did.name, fields.NAME_CHARS_MAX) and _is_unicode(did.name)):
+            problem = f"name {did.name!r} is not plain text"
+        if problem:
+            raise ItemRefused("name", f"{problem}; rename it at the source, or let this Rucio's schema allow it")
 
     @cached_property
-    def _prefixes(self) -> str:
+    def _advice_on_prefixes(self) -> str:
         own = self._tx.charter.organisation(self._tx.me.organisation)
         assert own is not None, "each instance has an organisation"
         return (
@@ -130,49 +146,55 @@ def can_be_stored(did: Did) -> bool:
 
 
 def _is_unicode(text: str) -> bool:
+    """Tells whether a text has no lone surrogate, which UTF-8 cannot encode."""
     return text.isascii() or re.search("[\ud800-\udfff]", text) is None
 
 
 def _checksum(did: Did, text: Optional[str], length: int) -> Optional[bytes]:
-    found = metadata.checksum(text, length) if text else None
-    if text and found is None:
+    checksum = metadata.checksum(text, length) if text else None
+    if text and checksum is None:
         raise ItemRefused("checksum", f"{did} has the checksum {fields.show(text)}; correct it at the source")
-    return found
+    return checksum
 
 
 def _metadata(did: Did, did_type: str, given: Mapping[str, Any], report: ItemReport) -> Values:
     """Returns columns and JSON keys as the catalogue has them. The events of a collection follow
     from its files."""
-    found: Values = {}
+    values: Values = {}
     for key, value in given.items():
-        if key in _OF_RUCIO and (value is None or value is False or (key == "events" and did_type != fields.FILE)):
+        if key in _DID_COLUMNS and (value is None or value is False or (key == "events" and did_type != fields.FILE)):
             continue
         try:
-            if key in _OF_RUCIO:
-                found[key] = _column(key, value)
+            if key in _DID_COLUMNS:
+                values[key] = _column(key, value)
             else:
                 _json(key)
-                found[fields.JSON_PREFIX + key] = _json(value)
+                values[fields.JSON_PREFIX + key] = _json(value)
         except (RejectedSegment, ValueError) as error:
             report.note("metadata", f"the value of {fields.show(key)} of {did} was left out: {error}")
-    return found
+    return values
 
 
 def _column(key: str, value: Any) -> Any:
+    """Returns the value of a column of `dids` as the catalogue has it. Raises RejectedSegment or
+    ValueError if it does not fit."""
     if key in metadata.FLAGS:
         return True
     if key not in fields.METADATA:
         raise ValueError("each Rucio fills this column by itself")
-    value = UUID(str(value)).bytes if key == "guid" else value
-    fields.METADATA[key](value)
+    if key == "guid":
+        value = UUID(str(value)).bytes
+    check_form = fields.METADATA[key]
+    check_form(value)
     if key not in ("guid", "events"):
-        wrong = metadata.metadata_problem(DidEntry(Identity(fields.FILE), "", None, None, None, meta=((key, value),)))
-        if wrong is not None or not _is_unicode(str(value)):
-            raise ValueError(wrong or "it is not plain text")
+        problem = metadata.metadata_problem(DidEntry(Identity(fields.FILE), "", None, None, None, meta=((key, value),)))
+        if problem is not None or not _is_unicode(str(value)):
+            raise ValueError(problem or "it is not plain text")
     return value
 
 
 def _json(value: Any) -> str:
+    """Returns a value as normalised JSON. Raises ValueError if PostgreSQL cannot store it."""
     try:
         text = written(value)
     except (TypeError, RecursionError) as error:
@@ -192,12 +214,13 @@ def shared_document(document: Mapping[str, Any]) -> str:
 
 
 def _open_data(given: OpenDataValues, report: ItemReport) -> Values:
-    """Returns the open data. The state is empty if the source leaves it as it is."""
+    """Returns the state, document, DOI and record id. A bad DOI or record id is left out with a
+    note, and a bad document raises ItemRefused."""
     assert given.state in (None, DRAFT, fields.PUBLIC, fields.SUSPENDED)
-    found: Values = {fields.OPENDATA: given.state or ""}
+    values: Values = {fields.OPENDATA: given.state or KEEP_STATE}
     if given.document is not None:
         try:
-            found[fields.OPENDATA_META] = shared_document(given.document)
+            values[fields.OPENDATA_META] = shared_document(given.document)
         except ValueError as error:
             raise ItemRefused(
                 "document", f"its document cannot be shared: {error}; correct it at the source"
@@ -205,11 +228,11 @@ def _open_data(given: OpenDataValues, report: ItemReport) -> Values:
     if given.doi is not None:
         try:
             fields.check_value((fields.ATTRIBUTE, fields.DOI, fields.DID), given.doi)
-            found[fields.DOI] = given.doi
+            values[fields.DOI] = given.doi
         except RejectedSegment as error:
             report.note("doi", f"its DOI was left out: {error}")
     if given.record_id is None:
-        return found
+        return values
     if not release.keeps_record_ids():
         report.note(
             "record-id",
@@ -218,5 +241,5 @@ def _open_data(given: OpenDataValues, report: ItemReport) -> Values:
     elif not 0 <= given.record_id <= RECORD_MAX:
         report.note("record-id", f"its record id {given.record_id} was left out: Rucio holds 0 to {RECORD_MAX}")
     else:
-        found[fields.RECORD] = given.record_id
-    return found
+        values[fields.RECORD] = given.record_id
+    return values

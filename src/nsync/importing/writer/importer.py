@@ -10,7 +10,7 @@ from __future__ import annotations
 import pickle
 import sqlite3
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import Any, Optional
@@ -23,11 +23,12 @@ from sqlalchemy.exc import IntegrityError
 
 from nsync.clocks import wall_ms
 from nsync.core.namespace import fields
+from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.importing.writer import prune
-from nsync.importing.writer.desired_state import Wish, WishMaker, can_be_stored
+from nsync.importing.writer.desired_state import DesiredState, DesiredStates, can_be_stored
 from nsync.importing.writer.items import (
     CHANGED,
     CREATED,
@@ -38,7 +39,7 @@ from nsync.importing.writer.items import (
     ImportedRse,
     ImportOutcome,
 )
-from nsync.importing.writer.parts import AT_ROW
+from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.importing.writer.rses import RseWriter
@@ -55,7 +56,7 @@ from nsync.store.sql.transactions import StaleSnapshot, begin_writing_late, is_k
 ITEMS, PARTS = schema.imported, schema.imported_part
 
 PATIENCE_S = 600
-"""How long an import waits for rows that others hold. Nothing waits for it meanwhile."""
+"""How long an import waits for rows that others have locked. Nothing waits for it meanwhile."""
 
 _Step = Callable[["_Import"], list[ImportOutcome]]
 
@@ -76,34 +77,48 @@ class Importer:
         if not fields.is_text(source, fields.TEXT_CHARS_MAX):
             raise ConfigError(f"the name of a source needs 1 to {fields.TEXT_CHARS_MAX} plain characters")
         self.database, self.source, self.account, self.dry_run = database, source, account, dry_run
-        self._tried = DryRunMemory() if dry_run else None
+        self._dry_run_memory = DryRunMemory() if dry_run else None
 
     def storage(self, rses: Sequence[ImportedRse]) -> None:
         """Makes or changes these RSEs as read-only, non-deterministic and shared. Raises
         ConfigError if a name is somebody else's."""
         self._run(lambda steps: steps.storage(rses))
-        if self._tried is not None:
-            self._tried.rses.update((rse.name, rse) for rse in rses)
+        if self._dry_run_memory is not None:
+            self._dry_run_memory.rses.update((rse.name, rse) for rse in rses)
 
     def write(self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse] = ()) -> list[ImportOutcome]:
         """Writes each item whole, or refuses it. Returns their outcomes, in their order. Of `rses`,
         it makes or changes those at which a written item has a file."""
         if not items:
             return []
-        before = self._tried.before(items) if self._tried else []
+        # A dry run has rolled back its earlier batches, so it repeats what these items depend on.
+        repeated = self._dry_run_memory.before(items) if self._dry_run_memory else []
+
+        def write_batch(steps: _Import) -> list[ImportOutcome]:
+            steps.write(repeated)
+            return steps.write_at(rses, items)
+
         try:
-            found = self._run(lambda steps: steps.write(before) + steps.write_at(rses, items))[len(before) :]
+            outcomes = self._run(write_batch)
         except _StorageUnused as unused:
-            accepted = _accepted(items, unused.outcomes)
-            self.suspend([item.did for item in items if _is_suspended(item) and item not in accepted])
-            again = iter(self.write(accepted, used_by(accepted, rses)))
-            return [outcome if outcome.result == REFUSED else next(again) for outcome in unused.outcomes]
-        if self._tried is not None:
-            self._tried.rses.update((rse.name, rse) for rse in rses)
-            for item, outcome in zip(items, found):
+            return self._write_accepted(items, rses, unused.outcomes)
+        if self._dry_run_memory is not None:
+            self._dry_run_memory.rses.update((rse.name, rse) for rse in rses)
+            for item, outcome in zip(items, outcomes):
                 if outcome.result in (CREATED, CHANGED):
-                    self._tried.add(item)
-        return found
+                    self._dry_run_memory.add(item)
+        return outcomes
+
+    def _write_accepted(
+        self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse], rolled_back: Sequence[ImportOutcome]
+    ) -> list[ImportOutcome]:
+        """Repeats a batch that was rolled back, without its refused items and the RSEs that only
+        they use. Returns the outcomes of all items."""
+        accepted = _accepted(items, rolled_back)
+        # A refused item is still suspended if its source says so, and the rollback has undone that.
+        self.suspend([item.did for item in items if _is_suspended(item) and item not in accepted])
+        rewritten = iter(self.write(accepted, used_by(accepted, rses)))
+        return [outcome if outcome.result == REFUSED else next(rewritten) for outcome in rolled_back]
 
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         """Removes items that the source has no more. Returns their outcomes, in their order."""
@@ -125,22 +140,25 @@ class Importer:
         return retry_conflicts(lambda: self._try(step), PATIENCE_S)
 
     def _try(self, step: _Step) -> list[ImportOutcome]:
-        found: list[ImportOutcome] = []
+        """Takes a step in one transaction, which a dry run rolls back. Raises StaleSnapshot if it
+        must be repeated because others have written the same rows."""
+        outcomes: list[ImportOutcome] = []
         try:
             with suppress(_DryRunEnded), self.database.importing() as tx:
                 steps = _Import(tx, self.source, _account(tx, self.account))
-                steps.storage(list(self._tried.rses.values()) if self._tried else [])
-                found = step(steps)
+                steps.storage(list(self._dry_run_memory.rses.values()) if self._dry_run_memory else [])
+                outcomes = step(steps)
                 failpoint("import-written")
                 if self.dry_run:
                     raise _DryRunEnded
+                # These two come last, since other writers wait from then until the commit.
                 self._require_unshared(tx, steps.corrected)
                 steps.rses.store_stated()
         except IntegrityError as error:
             if is_key_violation(error):
                 raise StaleSnapshot(f"others changed the same rows during the import: {error.orig}") from error
             raise
-        return found
+        return outcomes
 
     def _require_unshared(self, tx: RucioTransaction, corrected: Sequence[Did]) -> None:
         """Raises StaleSnapshot if the old content of a corrected file was shared during the import.
@@ -203,6 +221,8 @@ class _Import:
         return []
 
     def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
+        """Writes RSEs, and then items. Raises _StorageUnused if no accepted item uses one of the
+        RSEs."""
         self.storage(rses)
         outcomes = self.write(items)
         if len(used_by(_accepted(items, outcomes), rses)) < len(rses):
@@ -211,74 +231,108 @@ class _Import:
 
     @collector_paused()
     def write(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
-        return [report.outcome() for some in _independent(items) for report in self._write(some)]
+        outcomes = []
+        for batch in _independent(items):
+            outcomes += [report.outcome() for report in self._write(batch)]
+        return outcomes
 
     def _write(self, items: Sequence[ImportedDid]) -> list[ItemReport]:
-        writer, reports = self._writer(), list(self._reports([item.did for item in items]).values())
+        """Writes or refuses items that do not depend on each other. Returns a report for each."""
+        writer = self._writer()
+        reports = list(self._reports([item.did for item in items]).values())
         for item, report in zip(items, reports):
             report.replaced = item.replaced
-        writer.parts.stage(self._wishes(items, reports))
+        writer.parts.stage(self._desired_states(items, reports))
+        # All checks precede the first write, so that nothing of a refused item is written.
         refusals = self._check(writer, items, reports)
         failpoint("import-checked")
-        known = {place: report.id for place, report in enumerate(reports) if report.id and not report.is_refused}
-        self._register([(item, report) for item, report in zip(items, reports) if not report.is_refused])
-        writer.reports.update((report.id, report) for report in reports if not report.is_refused)
+
+        accepted = [(item, report) for item, report in zip(items, reports) if not report.is_refused]
+        # Only an item that was imported before can have dropped a DID. So far only those have ids.
+        earlier_ids = _ids_by_index(reports)
+        self._register(accepted)
+        writer.reports.update((report.id, report) for _, report in accepted)
         for cases in writer.parts.cases(without=_refused(reports)):
-            corrected = {case.did: refusals.corrected[case.did] for case in cases if case.did in refusals.corrected}
-            writer.correct(corrected)
-            self.corrected += corrected
-            for place in (place for case in cases if case.did in corrected for place in dict(case.wishes)):
-                reports[place].count("file", "corrected")
+            self._correct_files(writer, cases, refusals.corrected, reports)
             writer.write(cases, reports)
-        writer.parts.unlist(known)
-        prune.Pruner(writer).remove_unlisted(known.values())
-        writer.close()
-        hidden = (report for item, report in zip(items, reports) if _is_suspended(item))
-        prune.suspend(writer, [report for report in hidden if report.is_refused])  # that must not wait
-        self._follow_corrections([item for item, report in zip(items, reports) if not report.is_refused])
-        self._note_held_back(items, reports)
+
+        # Removals follow the writes, so a file that moves to another item keeps its row.
+        writer.parts.unlist(earlier_ids)
+        prune.Pruner(writer).remove_unlisted(earlier_ids.values())
+        writer.close()  # now the content of each collection is final
+        # A suspension must not wait until the source has corrected the rest of the item.
+        prune.suspend(
+            writer, [report for item, report in zip(items, reports) if report.is_refused and _is_suspended(item)]
+        )
+        self._follow_corrections([item for item, _ in accepted])
+        self._note_paused(items, reports)
         return reports
 
-    def _follow_corrections(self, items: Sequence[ImportedDid]) -> None:
-        """Withdraws the files that others have replaced. A file that is only dropped never is."""
-        if corrected := [item for item in items if item.replaced]:
-            listed = {Did(file.scope, file.name): item.did for item in corrected for file in item.files}
-            undo_corrections(self._tx, listed)
-            withdraw_corrected(self._tx, {old: item.did for item in corrected for old in item.replaced}, wall_ms())
+    def _correct_files(
+        self,
+        writer: ImportWriter,
+        cases: Sequence[ImportCase],
+        new_identities: Mapping[Did, Identity],
+        reports: Sequence[ItemReport],
+    ) -> None:
+        """Gives those of these files that are corrected their new size and checksums."""
+        corrected = [case for case in cases if case.did in new_identities]
+        writer.correct({case.did: new_identities[case.did] for case in corrected})
+        for case in corrected:
+            self.corrected.append(case.did)
+            for index in dict(case.desired):  # once for each item
+                reports[index].count("file", "corrected")
 
-    def _note_held_back(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> None:
+    def _follow_corrections(self, items: Sequence[ImportedDid]) -> None:
+        """Withdraws the files that these items have replaced, and lifts that withdrawal from files
+        that they list again. A file that is only dropped is never withdrawn."""
+        if correcting := [item for item in items if item.replaced]:
+            current_files = {Did(file.scope, file.name): item.did for item in correcting for file in item.files}
+            undo_corrections(self._tx, current_files)
+            withdraw_corrected(self._tx, {old: item.did for item in correcting for old in item.replaced}, wall_ms())
+
+    def _note_paused(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> None:
         """Notes the PUBLIC items that the node will not share because of `[nsync] publish_max`."""
-        files_max, large = config.publish_max(), {}
+        files_max, candidates = config.publish_max(), {}
         if not files_max:
             return
         for item, report in zip(items, reports):
             if not report.is_refused and (report.files > files_max or item.did_type == fields.CONTAINER):
-                large[item.did] = report
-        public = {did for did, row in self._tx.rows.read_states(large).items() if row.opendata == fields.PUBLIC}
+                candidates[item.did] = report
+        public = {did for did, row in self._tx.rows.read_states(candidates).items() if row.opendata == fields.PUBLIC}
         for did in PublishLimit(self._tx, files_max).above_limit(public):
-            held = as_paused(did, files_max)
-            large[did].note(held.code, f"{held}; if they are meant to be public, run: {held.allow_command}")
+            pause = as_paused(did, files_max)
+            candidates[did].note(pause.code, f"{pause}; if they are meant to be public, run: {pause.allow_command}")
 
-    def _wishes(self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> Iterator[tuple[int, Did, Wish]]:
-        maker = WishMaker(self._tx)
-        for place, (item, report) in enumerate(zip(items, reports)):
+    def _desired_states(
+        self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]
+    ) -> Iterator[tuple[int, Did, DesiredState]]:
+        """Yields each part with the index of its item. An item with a malformed part is refused."""
+        states = DesiredStates(self._tx)
+        for index, (item, report) in enumerate(zip(items, reports)):
+            if report.is_refused:
+                continue
             try:
-                yield from ((place, did, wish) for did, wish in (() if report.is_refused else maker.of(item, report)))
+                for did, state in states.of(item, report):
+                    yield index, did, state
             except ItemRefused as refusal:
                 report.refuse(*refusal.args)
 
     def _check(self, writer: ImportWriter, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> Refusals:
-        """Refuses items. A file is corrected only if none of its items is refused, so with
-        corrections it checks until no more are."""
+        """Refuses the items that cannot be written whole, and finds the corrected files.
+
+        A file is corrected only if none of its items is refused. So with corrections, the checks
+        are repeated until they refuse no further item.
+        """
         while True:
-            refusals, before = Refusals(self._tx, items, reports), _refused(reports)
+            refusals, refused_before = Refusals(self._tx, items, reports), _refused(reports)
             for item, report in zip(items, reports):
                 if item.did_type == fields.CONTAINER and not report.is_refused:
-                    report.holds = "collection"
+                    report.child_noun = "collection"
                     refusals.check_container(item, report)
-            for cases in writer.parts.cases(without=before):
+            for cases in writer.parts.cases(without=refused_before):
                 refusals.check(cases)
-            if not refusals.corrected or before == _refused(reports):
+            if not refusals.corrected or refused_before == _refused(reports):
                 return refusals
 
     def suspend(self, dids: Sequence[Did]) -> list[ImportOutcome]:
@@ -296,72 +350,85 @@ class _Import:
 
     @collector_paused()
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
-        writer, reports = self._writer(), self._reports(dids)
-        ours = [report for report in reports.values() if report.id]
+        """Removes items with their parts. Returns their outcomes, in their order."""
+        session, writer = self._tx.session, self._writer()
+        reports = self._reports(dids)
+        imported = [report for report in reports.values() if report.id]
         pruner = prune.Pruner(writer)
-        pruner.prepare_removal(ours)
-        ids = [report.id for report in ours if not report.is_refused]
-        writer.reports.update((report.id, report) for report in ours)
-        is_ours = ITEMS.c.id.in_(ids)
-        for (item,) in self._tx.session.execute(
-            update(ITEMS).where(is_ours, ITEMS.c.type.is_not(None)).values(type=None).returning(ITEMS.c.id)
-        ).all():
-            writer.reports[item].result = REMOVED
-        self._tx.session.execute(update(PARTS).where(PARTS.c.item.in_(ids), PARTS.c.is_listed).values(is_listed=False))
+        pruner.prepare_removal(imported)  # refuses the collections that are in use here
+        ids = [report.id for report in imported if not report.is_refused]
+        writer.reports.update((report.id, report) for report in imported)
+
+        # An item without a type counts as removed, although some of its parts may have to stay.
+        is_removed = ITEMS.c.id.in_(ids)
+        clear_type = update(ITEMS).where(is_removed, ITEMS.c.type.is_not(None)).values(type=None)
+        for row in session.execute(clear_type.returning(ITEMS.c.id)).all():
+            writer.reports[row.id].result = REMOVED
+        session.execute(update(PARTS).where(PARTS.c.item.in_(ids), PARTS.c.is_listed).values(is_listed=False))
         pruner.remove_unlisted(ids)
         writer.close()
-        self._tx.session.execute(delete(ITEMS).where(is_ours, ~exists().where(PARTS.c.item == ITEMS.c.id)))
+        # The row of an item stays while it has parts, so that a later removal finds them.
+        session.execute(delete(ITEMS).where(is_removed, ~exists().where(PARTS.c.item == ITEMS.c.id)))
         return [reports[did].outcome() for did in dids]
 
     def _writer(self) -> ImportWriter:
         return ImportWriter(self._tx, Stage(self._tx.session), self._source, self._account)
 
     def _identify(self, reports: Sequence[ItemReport]) -> dict[Did, str]:
-        """Gives the known items their ids. Returns those that are of other sources, with these."""
-        named = {names_of(report.did): report for report in reports if can_be_stored(report.did)}
+        """Sets the ids in the reports of items that were imported before. Returns the DIDs that
+        belong to another source, each with the name of that source."""
+        by_name = {names_of(report.did): report for report in reports if can_be_stored(report.did)}
         columns = "c.scope, c.name, c.id, c.source, c.type"
-        others: dict[Did, str] = {}
-        for scope, name, item, source, kind in look_up(self._tx.session, columns, f"{ITEMS.name} c", AT_ROW, named):
-            report = named[scope, name]
-            if source == self._source or kind is None:
+        other_sources: dict[Did, str] = {}
+        for scope, name, item, source, kind in look_up(self._tx.session, columns, f"{ITEMS.name} c", AT_ROW, by_name):
+            report = by_name[scope, name]
+            if source == self._source or kind is None:  # a removed item is free for any source
                 report.id, self._types[item] = item, kind
             else:
-                others[report.did] = source
-        return others
+                other_sources[report.did] = source
+        return other_sources
 
     def _register(self, items: Sequence[tuple[ImportedDid, ItemReport]]) -> None:
-        session, new = self._tx.session, {names_of(item.did): (item, report) for item, report in items if not report.id}
+        """Records these items in `nsync_imported`, and sets the ids of the new ones."""
+        session = self._tx.session
+        new_rows, new_reports = [], {}
         for item, report in items:
-            if report.id and self._types[report.id] != item.did_type:
+            if not report.id:
+                scope, name = names_of(item.did)
+                new_rows.append({"source": self._source, "scope": scope, "name": name, "type": item.did_type})
+                new_reports[scope, name] = report
+            elif self._types[report.id] != item.did_type:
                 values = {"type": item.did_type, "source": self._source}
                 session.execute(update(ITEMS).where(ITEMS.c.id == report.id).values(values))
-        if new:
-            rows = [
-                {"source": self._source, "scope": scope, "name": name, "type": item.did_type}
-                for (scope, name), (item, _) in new.items()
-            ]
-            for row in session.execute(insert(ITEMS).returning(ITEMS.c.id, ITEMS.c.scope, ITEMS.c.name), rows):
-                new[row.scope, row.name][1].id = row.id
+        if new_rows:
+            for row in session.execute(insert(ITEMS).returning(ITEMS.c.id, ITEMS.c.scope, ITEMS.c.name), new_rows):
+                new_reports[row.scope, row.name].id = row.id
 
 
 def _refused(reports: Sequence[ItemReport]) -> set[int]:
-    return {place for place, report in enumerate(reports) if report.is_refused}
+    """Returns the indexes of the refused items."""
+    return {index for index, report in enumerate(reports) if report.is_refused}
+
+
+def _ids_by_index(reports: Sequence[ItemReport]) -> dict[int, int]:
+    """Returns the ids of the accepted items that have one, by their indexes."""
+    return {index: report.id for index, report in enumerate(reports) if report.id and not report.is_refused}
 
 
 def _independent(items: Sequence[ImportedDid]) -> Iterator[list[ImportedDid]]:
     """Splits items into lists that are written one after the other. A container is alone in its
     list, since it needs those before it. No list has a DID twice."""
-    some: dict[Did, ImportedDid] = {}
+    batch: dict[Did, ImportedDid] = {}
     for item in items:
-        if some and (item.did in some or item.did_type == fields.CONTAINER):
-            yield list(some.values())
-            some = {}
+        if batch and (item.did in batch or item.did_type == fields.CONTAINER):
+            yield list(batch.values())
+            batch = {}
         if item.did_type == fields.CONTAINER:
             yield [item]
         else:
-            some[item.did] = item
-    if some:
-        yield list(some.values())
+            batch[item.did] = item
+    if batch:
+        yield list(batch.values())
 
 
 # ---- Remembers what a dry run would have written, since each of its transactions is rolled back.
@@ -380,7 +447,7 @@ _TABLES = """
 
 
 class DryRunMemory:
-    """Keeps items in a temporary file of this process."""
+    """Stores the items of a dry run in a temporary file of this process."""
 
     def __init__(self) -> None:
         self.rses: dict[str, ImportedRse] = {}
@@ -401,15 +468,17 @@ class DryRunMemory:
 
     def before(self, items: Sequence[ImportedDid]) -> list[ImportedDid]:
         """Returns the items on which `items` depend, in the order in which they were written."""
-        found: dict[int, ImportedDid] = {}
-        numbers = self._last(name for item in items for name in chain(_children(item), _names(item)))
-        while numbers := numbers - found.keys():
-            found.update((number, self._item(number)) for number in numbers)
-            numbers = self._last(name for number in numbers for name in _children(found[number]))
-        return [found[number] for number in sorted(found)]
+        needed: dict[int, ImportedDid] = {}
+        numbers = self._last_to_name(name for item in items for name in chain(_children(item), _names(item)))
+        while numbers := numbers - needed.keys():
+            needed.update((number, self._item(number)) for number in numbers)
+            numbers = self._last_to_name(name for number in numbers for name in _children(needed[number]))
+        return [needed[number] for number in sorted(needed)]
 
-    def _last(self, names: Iterable[str]) -> set[int]:
-        return {row[0] for name in names for row in self._file.execute("SELECT item FROM named WHERE name = ?", [name])}
+    def _last_to_name(self, names: Iterable[str]) -> set[int]:
+        return {
+            item for name in names for (item,) in self._file.execute("SELECT item FROM named WHERE name = ?", [name])
+        }
 
     def _item(self, number: int) -> ImportedDid:
         item: ImportedDid = _loaded(self._file.execute("SELECT item FROM item WHERE id = ?", [number]).fetchone()[0])
@@ -423,7 +492,7 @@ class _RememberedFiles:
         self._file, self._item = file, item
 
     def __iter__(self) -> Iterator[ImportedFile]:
-        return (_loaded(row[0]) for row in self._file.execute("SELECT file FROM file WHERE item = ?", [self._item]))
+        return (_loaded(file) for (file,) in self._file.execute("SELECT file FROM file WHERE item = ?", [self._item]))
 
 
 def _loaded(raw: bytes) -> Any:

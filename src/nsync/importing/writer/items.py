@@ -45,11 +45,11 @@ class ImportedFile(NamedTuple):
     md5: Optional[str] = None
     replicas: tuple[ImportedReplica, ...] = ()
     metadata: Mapping[str, Any] = _NOTHING
-    """Holds columns and JSON keys, as Rucio's client gives them."""
+    """Columns and JSON keys, as Rucio's client gives them."""
 
 
 class OpenDataValues(NamedTuple):
-    """Holds what makes a DID open data."""
+    """The values that make a DID open data."""
 
     state: Optional[str]
     """DRAFT, PUBLIC or SUSPENDED. None leaves the state as it is, and makes a new DID a draft."""

@@ -1,23 +1,23 @@
-"""Decides the values of one DID: from its rows, what items wrote before, and what they want now.
-Pure.
+"""Decides the values of one DID, without I/O: from its rows, what items wrote before, and what they
+ask for now.
 
 | the row has                | then                                                              |
 |----------------------------|-------------------------------------------------------------------|
-| no value                   | It gets the wanted one.                                           |
+| no value                   | It gets the desired one.                                          |
 | a value that no item wrote | It stays.                                                         |
-| a value that items wrote   | It follows a change at the source, unless another source wants    |
-|                            | the old value. It goes when no item wants it any more.            |
+| a value that items wrote   | It follows a change at the source, unless another source asks for |
+|                            | the old value. It goes when no item asks for it any more.         |
 
-So a second run changes nothing, even if two items disagree.
+So a second import changes nothing, even if two items disagree.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields
-from nsync.importing.writer.desired_state import MADE, Values
+from nsync.importing.writer.desired_state import KEEP_STATE, MADE, Values
 from nsync.importing.writer.items import DRAFT
 from nsync.importing.writer.parts import ImportedPart
 
@@ -29,53 +29,111 @@ class MergedValues(NamedTuple):
     """The values that differ from the rows; None for one that goes."""
     stated: dict[int, Values]
     """What each item has written from now on."""
-    left: list[tuple[int, str]]
-    """The items and keys whose wishes the rows do not follow."""
+    overruled: list[tuple[int, str]]
+    """The item and the key of each desired value that the rows do not get."""
 
 
-def merged(row: Values, parts: Mapping[int, ImportedPart], wishes: Mapping[int, Values], source: str) -> MergedValues:
-    """Returns the values of a DID that has the values `row`. `wishes`: those of some items of
-    `source`, by their ids."""
-    found = MergedValues({}, {item: {} for item in wishes}, [])
-    keys = {key for item, values in wishes.items() for key in (*values, *(parts[item].values if item in parts else ()))}
-    for key in sorted(keys - {MADE}):
-        now = row.get(key)
-        before = {item: part.values[key] for item, part in parts.items() if key in part.values}
-        wanted = {item: values[key] for item, values in wishes.items() if key in values}
-        if now is None or now in before.values():
-            others = {item: before[item] for item in before if item not in wishes and parts[item].is_listed}
-            is_pinned = any(value == now and parts[item].source != source for item, value in others.items())
-            target = now if is_pinned and now is not None else _chosen(now, before, wanted, others)
-            stated = wanted
-        else:
-            target = now
-            stated = {item: value if value == now else before[item] for item, value in wanted.items() if item in before}
-        if target != now:
-            found.changed[key] = target
-        for item, value in stated.items():
-            found.stated[item][key] = value
-        found.left.extend((item, key) for item, value in wanted.items() if value != target)
-    return found
+def merged(
+    current: Values, parts: Mapping[int, ImportedPart], desired: Mapping[int, Values], source: str
+) -> MergedValues:
+    """Decides each value of a DID whose rows have the values `current`.
 
-
-def _chosen(now: Any, before: Mapping[int, Any], wanted: Mapping[int, Any], others: Mapping[int, Any]) -> Any:
-    news = [value for item, value in wanted.items() if value != before.get(item)]
-    remaining = [*wanted.values(), *others.values()]
-    return next(iter(news or ([now] if now in remaining else remaining)), None)
-
-
-def with_state(row: Values, before: Values, wish: Values) -> Values:
-    """Returns what an item wants of its own DID, within Rucio's rules for open data.
-
-    What was PUBLIC cannot be a draft again, so it is suspended instead. Open data are closed, or
-    peers would not get what is attached to them (R6.5).
+    `parts` has what any item wrote before, and `desired` what some items of `source` ask for now.
+    Both are keyed by the id of the item.
     """
-    now, wrote, state = row.get(fields.OPENDATA), before.get(fields.OPENDATA), wish.get(fields.OPENDATA)
-    if state == "":
-        state = now or DRAFT if now is None or now == wrote else None
-    elif state in (None, DRAFT) and wrote is not None and now is not None:
-        state = DRAFT if now == DRAFT else fields.SUSPENDED if now == wrote else state
-    found = {key: value for key, value in {**wish, fields.OPENDATA: state}.items() if value is not None}
-    if fields.CLOSED in found and not {state, now}.isdisjoint((fields.PUBLIC, fields.SUSPENDED)):
-        found[fields.CLOSED] = True
-    return found
+    result = MergedValues({}, {item: {} for item in desired}, [])
+    for key in _keys_to_decide(parts, desired):
+        in_row = current.get(key)
+        written = {item: part.values[key] for item, part in parts.items() if key in part.values}
+        asked = {item: values[key] for item, values in desired.items() if key in values}
+
+        if in_row is None or in_row in written.values():
+            # Items outside this batch are taken to ask for what they wrote last.
+            outside = {item: written[item] for item in written if item not in desired and parts[item].is_listed}
+            is_pinned = _is_pinned(in_row, outside, parts, source)
+            target = in_row if is_pinned else _chosen(in_row, written, asked, outside)
+            stated = asked
+        else:
+            target = in_row
+            stated = _stated_beside_local_value(in_row, written, asked)
+
+        if target != in_row:
+            result.changed[key] = target
+        for item, value in stated.items():
+            result.stated[item][key] = value
+        for item, value in asked.items():
+            if value != target:
+                result.overruled.append((item, key))
+    return result
+
+
+def _keys_to_decide(parts: Mapping[int, ImportedPart], desired: Mapping[int, Values]) -> list[str]:
+    """Returns the keys that the items ask for, and those that they wrote and may have dropped."""
+    keys: set[str] = set()
+    for item, values in desired.items():
+        keys.update(values)
+        if item in parts:
+            keys.update(parts[item].values)
+    keys.discard(MADE)  # a mark of the importer, which no row has
+    return sorted(keys)
+
+
+def _is_pinned(in_row: Any, outside: Mapping[int, Any], parts: Mapping[int, ImportedPart], source: str) -> bool:
+    """Tells whether an item of another source still asks for the value that the row has."""
+    if in_row is None:
+        return False
+    return any(value == in_row and parts[item].source != source for item, value in outside.items())
+
+
+def _stated_beside_local_value(in_row: Any, written: Mapping[int, Any], asked: Mapping[int, Any]) -> dict[int, Any]:
+    """Returns what items remember of a key whose value somebody has set here.
+
+    An item that never wrote the key remembers nothing, so the value never becomes the importer's.
+    One that did remembers its old value, until its source agrees with the row.
+    """
+    stated = {}
+    for item, value in asked.items():
+        if item in written:
+            stated[item] = value if value == in_row else written[item]
+    return stated
+
+
+def _chosen(in_row: Any, written: Mapping[int, Any], asked: Mapping[int, Any], outside: Mapping[int, Any]) -> Any:
+    """Chooses among the values that items ask for. Returns None if no item asks for any."""
+    for item, value in asked.items():
+        if value != written.get(item):  # it has changed at the source
+            return value
+    candidates = [*asked.values(), *outside.values()]
+    if in_row in candidates:  # or items that disagree would replace each other's value each time
+        return in_row
+    return candidates[0] if candidates else None
+
+
+def with_state(current: Values, written: Values, desired: Values) -> Values:
+    """Returns the desired values of an item's own DID, adjusted to Rucio's rules for open data.
+
+    `current` has the values of its rows, and `written` those that the item wrote before.
+    """
+    in_row = current.get(fields.OPENDATA)
+    state = _allowed_state(in_row, written.get(fields.OPENDATA), desired.get(fields.OPENDATA))
+    with_allowed_state = {**desired, fields.OPENDATA: state}
+    adjusted = {key: value for key, value in with_allowed_state.items() if value is not None}
+    # Open data are closed, or peers would not get what is attached to them (R6.5).
+    published = (fields.PUBLIC, fields.SUSPENDED)
+    if fields.CLOSED in adjusted and (state in published or in_row in published):
+        adjusted[fields.CLOSED] = True
+    return adjusted
+
+
+def _allowed_state(in_row: Optional[str], written: Optional[str], desired: Optional[str]) -> Optional[str]:
+    """Returns the open-data state that an item may ask for, or None if it asks for none."""
+    if desired == KEEP_STATE:
+        if in_row is None:
+            return DRAFT
+        return in_row if in_row == written else None  # a state that was set here is not the item's
+    if desired in (None, DRAFT) and written is not None and in_row is not None:
+        if in_row == DRAFT:
+            return DRAFT
+        if in_row == written:  # what was PUBLIC cannot be a draft again
+            return fields.SUSPENDED
+    return desired

@@ -1,8 +1,9 @@
-"""Stages the wishes of items, and reads them again DID by DID: each with its rows in Rucio, and
-with what imports have written of it before.
+"""Stages the desired states of items, and reads them again DID by DID: each with its rows in Rucio,
+and with what imports have written of it before.
 
 The database sorts them. So all items that name a file are seen together, and only a few thousand
-DIDs are in memory at a time.
+DIDs are in memory at a time. An item is named by its *index* in the batch while it is staged, since
+a new one gets its *id* in `nsync_imported` only after the checks.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
-from nsync.importing.writer.desired_state import AT, Values, Wish
+from nsync.importing.writer.desired_state import AT, MADE, DesiredState, Values
 from nsync.importing.writer.items import DRAFT
 from nsync.rucio_access.tables.did_rows import AT_DID, DidRows
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
@@ -33,15 +34,19 @@ from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import using_indexes
 
 DIDS_MAX = 10_000
-"""How many DIDs are in memory at a time: their wishes and rows take some 30 MiB."""
+"""How many DIDs are in memory at a time: their desired states and rows take some 30 MiB."""
 
-WISHES = staged_table(
-    "wishes",
-    *(Column(name, String) for name in ("scope", "name")),
-    *(Column(name, Integer) for name in ("place", "turn")),
-    Column("wish", LargeBinary),
+_DESIRED = staged_table(
+    "desired",
+    Column("scope", String),
+    Column("name", String),
+    Column("item_index", Integer),
+    Column("turn", Integer),
+    Column("packed", LargeBinary),
 )
-"""Each wish with the place of its item in the batch. Collections have the first turn."""
+"""Each desired state with the index of its item in the batch."""
+_PARENTS_TURN, _CHILDREN_TURN = 0, 1
+"""The order of writing: a collection must exist before anything is attached to it."""
 _CHANGED = staged_table("parts", *(Column(column.name, column.type) for column in schema.imported_part.columns))
 _STATES = {state.value: state.name for state in ReplicaState}
 AT_ROW = ("c.scope", "c.name")
@@ -55,16 +60,16 @@ class ImportedPart(NamedTuple):
     is_attached: bool = False
     """Tells whether the import has attached the DID to the item."""
     is_listed: bool = True
-    """Tells whether the item still names the DID. If not, something here holds it."""
+    """Tells whether the item still names the DID. If not, something here still needs its rows."""
 
 
 @dataclass
 class ImportCase:
-    """Holds all that is known of one DID."""
+    """All that is known of one DID: what items ask for, its rows, and what items wrote before."""
 
     did: Did
-    wishes: list[tuple[int, Wish]] = field(default_factory=list)
-    """Each wish with the place of its item in the batch."""
+    desired: list[tuple[int, DesiredState]] = field(default_factory=list)
+    """Each desired state with the index of its item. An item that lists the DID twice has two."""
     row: Optional[DidEntry] = None
     values: Values = field(default_factory=dict)
     """The values of its rows."""
@@ -72,93 +77,137 @@ class ImportCase:
     parts: dict[int, ImportedPart] = field(default_factory=dict)
     """What items have written of it, by their ids. What is older than the row is left out."""
 
+    @property
+    def desired_identity(self) -> Optional[Identity]:
+        """The identity that the first item gives the DID; None for the child of a container."""
+        _, state = self.desired[0]
+        return state.identity
+
+    def is_made_by_import(self) -> bool:
+        """Tells whether an import has created the row of the DID."""
+        return any(MADE in part.values for part in self.parts.values())
+
+    def imported_keys(self) -> set[str]:
+        """Returns the keys of all values that imports have written."""
+        return {key for part in self.parts.values() for key in part.values}
+
+
+_CasesByName = dict[Any, list[ImportCase]]
+"""Cases by scope and name, as Rucio's tables spell them."""
+
 
 class PartStore:
     """Reads and writes parts within one transaction."""
 
     def __init__(self, session: Session, stage: Stage) -> None:
         self._session, self._stage = session, stage
-        self._all: Optional[list[ImportCase]] = None
+        self._cached: Optional[list[ImportCase]] = None
         """All staged DIDs as they were first read, if they fit into one list."""
 
-    def stage(self, wishes: Iterable[tuple[int, Did, Wish]]) -> None:
-        """Replaces the staged wishes. Each has the place of its item in the batch."""
+    def stage(self, states: Iterable[tuple[int, Did, DesiredState]]) -> None:
+        """Replaces the staged desired states. Each comes with the index of its item."""
         rows = (
-            (*names_of(did), place, int(identity is None or identity.type == fields.FILE), _packed(identity, values))
-            for place, did, (identity, values) in wishes
+            (*names_of(did), index, _turn(identity), _packed(identity, values))
+            for index, did, (identity, values) in states
         )
-        self._all = None
-        self._stage.put(WISHES, [])
-        while some := list(islice(rows, DIDS_MAX)):
-            bulk_insert(self._session.connection(), WISHES.name, WISHES.columns.keys(), some)
-        self._stage.count(WISHES)
+        self._cached = None
+        self._stage.put(_DESIRED, [])
+        while chunk := list(islice(rows, DIDS_MAX)):
+            bulk_insert(self._session.connection(), _DESIRED.name, _DESIRED.columns.keys(), chunk)
+        self._stage.count(_DESIRED)
 
     def cases(self, without: Collection[int]) -> Iterator[list[ImportCase]]:
-        """Yields the staged DIDs in lists, first the items that are collections. `without`: the
-        places of items that are left out, which may only grow."""
-        if self._all is not None:
-            for case in self._all:
-                case.wishes = [(place, wish) for place, wish in case.wishes if place not in without]
-            yield [case for case in self._all if case.wishes]
+        """Yields the staged DIDs in lists, first the items that are collections.
+
+        `without` has the indexes of the items that are left out. It may only grow from call to
+        call, since their desired states are removed from the cache.
+        """
+        if self._cached is not None:
+            for case in self._cached:
+                case.desired = [(index, state) for index, state in case.desired if index not in without]
+            yield [case for case in self._cached if case.desired]
             return
-        found = streamed(self._session, _SORTED, {"without": list(without)})
-        groups = groupby(found, key=attrgetter("turn", "scope", "name"))
+        staged = streamed(self._session, _SORTED, {"without": list(without)})
+        by_did = groupby(staged, key=attrgetter("turn", "scope", "name"))
         cases = (
-            ImportCase(Did(external(scope), name), [_wish(row) for row in rows]) for (_, scope, name), rows in groups
+            ImportCase(Did(external(scope), name), list(map(_unpacked, rows))) for (_, scope, name), rows in by_did
         )
-        some = list(islice(cases, DIDS_MAX))
-        self._all = some if len(some) < DIDS_MAX else None
-        while some:
-            yield self.read(some)
-            some = list(islice(cases, DIDS_MAX))
+        chunk = list(islice(cases, DIDS_MAX))
+        if len(chunk) < DIDS_MAX:
+            self._cached = chunk
+        while chunk:
+            yield self.read(chunk)
+            chunk = list(islice(cases, DIDS_MAX))
 
     def read(self, cases: list[ImportCase]) -> list[ImportCase]:
-        """Adds rows and parts to `cases`, and returns them."""
-        session, reader = self._session, DidRows(self._session, None)
-        named: dict[Any, list[ImportCase]] = {}
+        """Fills `cases` with Rucio's rows and with the stored parts, and returns them."""
+        by_name: _CasesByName = {}
         for case in cases:
-            named.setdefault(names_of(case.did), []).append(case)
-        created: dict[Any, datetime] = {}
-        columns = f"{reader.columns}, o.state IS NOT NULL AS is_open_data, d.availability, d.created_at"
-        with using_indexes(session.connection()):
-            for row, _, entry in reader.entries(look_up(session, columns, reader.source, AT_DID, named)):
-                scope, name, *_, is_open_data, availability, created_at = row
-                created[scope, name] = created_at or datetime.min
-                for case in named[scope, name]:
-                    case.row, case.is_lost = entry, availability == DIDAvailability.LOST.value
-                    case.values = {fields.OPENDATA: DRAFT} if is_open_data else {}
-                    case.values.update(entry.stated())
-                    if entry.closed is not None:
-                        case.values[fields.CLOSED] = entry.closed
-            columns = f"c.scope, c.name, {RSE_ID}, c.path, c.state"
-            for scope, name, rse_id, path, state in look_up(session, columns, "replicas c", AT_ROW, created):
-                for case in named[scope, name]:
-                    case.values[AT + rse_id] = ((path or "").lstrip("/"), _STATES[state])
-            for scope, name, item, since, source, raw, *flags in look_up(session, _PART, _PARTS, AT_ROW, created):
-                for case in named[scope, name] if since >= created[scope, name] else ():
-                    case.parts[item] = ImportedPart(source, dict(codec.load(raw)), *flags)
+            by_name.setdefault(names_of(case.did), []).append(case)
+        reader = DidRows(self._session, None)
+        with using_indexes(self._session.connection()):
+            # The DIDs go first: replicas and parts are looked up only for those that exist.
+            created_at = self._read_dids(reader, by_name)
+            self._read_replicas(by_name, created_at)
+            self._read_parts(by_name, created_at)
         return cases
 
-    def write(self, parts: Mapping[tuple[Did, int], Optional[ImportedPart]]) -> None:
-        """Stores parts by DID and item, and deletes those that are None. Call it after their DIDs
-        are made."""
-        now = utc_now()
-        rows = [
-            (*names_of(did), item, part.is_listed, part.is_attached, now, codec.pack(tuple(part.values.items())))
-            for (did, item), part in parts.items()
-            if part is not None
-        ]
-        gone = [(*names_of(did), item) for (did, item), part in parts.items() if part is None]
-        for some, statement in ((rows, _PUT), (gone, _DELETE)):
-            if some:
-                self._stage.put(_CHANGED, some, _CHANGED.columns.keys()[: len(some[0])])
-                with using_indexes(self._session.connection()):
-                    self._session.execute(statement)
+    def _read_dids(self, reader: DidRows, by_name: _CasesByName) -> dict[Any, datetime]:
+        """Fills in the rows of the DIDs. Returns when each one that exists was created."""
+        created_at: dict[Any, datetime] = {}
+        columns = f"{reader.columns}, o.state IS NOT NULL AS is_open_data, d.availability, d.created_at"
+        for row, _, entry in reader.entries(look_up(self._session, columns, reader.source, AT_DID, by_name)):
+            scope, name, *_, is_open_data, availability, creation_time = row
+            created_at[scope, name] = creation_time or datetime.min
+            for case in by_name[scope, name]:
+                case.row = entry
+                case.is_lost = availability == DIDAvailability.LOST.value
+                # An entry knows no drafts. If it has a state, that replaces this one.
+                case.values = {fields.OPENDATA: DRAFT} if is_open_data else {}
+                case.values.update(entry.stated())
+                if entry.closed is not None:
+                    case.values[fields.CLOSED] = entry.closed
+        return created_at
 
-    def unlist(self, items: Mapping[int, int]) -> None:
-        """Marks the parts of `items` for which no wish is staged. They are ids by their places."""
-        if items:
-            self._session.execute(_UNLIST, {"places": list(items), "items": list(items.values())})
+    def _read_replicas(self, by_name: _CasesByName, existing: Collection[Any]) -> None:
+        columns = f"c.scope, c.name, {RSE_ID}, c.path, c.state"
+        for scope, name, rse_id, path, state in look_up(self._session, columns, "replicas c", AT_ROW, existing):
+            for case in by_name[scope, name]:
+                case.values[AT + rse_id] = ((path or "").lstrip("/"), _STATES[state])
+
+    def _read_parts(self, by_name: _CasesByName, created_at: Mapping[Any, datetime]) -> None:
+        rows = look_up(self._session, _PART, _PARTS, AT_ROW, created_at)
+        for scope, name, item, since, source, packed, is_attached, is_listed in rows:
+            if since < created_at[scope, name]:
+                continue  # the part describes an earlier DID of this name, which was deleted
+            for case in by_name[scope, name]:
+                case.parts[item] = ImportedPart(source, dict(codec.load(packed)), is_attached, is_listed)
+
+    def write(self, parts: Mapping[tuple[Did, int], Optional[ImportedPart]]) -> None:
+        """Stores parts by DID and item id, and deletes those that are None. Call it after their
+        DIDs are made, since `read` ignores a part that is older than its DID."""
+        now = utc_now()
+        stored, deleted = [], []
+        for (did, item), part in parts.items():
+            if part is None:
+                deleted.append((*names_of(did), item))
+            else:
+                packed = codec.pack(tuple(part.values.items()))
+                stored.append((*names_of(did), item, part.is_listed, part.is_attached, now, packed))
+        self._execute_on(stored, _PUT, _CHANGED.columns.keys())
+        self._execute_on(deleted, _DELETE, ["scope", "name", "item"])
+
+    def _execute_on(self, rows: Sequence[tuple[Any, ...]], statement: TextClause, columns: Sequence[str]) -> None:
+        """Stages rows of parts, and runs a statement that reads them."""
+        if rows:
+            self._stage.put(_CHANGED, rows, columns)
+            with using_indexes(self._session.connection()):
+                self._session.execute(statement)
+
+    def unlist(self, ids_by_index: Mapping[int, int]) -> None:
+        """Marks as unlisted those parts of these items for which no desired state is staged."""
+        if ids_by_index:
+            self._session.execute(_UNLIST, {"indexes": list(ids_by_index), "items": list(ids_by_index.values())})
 
     def unlisted(self, items: Collection[int]) -> Iterator[dict[Did, dict[int, bool]]]:
         """Yields the DIDs that `items` list no more, some at a time. Each has the ids of these
@@ -166,18 +215,18 @@ class PartStore:
         if not items:
             return
         groups = groupby(streamed(self._session, _UNLISTED, {"items": list(items)}), key=attrgetter("scope", "name"))
-        found = (
+        dids = (
             (Did(external(scope), name), {item: is_attached for _, _, item, is_attached in rows})
             for (scope, name), rows in groups
         )
-        while some := dict(islice(found, DIDS_MAX)):
-            yield some
+        while chunk := dict(islice(dids, DIDS_MAX)):
+            yield chunk
 
 
 def streamed(session: Session, query: TextClause, values: Mapping[str, Any]) -> Iterator[Sequence[Any]]:
     """Yields the rows of a query as they were when it began, while others are written."""
-    with session.execute(query.execution_options(stream_results=True), values) as found:
-        for rows in found.partitions(DIDS_MAX):
+    with session.execute(query.execution_options(stream_results=True), values) as result:
+        for rows in result.partitions(DIDS_MAX):
             yield from rows
 
 
@@ -185,16 +234,22 @@ def _packed(identity: Optional[Identity], values: Values) -> bytes:
     return codec.pack((identity and tuple(identity), tuple(values.items())))
 
 
-def _wish(row: Sequence[Any]) -> tuple[int, Wish]:
-    *_, place, packed = row
+def _unpacked(row: Sequence[Any]) -> tuple[int, DesiredState]:
+    """Returns the index of the item and the desired state in a row of `_SORTED`."""
+    *_, index, packed = row
     identity, values = codec.load(packed)
-    return place, Wish(identity and Identity(*identity), dict(values))
+    return index, DesiredState(identity and Identity(*identity), dict(values))
+
+
+def _turn(identity: Optional[Identity]) -> int:
+    return _CHILDREN_TURN if identity is None or identity.type == fields.FILE else _PARENTS_TURN
 
 
 _SORTED = text(
     f"""
-    SELECT turn, scope, name, place, wish FROM {WISHES.name} WHERE place <> ALL(CAST(:without AS integer[]))
-    ORDER BY turn, scope COLLATE "C", name COLLATE "C", place
+    SELECT turn, scope, name, item_index, packed FROM {_DESIRED.name}
+    WHERE item_index <> ALL(CAST(:without AS integer[]))
+    ORDER BY turn, scope COLLATE "C", name COLLATE "C", item_index
     """
 )
 _PART = "c.scope, c.name, c.item, c.since, i.source, c.stated, c.is_attached, c.is_listed"
@@ -218,19 +273,20 @@ _DELETE = text(
 """Finds the rows by their names. The index of their item would be read whole for each."""
 _UNLIST = text(
     f"""
-    WITH items (place, id) AS (SELECT * FROM unnest(CAST(:places AS integer[]), CAST(:items AS bigint[]))),
+    WITH items (item_index, id) AS (SELECT * FROM unnest(CAST(:indexes AS integer[]), CAST(:items AS bigint[]))),
     named AS (
         SELECT p.item, p.scope, p.name, p.ctid AS address
         FROM nsync_imported_part p WHERE p.item = ANY(CAST(:items AS bigint[])) AND p.is_listed
         UNION ALL
-        SELECT i.id, w.scope, w.name, NULL FROM {WISHES.name} w JOIN items i ON i.place = w.place
+        SELECT i.id, w.scope, w.name, NULL FROM {_DESIRED.name} w JOIN items i ON i.item_index = w.item_index
     )
     UPDATE nsync_imported_part SET is_listed = FALSE WHERE ctid = ANY(ARRAY(
         SELECT (array_agg(address))[1] FROM named GROUP BY item, scope, name HAVING count(address) = count(*)
     ))
     """
 )
-"""Groups instead of joining. With old statistics, a join could compare each part with each wish."""
+"""Groups instead of joining. With old statistics, a join could compare each part with each staged
+row."""
 _UNLISTED = text(
     """
     SELECT scope, name, item, is_attached FROM nsync_imported_part

@@ -1,7 +1,7 @@
-"""Removes the rows that no item lists any more, unless something here holds them. It deletes no
+"""Removes the rows that no item lists any more, unless something here uses them. It deletes no
 bytes.
 
-| what no item lists    | is held by                                   | then                      |
+| what no item lists    | is used by                                   | then                      |
 |-----------------------|----------------------------------------------|---------------------------|
 | a file                | a rule, a collection, an archive, open data  | it stays with its replicas|
 | a file                | replicas or JSON keys that others added      | only its replicas go      |
@@ -21,7 +21,7 @@ from sqlalchemy import text
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.failpoints import failpoint
-from nsync.importing.writer.desired_state import AT, MADE
+from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.items import UNCHANGED
 from nsync.importing.writer.merging import MergedValues
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart
@@ -32,7 +32,7 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
 _OWN_ROWS = {"replicas", "metadata"}
-"""Names what holds a DID for `Removal`, and may be the import's own."""
+"""The uses of a DID that `Removal` reports, and that may be the import's own rows."""
 
 _Unlisted = Mapping[Did, Collection[int]]
 """DIDs, each with the items that list it no more."""
@@ -47,16 +47,17 @@ class Pruner:
     def remove_unlisted(self, items: Collection[int]) -> None:
         """Removes what these items list no more."""
         writer = self._writer
-        # All attachments go first, since each would hold its file.
+        # All attachments go first, since each would count as a use of its file.
         for unlisted in writer.parts.unlisted(items):
             self._detach(unlisted)
         failpoint("import-detached")
-        # The keeper attaches the files that rules protect to its containers, which then hold them.
+        # The keeper attaches the files that rules protect to its containers, so that they stay.
         writer.keeper.finish(f"an import of {writer.source}"[:64], int(time.time() * 1000))
         for unlisted in writer.parts.unlisted(items):
             self._remove(unlisted)
 
     def _detach(self, unlisted: Mapping[Did, Mapping[int, bool]]) -> None:
+        """Detaches DIDs from the items that have dropped them, if an import has attached them."""
         reports: dict[Attachment, ItemReport] = {}
         for did, items in unlisted.items():
             for item, is_attached in items.items():
@@ -71,33 +72,29 @@ class Pruner:
             if link.child in reports[link].replaced:
                 reports[link].count("file", "replaced")
             else:
-                reports[link].count(reports[link].holds, "removed", ChangeKind.LOSS)
+                reports[link].count(reports[link].child_noun, "removed", ChangeKind.LOSS)
 
     def _remove(self, unlisted: _Unlisted) -> None:
-        cases = []
-        for case in self._writer.parts.read([ImportCase(did) for did in unlisted]):
-            if any(case.parts[item].values for item in _dropped_by(case, unlisted)):
-                cases.append(case)
-        held = self._held([case for case in cases if _is_orphan(case)])
-        changing = [case for case in cases if case.did not in held]
+        """Removes the values that items have dropped, and deletes the DIDs that nothing uses."""
+        all_cases = self._writer.parts.read([ImportCase(did) for did in unlisted])
+        cases = [case for case in all_cases if _loses_values(case, unlisted)]
+        retained = self._local_uses([case for case in cases if _is_orphan(case)])
+        changing = [case for case in cases if case.did not in retained]
         results = [self._without_values(case, unlisted) for case in changing]
         self._writer.write_values(changing, results)
 
         # Only now is it known which replicas could go: a rule or a transfer may need one.
-        deletable, in_use = [], set()
+        deletable, with_replica_in_use = [], set()
         for case, result in zip(changing, results):
             if any(result.stated.values()):
-                in_use.add(case.did)
-            if not _is_orphan(case) or not any(MADE in part.values for part in case.parts.values()):
-                continue
-            if any(key not in result.changed for key in case.values if key.startswith(AT)):
-                held[case.did] = "other replicas"
-            elif _has_other_keys(case):
-                held[case.did] = "added metadata"
-            else:
-                deletable.append(case)
+                with_replica_in_use.add(case.did)
+            if _is_orphan(case) and case.is_made_by_import():
+                if remainder := _remainder(case, result):
+                    retained[case.did] = remainder
+                else:
+                    deletable.append(case)
         self._delete(deletable)
-        self._update_parts(unlisted, cases, held, in_use)
+        self._update_parts(unlisted, cases, retained, with_replica_in_use)
 
     def _without_values(self, case: ImportCase, unlisted: _Unlisted) -> MergedValues:
         """Decides which values a DID loses with the items that have dropped it."""
@@ -109,9 +106,11 @@ class Pruner:
         return result._replace(changed=changed)
 
     def _update_parts(
-        self, unlisted: _Unlisted, cases: Sequence[ImportCase], held: Mapping[Did, str], in_use: Collection[Did]
+        self, unlisted: _Unlisted, cases: Sequence[ImportCase], retained: Mapping[Did, str], in_use: Collection[Did]
     ) -> None:
-        """Forgets the unlisted parts, except those that a later import must look at again."""
+        """Forgets the unlisted parts, except those that a later import must look at again.
+        `retained` says why each DID stays, and `in_use` has those with a replica that had to
+        stay."""
         updates: dict[tuple[Did, int], Optional[ImportedPart]] = {
             (did, item): None for did, items in unlisted.items() for item in items
         }
@@ -119,56 +118,59 @@ class Pruner:
             for item in _dropped_by(case, unlisted):
                 part = case.parts[item]
                 is_suspended = fields.OPENDATA in part.values and not _is_orphan(case)
-                if not (case.did in held or case.did in in_use or is_suspended):
+                if not (case.did in retained or case.did in in_use or is_suspended):
                     continue
                 if part.is_attached:
                     updates[case.did, item] = part._replace(is_attached=False)
                 else:
                     del updates[case.did, item]  # the stored part is right as it is
-                if case.did in held and self._reports[item].result != UNCHANGED:
-                    self._reports[item].count("file", f"retained for {held[case.did]}", ChangeKind.RETAINED)
+                if case.did in retained and self._reports[item].result != UNCHANGED:
+                    self._reports[item].count("file", f"retained for {retained[case.did]}", ChangeKind.RETAINED)
         self._writer.parts.write(updates)
 
-    def _held(self, cases: Sequence[ImportCase]) -> dict[Did, str]:
-        """Returns those of the DIDs that stay whole, each with what holds it."""
-        found = {
-            did: holders - _OWN_ROWS
-            for did, holders in self._writer.removal.local_uses([case.did for case in cases]).items()
+    def _local_uses(self, cases: Sequence[ImportCase]) -> dict[Did, str]:
+        """Returns those of the DIDs that stay whole, each with a description of what uses it."""
+        uses = {
+            did: kinds - _OWN_ROWS
+            for did, kinds in self._writer.removal.local_uses([case.did for case in cases]).items()
         }
         for case in cases:
-            if fields.OPENDATA in case.values and not any(
-                fields.OPENDATA in part.values for part in case.parts.values()
-            ):
-                found.setdefault(case.did, set()).add("open data")
-        return {did: f"local {' and '.join(sorted(holders))}" for did, holders in found.items() if holders}
+            if fields.OPENDATA in case.values and fields.OPENDATA not in case.imported_keys():
+                uses.setdefault(case.did, set()).add("open data")
+        return {did: f"local {' and '.join(sorted(kinds))}" for did, kinds in uses.items() if kinds}
 
     def _delete(self, cases: Sequence[ImportCase]) -> None:
+        """Deletes DIDs, after the rows of their JSON metadata, and announces the deleted
+        collections."""
         names = [names_of(case.did) for case in cases]
-        if keyed := [row._asdict() for row in look_up(self._session, "c.scope, c.name", "did_meta c", AT_ROW, names)]:
-            self._session.execute(_DELETE_JSON, keyed)
+        if with_json := [
+            row._asdict() for row in look_up(self._session, "c.scope, c.name", "did_meta c", AT_ROW, names)
+        ]:
+            self._session.execute(_DELETE_JSON, with_json)
         self._writer.removal.dids([case.did for case in cases])
         self._writer.daemons.erased([case.did for case in cases if fields.CLOSED in case.values])
 
     # ---- whole items
 
     def prepare_removal(self, reports: Sequence[ItemReport]) -> None:
-        """Suspends the items that are open data. Refuses the collections that something here holds,
+        """Suspends the items that are open data. Refuses the collections that something here uses,
         and takes the others out of the containers of their source."""
         writer = self._writer
-        ours = [(report, case) for report, case in suspend(writer, reports) if fields.CLOSED in case.values]
-        holders = writer.removal.local_uses([case.did for _, case in ours])
+        collections = [(report, case) for report, case in suspend(writer, reports) if fields.CLOSED in case.values]
+        uses_by_did = writer.removal.local_uses([case.did for _, case in collections])
         links: dict[tuple[Did, int], Attachment] = {}
-        for report, case in ours:
-            held = holders.get(case.did, set()) - _OWN_ROWS - {"attachments"}
+        for report, case in collections:
+            # `Removal` also counts the import's own attachments. Those of others are found below.
+            uses = uses_by_did.get(case.did, set()) - _OWN_ROWS - {"attachments"}
             if _has_other_keys(case):
-                held.add("added metadata")
+                uses.add("added metadata")
             values = dict(zip(("scope", "name"), names_of(case.did)), source=writer.source, item=report.id)
             with using_indexes(writer.tx.connection):
                 parents = self._session.execute(_PARENTS, values).all()
                 if self._session.execute(_ADDED, values).first() or any(row.id is None for row in parents):
-                    held.add("attachments")
-            if held:
-                why = f"the source no longer has it, but {' and '.join(sorted(held))} of others hold it here"
+                    uses.add("attachments")
+            if uses:
+                why = f"the source no longer has it, but {' and '.join(sorted(uses))} of others hold it here"
                 report.refuse("held", f"{why}; it is not PUBLIC, and the next import removes it once they are gone")
             else:
                 links.update(
@@ -182,17 +184,19 @@ def suspend(writer: ImportWriter, reports: Sequence[ItemReport]) -> list[tuple[I
     """Suspends those items that are PUBLIC. Returns all whose imported rows are still there."""
     if not reports:
         return []
-    cases = writer.parts.read([ImportCase(report.did) for report in reports if report.id])
-    known = zip((report for report in reports if report.id), cases)
-    items = [(report, case) for report, case in known if report.id in case.parts]
-    public = [(report, case) for report, case in items if case.values.get(fields.OPENDATA) == fields.PUBLIC]
+    imported = [report for report in reports if report.id]
+    cases = writer.parts.read([ImportCase(report.did) for report in imported])
+    present = [(report, case) for report, case in zip(imported, cases) if report.id in case.parts]
+    public = [(report, case) for report, case in present if case.values.get(fields.OPENDATA) == fields.PUBLIC]
     opendata.suspend(writer.tx.session, [case.did for _, case in public])
-    parts = {(case.did, report.id): case.parts[report.id] for report, case in public}
-    state = {fields.OPENDATA: fields.SUSPENDED}
-    writer.parts.write({at: part._replace(values={**part.values, **state}) for at, part in parts.items()})
-    for report, _ in public:
+    # The items remember the state as their own, so that a later import can make them PUBLIC again.
+    parts = {}
+    for report, case in public:
+        part = case.parts[report.id]
+        parts[case.did, report.id] = part._replace(values={**part.values, fields.OPENDATA: fields.SUSPENDED})
         report.change(f"set to {fields.SUSPENDED}")
-    return items
+    writer.parts.write(parts)
+    return present
 
 
 def _dropped_by(case: ImportCase, unlisted: _Unlisted) -> list[int]:
@@ -205,9 +209,24 @@ def _is_orphan(case: ImportCase) -> bool:
     return not any(part.is_listed and part.values for part in case.parts.values())
 
 
+def _loses_values(case: ImportCase, unlisted: _Unlisted) -> bool:
+    """Tells whether an item that has dropped a DID had written more of it than an attachment."""
+    return any(case.parts[item].values for item in _dropped_by(case, unlisted))
+
+
+def _remainder(case: ImportCase, result: MergedValues) -> Optional[str]:
+    """Describes what a DID still has after `result` was written; None if it can be deleted."""
+    if any(key not in result.changed for key in case.values if key.startswith(AT)):
+        return "other replicas"
+    if _has_other_keys(case):
+        return "added metadata"
+    return None
+
+
 def _has_other_keys(case: ImportCase) -> bool:
-    ours = {key for part in case.parts.values() for key in part.values}
-    return any(key.startswith(fields.JSON_PREFIX) and key not in ours for key in case.values)
+    """Tells whether a DID has JSON metadata that no import has written."""
+    imported = case.imported_keys()
+    return any(key.startswith(fields.JSON_PREFIX) and key not in imported for key in case.values)
 
 
 _DELETE_JSON = text("DELETE FROM did_meta WHERE scope = :scope AND name = :name")

@@ -15,7 +15,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
-from nsync.importing.writer.desired_state import AT, MADE, Wish, can_be_stored
+from nsync.importing.writer.desired_state import AT, MADE, DesiredState, can_be_stored
 from nsync.importing.writer.items import ImportedDid
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.reports import ItemRefused, ItemReport
@@ -40,83 +40,99 @@ class Refusals:
         """The files whose rows get another size or checksum."""
 
     def check(self, cases: Sequence[ImportCase]) -> None:
-        """Refuses the items whose wishes for these DIDs cannot be followed."""
-        unsure = [case for case in cases if any(_differs(case, wish) for _, wish in case.wishes)]
-        shared = shared_identities(self._tx, [case.did for case in unsure])
-        self._correct([case for case in unsure if case.did not in shared and self._is_corrected(case)])
+        """Refuses the items whose desired states for these DIDs cannot be written."""
+        differing = [case for case in cases if _differs_from_row(case)]
+        shared = shared_identities(self._tx, [case.did for case in differing])
+        # Corrections are noted first, since a corrected file may differ from its row.
+        self._note_corrections([case for case in differing if case.did not in shared and self._is_correction(case)])
         for case in cases:
-            first: Optional[tuple[int, Wish]] = None
-            for place, wish in case.wishes:
-                try:
-                    self._check(case, self._reports[place], wish, shared.get(case.did))
-                    if first is not None and first[1] != wish:
-                        self._compare(case, first, place, wish)
-                    if not self._reports[place].is_refused:
-                        first = (place, wish if first is None else wish._replace(identity=first[1].identity))
-                except ItemRefused as refusal:
-                    self._reports[place].refuse(*refusal.args)
+            self._check_case(case, shared.get(case.did))
 
-    def _check(self, case: ImportCase, report: ItemReport, wish: Wish, shared: Optional[Identity]) -> None:
-        did, wanted = case.did, wish.identity
-        if wanted is None:
+    def _check_case(self, case: ImportCase, shared: Optional[Identity]) -> None:
+        """Checks each item that lists a DID: against the rows, and against the items before it."""
+        accepted: Optional[DesiredState] = None
+        accepted_index = 0
+        for index, state in case.desired:
+            report = self._reports[index]
+            try:
+                self._check_against_rows(case, report, state, shared)
+                if accepted is not None and accepted != state:
+                    self._check_disagreement(case, accepted_index, accepted, index, state)
+            except ItemRefused as refusal:
+                report.refuse(*refusal.args)
+            if not report.is_refused:
+                # The first accepted identity stays, since a new row gets that one.
+                accepted = state if accepted is None else state._replace(identity=accepted.identity)
+                accepted_index = index
+
+    def _check_against_rows(
+        self, case: ImportCase, report: ItemReport, state: DesiredState, shared: Optional[Identity]
+    ) -> None:
+        """Raises ItemRefused if a desired state contradicts Rucio's rows, or the identity with
+        which the DID was `shared`."""
+        did, identity = case.did, state.identity
+        if identity is None:  # the child of a container, which `check_container` has checked
             return
         if did == report.did and case.row is not None:
-            _check_own(case, report, wish)
-        if case.row is None and wanted.type == fields.FILE and did in self._collections:
+            _check_own(case, report, state)
+        if case.row is None and identity.type == fields.FILE and did in self._collections:
             raise ItemRefused("content", f"{did} is both a file and a collection; give one of them another name")
         if case.is_lost:
             raise ItemRefused("lost", f"{did} is LOST in this Rucio; restore it there, or take it out at the source")
-        if shared is not None and not shared.agrees(wanted):
-            why = f"{did} is a {wanted} at the source, and was shared as a {shared}"
+        if shared is not None and not shared.agrees(identity):
+            why = f"{did} is a {identity} at the source, and was shared as a {shared}"
             raise ItemRefused("content", f"{why}; the content of a shared name can never change, so {RENAME}")
-        if case.row is None or did in self.corrected or is_same(case.row.identity, wanted):
-            return
-        if not (case.row.identity.agrees(wanted) and report.id in case.parts):
-            why = f"{did} is a {wanted} at the source, and a {case.row.identity} here"
-            raise ItemRefused("content", f"{why}, which others use or have made; give it another name")
-        if any(new and not old for old, new in zip(_checksums(case.row.identity), _checksums(wanted))):
-            report.note("checksum", f"{did} does not get its new checksum, since it is shared or others use it")
+        if case.row is not None and did not in self.corrected:
+            _check_content(case, report, case.row.identity, identity)
 
-    def _compare(self, case: ImportCase, first: tuple[int, Wish], place: int, wish: Wish) -> None:
-        if first[0] == place:
+    def _check_disagreement(
+        self, case: ImportCase, earlier_index: int, earlier: DesiredState, index: int, state: DesiredState
+    ) -> None:
+        """Raises ItemRefused if two different desired states of a DID come from one item, or give
+        a new file different content. Merging settles all other differences."""
+        if earlier_index == index:
             raise ItemRefused("twice", f"it lists {case.did} twice, in different ways; keep one at the source")
-        if case.row is None and wish.identity and first[1].identity and not is_same(first[1].identity, wish.identity):
-            why = f"{case.did} is a {wish.identity} in it, and a {first[1].identity} in {self._reports[first[0]].did}"
+        if case.row is None and state.identity and earlier.identity and not is_same(earlier.identity, state.identity):
+            other_item = self._reports[earlier_index].did
+            why = f"{case.did} is a {state.identity} in it, and a {earlier.identity} in {other_item}"
             raise ItemRefused("content", f"{why}; give it another name")
 
-    def _is_corrected(self, case: ImportCase) -> bool:
+    def _is_correction(self, case: ImportCase) -> bool:
         """Tells whether an import has made this file, and all items that list it now give it the
         same new content."""
-        wanted = {wish.identity for _, wish in case.wishes}
-        items = {self._reports[place].id for place, _ in case.wishes}
-        listing = {item for item, part in case.parts.items() if part.is_listed and MADE in part.values}
-        is_file = case.row is not None and {
-            case.row.identity.type,
-            *(identity and identity.type for identity in wanted),
-        } == {fields.FILE}
-        return is_file and len(wanted) == 1 and bool(listing) and listing <= items
+        if case.row is None or case.row.identity.type != fields.FILE:
+            return False
+        identity = case.desired_identity
+        if identity is None or identity.type != fields.FILE:
+            return False
+        if any(state.identity != identity for _, state in case.desired):
+            return False
+        in_batch = {self._reports[index].id for index, _ in case.desired}
+        makers = {item for item, part in case.parts.items() if part.is_listed and MADE in part.values}
+        return bool(makers) and makers <= in_batch
 
-    def _correct(self, cases: Sequence[ImportCase]) -> None:
+    def _note_corrections(self, cases: Sequence[ImportCase]) -> None:
         """Notes the corrections of those files that have only imported replicas and attachments."""
         names = [names_of(case.did) for case in cases]
         rows = look_up(self._tx.session, ", ".join(_CHILD), "contents c", _CHILD, names)
-        parents = Counter(Did(external(scope), name) for scope, name in rows)
+        parent_counts = Counter(Did(external(scope), name) for scope, name in rows)
         for case in cases:
-            ours = {key for part in case.parts.values() for key in part.values}
-            is_alone = parents[case.did] <= sum(part.is_attached for part in case.parts.values())
-            wanted = case.wishes[0][1].identity
-            if wanted is not None and is_alone and ours.issuperset(key for key in case.values if key.startswith(AT)):
-                self.corrected[case.did] = wanted
+            imported_attachments = [part for part in case.parts.values() if part.is_attached]
+            if parent_counts[case.did] > len(imported_attachments):
+                continue
+            replica_keys = {key for key in case.values if key.startswith(AT)}
+            if case.desired_identity is not None and replica_keys <= case.imported_keys():
+                self.corrected[case.did] = case.desired_identity
 
     def check_container(self, item: ImportedDid, report: ItemReport) -> None:
         """Refuses a container whose children are missing or do not fit (R6.1, R6.3)."""
-        found = self._tx.rows.read_dids([child for child in item.children if can_be_stored(child)])
-        if missing := [child for child in item.children if child not in found]:
+        child_rows = self._tx.rows.read_dids([child for child in item.children if can_be_stored(child)])
+        if missing := [child for child in item.children if child not in child_rows]:
             report.refuse("child", f"it holds {fields.show(str(missing[0]))}, which is not here; import that first")
-        added = look_up(
+        added_by_others = look_up(
             self._tx.session, "c.child_type", _ADDED_BY_OTHERS, AT_ROW, [names_of(item.did)], item=report.id
         )
-        types = {*(row.identity.type for row in found.values()), *(row[0] for row in added)}
+        types = {*(row.identity.type for row in child_rows.values()), *(row.child_type for row in added_by_others)}
         if len(types) > 1 or fields.FILE in types:
             report.refuse("child", "a container holds only datasets or only containers, also with what users attached")
         if cycle := {item.did, *self._tx.rows.ancestors_of([item.did])}.intersection(item.children):
@@ -132,7 +148,8 @@ _ADDED_BY_OTHERS = """
 
 
 def shared_identities(tx: RucioTransaction, dids: Sequence[Did]) -> dict[Did, Identity]:
-    """Returns what those of `dids` stand for that any instance has ever stated."""
+    """Returns the identity that was first stated for each of `dids`. A DID that no instance has
+    ever stated is left out."""
     with using_indexes(tx.connection):
         rows = list(look_up(tx.session, "c.scope, c.name", "nsync_did c", AT_ROW, list(map(names_of, dids))))
     if not rows:
@@ -144,21 +161,38 @@ def shared_identities(tx: RucioTransaction, dids: Sequence[Did]) -> dict[Did, Id
     }
 
 
-def _check_own(case: ImportCase, report: ItemReport, wish: Wish) -> None:
-    """Checks an item whose DID has a row."""
+def _check_own(case: ImportCase, report: ItemReport, state: DesiredState) -> None:
+    """Raises ItemRefused if the existing row of an item's own DID is not the item's to change."""
     part = case.parts.get(report.id)
-    is_file = case.row is not None and case.row.identity.type == fields.FILE
-    makers = case.parts.values() if is_file else [part] if part is not None else []
-    if not any(MADE in part.values for part in makers):
+    if case.row is not None and case.row.identity.type == fields.FILE:
+        is_ours = case.is_made_by_import()  # perhaps as a file of a dataset
+    else:
+        is_ours = part is not None and MADE in part.values
+    if not is_ours:
         raise ItemRefused("taken", f"{case.did} exists here, and this source has not made it; choose another name")
-    is_shown = case.values.get(fields.OPENDATA) in _SHOWN or wish.values.get(fields.OPENDATA) in _SHOWN
-    if is_shown and part is not None and part.values.get(fields.CLOSED) and not case.values.get(fields.CLOSED):
+    is_shown = case.values.get(fields.OPENDATA) in _SHOWN or state.values.get(fields.OPENDATA) in _SHOWN
+    was_reopened = part is not None and part.values.get(fields.CLOSED) and not case.values.get(fields.CLOSED)
+    if is_shown and was_reopened:
         why = f"somebody has reopened {case.did} here"
         raise ItemRefused("reopened", f"{why}; close it ('rucio did update --close'), and import it again")
 
 
-def _differs(case: ImportCase, wish: Wish) -> bool:
-    return wish.identity is not None and (case.row is None or case.row.identity != wish.identity)
+def _check_content(case: ImportCase, report: ItemReport, in_row: Identity, at_source: Identity) -> None:
+    """Raises ItemRefused unless a row that is not corrected can stand for the source's content."""
+    if is_same(in_row, at_source):
+        return
+    # Without a common checksum, the row counts only if this item has listed it before.
+    if not (in_row.agrees(at_source) and report.id in case.parts):
+        why = f"{case.did} is a {at_source} at the source, and a {in_row} here"
+        raise ItemRefused("content", f"{why}, which others use or have made; give it another name")
+    if any(new and not old for old, new in zip(_checksums(in_row), _checksums(at_source))):
+        report.note("checksum", f"{case.did} does not get its new checksum, since it is shared or others use it")
+
+
+def _differs_from_row(case: ImportCase) -> bool:
+    """Tells whether an item gives the DID an identity that its row does not have."""
+    in_row = None if case.row is None else case.row.identity
+    return any(state.identity is not None and state.identity != in_row for _, state in case.desired)
 
 
 def is_same(one: Identity, other: Identity) -> bool:

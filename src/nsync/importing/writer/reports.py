@@ -28,14 +28,14 @@ class ItemReport:
         self.did = did
         self.id = 0
         """Its number in `nsync_imported`, or 0 if it has none yet."""
-        self.holds = "file"
-        """What is in it, for people."""
+        self.child_noun = "file"
+        """The noun for its children in messages."""
         self.replaced: frozenset[Did] = frozenset()
         self.result = UNCHANGED
         self.files = self.bytes = 0
         self._changes: Counter[tuple[str, str, ChangeKind]] = Counter()
         self._notes: dict[str, str] = {}
-        self._more: Counter[str] = Counter()
+        self._repeats: Counter[str] = Counter()
 
     @property
     def is_refused(self) -> bool:
@@ -55,17 +55,17 @@ class ItemReport:
         """Notes what was left out. Of each code, the first one is told and the others are
         counted."""
         if code in self._notes:
-            self._more[code] += 1
+            self._repeats[code] += 1
         self._notes.setdefault(code, sentence)
 
     def refuse(self, code: str, sentence: str) -> None:
         """Notes a reason why nothing of the item is written."""
-        if not self.is_refused:
-            self.result, self._notes, self._more = REFUSED, {}, Counter()
+        if not self.is_refused:  # earlier notes describe a write that will not happen
+            self.result, self._notes, self._repeats = REFUSED, {}, Counter()
         self.note(code, sentence)
 
     def outcome(self) -> ImportOutcome:
-        """Returns what has happened."""
+        """Returns the result, with each kind of change and each note described for people."""
         changes, losses = [], []
         for (noun, verb, kind), number in self._changes.items():
             if self.result == CREATED or (self.result == REMOVED and kind is not ChangeKind.RETAINED):
@@ -75,8 +75,8 @@ class ItemReport:
             changes.append(change)
             if kind is ChangeKind.LOSS:
                 losses.append(change)
-        notes = tuple(
-            (code, f"{text} (and {self._more[code]} more like it)" if self._more[code] else text)
-            for code, text in self._notes.items()
-        )
-        return ImportOutcome(self.did, self.result, self.files, self.bytes, tuple(changes), notes, tuple(losses))
+        notes = []
+        for code, sentence in self._notes.items():
+            suffix = f" (and {self._repeats[code]} more like it)" if self._repeats[code] else ""
+            notes.append((code, sentence + suffix))
+        return ImportOutcome(self.did, self.result, self.files, self.bytes, tuple(changes), tuple(notes), tuple(losses))

@@ -47,12 +47,12 @@ class RseWriter:
             stated = dict(rse_rows.shared_attributes({**dict(rse.attributes), "OpenData": "True"}))
             protocols = storage.in_order(rse.protocols)
             _check(rse.name, protocols)
-            local = _own(tx, self._source, rse.name)
-            now = rse_rows.foreign_entry(local, rse_rows.protocol_rows(tx.session, [local.id])[local.id])
-            by_hand = _changed_by_hand(self._stated.get(local.id, {}), dict(now.attributes))
+            local = _own_rse(tx, self._source, rse.name)
+            current = rse_rows.foreign_entry(local, rse_rows.protocol_rows(tx.session, [local.id])[local.id])
+            by_hand = _changed_by_hand(self._stated.get(local.id, {}), dict(current.attributes))
             self._stated[local.id] = stated
             attributes = rse_rows.shared_attributes({**stated, **by_hand})
-            if now.attributes != attributes or not release.same_protocols(protocols, now.protocols):
+            if current.attributes != attributes or not release.same_protocols(protocols, current.protocols):
                 foreign_rses.write(tx.session, local.fact, RseEntry(protocols, attributes), local)
             tx.rows.forget_rses()
 
@@ -63,14 +63,15 @@ class RseWriter:
             named_values.write(self._tx.connection, _STATED, json.dumps(self._stated).encode())
 
 
-def _changed_by_hand(stated: Mapping[str, str], found: Mapping[str, str]) -> dict[str, Optional[str]]:
+def _changed_by_hand(stated: Mapping[str, str], current: Mapping[str, str]) -> dict[str, Optional[str]]:
     """Returns the attributes that are not as the import has left them; None for a deleted one."""
     downtime, _ = storage.DOWN  # `foreign_rses` itself keeps an RSE closed that was closed by hand
-    keys = {*stated, *found} - {downtime}
-    return {key: found.get(key) for key in keys if found.get(key) != stated.get(key)}
+    keys = {*stated, *current} - {downtime}
+    return {key: current.get(key) for key in keys if current.get(key) != stated.get(key)}
 
 
 def _check(name: str, protocols: Sequence[storage.StorageProtocol]) -> None:
+    """Raises ConfigError unless this Rucio can have an RSE with this name and these protocols."""
     if not is_valid("rse", name):
         raise ConfigError(f"this Rucio's schema does not allow {name!r} as the name of an RSE; choose another one")
     for protocol in protocols:
@@ -80,20 +81,20 @@ def _check(name: str, protocols: Sequence[storage.StorageProtocol]) -> None:
         raise ConfigError(f"RSE {name} would have two protocols with the same scheme, host and port; use two RSEs")
 
 
-def _own(tx: RucioTransaction, source: str, name: str) -> LocalRse:
+def _own_rse(tx: RucioTransaction, source: str, name: str) -> LocalRse:
     """Returns the RSE of this source with this name, and makes it if there is none."""
     rse_id = tx.session.execute(select(RSES.c.id).where(RSES.c.rse == name)).scalar()
     if rse_id is None:
         rse_id = add_rse(name, **foreign_rses.READ_ONLY, session=tx.session)
-        add_rse_attribute(rse_id, SOURCE, _marked(source), session=tx.session)
+        add_rse_attribute(rse_id, SOURCE, _source_mark(source), session=tx.session)
     local = tx.rows.rses([rse_id])[rse_id]
     if local.deleted:
         raise ConfigError(f"RSE {name} was deleted here, and Rucio keeps its name; choose another one")
-    if local.attributes.get(SOURCE) != _marked(source) or local.deterministic:
+    if local.attributes.get(SOURCE) != _source_mark(source) or local.deterministic:
         raise ConfigError(f"RSE {name} exists here, and no import of {source} has made it; choose another name")
     return local
 
 
-def _marked(source: str) -> str:
+def _source_mark(source: str) -> str:
     """Returns the value of the attribute. Rucio would read a name like `1` as true."""
     return f"import {source}"[:255]

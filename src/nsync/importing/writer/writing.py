@@ -1,5 +1,5 @@
-"""Writes what differs between the wishes of items and Rucio's rows, with the statements that write
-the data of peers.
+"""Writes what differs between the desired states of items and Rucio's rows, with the statements
+that write the data of peers.
 
 A new replica counts one lock that no rule has. So Rucio never gives it a tombstone, not even after
 a rule on it has ended, and the reaper never deletes its bytes.
@@ -8,8 +8,9 @@ a rule on it has ended, and the reaper never deletes its bytes.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from operator import itemgetter
-from typing import Any, Optional
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Any, NamedTuple, Optional
 
 from rucio.common.config import config_get_bool
 from rucio.common.exception import RucioException
@@ -43,8 +44,30 @@ from nsync.rucio_bridge.own_rows import CollectionWriter, Inserts, Keeper, Remov
 from nsync.store.sql.lock_waits import is_lock_timeout
 from nsync.store.sql.queries import using_indexes
 
-_WORDS = {fields.OPENDATA_META: "document", fields.DOI: "DOI", fields.RECORD: "record id", fields.OPENDATA: "state"}
-_CODES = {fields.DOI: "doi", fields.RECORD: "record-id"}
+_NOUNS = {fields.OPENDATA_META: "document", fields.DOI: "DOI", fields.RECORD: "record id", fields.OPENDATA: "state"}
+_NOTE_CODES = {fields.DOI: "doi", fields.RECORD: "record-id"}
+
+
+@dataclass
+class _RowChanges:
+    """What is written for some DIDs, grouped for the statements that write it."""
+
+    new: dict[Did, DidEntry] = field(default_factory=dict)
+    desired: dict[Fact, Optional[Entry]] = field(default_factory=dict)
+    """The entries, new or not, whose metadata or open data must be written."""
+    actual: dict[Fact, Entry] = field(default_factory=dict)
+    """The entries that exist, as their rows are now."""
+    drafts: list[Did] = field(default_factory=list)
+    replicas: dict[tuple[Did, str], ReplicaEntry] = field(default_factory=dict)
+    """The new and changed replicas, by their file and the id of their RSE."""
+
+
+class _NameClaim(NamedTuple):
+    """An item that asks for a DOI or a record id."""
+
+    item: int
+    did: Did
+    values: Values
 
 
 class ImportWriter:
@@ -64,139 +87,186 @@ class ImportWriter:
         self._refilled: set[Did] = set()
         self._published: set[Did] = set()
 
-    def write(self, cases: Sequence[ImportCase], places: Sequence[ItemReport]) -> None:
-        """Follows the wishes for some DIDs. `places` has the items of the batch."""
-        wishes = [self._wishes(case, places) for case in cases]
-        self._leave_out_taken(cases, wishes)
-        results = [self.merge(case, by_item) for case, by_item in zip(cases, wishes)]
+    def write(self, cases: Sequence[ImportCase], batch: Sequence[ItemReport]) -> None:
+        """Writes the desired states of some DIDs. `batch` has the report of each item, at the index
+        by which the cases name it."""
+        desired = [self._desired_values(case, batch) for case in cases]
+        # Before the merge, so that no item remembers a DOI that it has not written.
+        self._leave_out_taken(cases, desired)
+        results = [self.merge(case, by_item) for case, by_item in zip(cases, desired)]
+        # An attachment needs the rows of both its ends.
         self.write_values(cases, results)
-        links = [
-            Attachment(places[place].did, case.did)
-            for case in cases
-            for place in dict(case.wishes)
-            if places[place].did != case.did
-        ]
-        known = {case.did for case in cases if case.row is not None}
-        with using_indexes(self.tx.connection):
-            there = self.tx.rows.read([link for link in links if link.child in known])
-        self._attach(added := {link: None for link in links if link not in there})
-        children = {case.did for case in cases if case.wishes[0][1].identity is None}
-        self.daemons.registered([link for link in added if link.child in children] if children else ())
+        new_links = self._missing_attachments(cases, batch)
+        self._attach(new_links)
+        self._announce_new_children(cases, new_links)
         failpoint("import-attached")
-        parts: dict[tuple[Did, int], Optional[ImportedPart]] = {}
+        # Last, since a part records whether it was attached, and must not be older than its DID.
+        self._record_parts(cases, results, batch, new_links)
+
+    def _missing_attachments(self, cases: Sequence[ImportCase], batch: Sequence[ItemReport]) -> Collection[Attachment]:
+        """Returns the attachments of these DIDs to their items that Rucio does not have yet."""
+        links = []
+        for case in cases:
+            for index in dict(case.desired):  # once for each item
+                if batch[index].did != case.did:
+                    links.append(Attachment(batch[index].did, case.did))
+        had_rows = {case.did for case in cases if case.row is not None}
+        with using_indexes(self.tx.connection):
+            existing = self.tx.rows.read([link for link in links if link.child in had_rows])
+        return {link: None for link in links if link not in existing}  # an ordered set
+
+    def _announce_new_children(self, cases: Sequence[ImportCase], new_links: Collection[Attachment]) -> None:
+        """Sends the messages for attachments to containers. Rucio sends none for files."""
+        in_containers = {case.did for case in cases if case.desired_identity is None}
+        if in_containers:
+            self.daemons.registered([link for link in new_links if link.child in in_containers])
+
+    def _record_parts(
+        self,
+        cases: Sequence[ImportCase],
+        results: Sequence[MergedValues],
+        batch: Sequence[ItemReport],
+        new_links: Collection[Attachment],
+    ) -> None:
+        """Stores what each item has now written of each DID, and counts the DID in its report."""
+        changed_parts: dict[tuple[Did, int], Optional[ImportedPart]] = {}
         for case, result in zip(cases, results):
-            is_made = case.row is None or any(MADE in part.values for part in case.parts.values())
-            for place, wish in dict(case.wishes).items():
-                report = places[place]
-                was, is_added = case.parts.get(report.id), (Attachment(report.did, case.did) in added)
-                values = (
-                    {**result.stated[report.id], MADE: True} if is_made and wish.identity else result.stated[report.id]
-                )
-                part = ImportedPart(self.source, values, is_added or (was is not None and was.is_attached))
-                if part != was:
-                    parts[case.did, report.id] = part
-                _count(report, case, wish.identity, is_added)
-        self.parts.write(parts)
+            is_made = case.row is None or case.is_made_by_import()
+            for index, state in dict(case.desired).items():  # once for each item
+                report = batch[index]
+                old_part = case.parts.get(report.id)
+                is_added = Attachment(report.did, case.did) in new_links
+                is_attached = is_added or (old_part is not None and old_part.is_attached)
+                values = result.stated[report.id]
+                if is_made and state.identity:  # a container does not make its children
+                    values = {**values, MADE: True}
+                part = ImportedPart(self.source, values, is_attached)
+                if part != old_part:
+                    changed_parts[case.did, report.id] = part
+                _count(report, case, state.identity, is_added)
+        self.parts.write(changed_parts)
 
-    def _wishes(self, case: ImportCase, places: Sequence[ItemReport]) -> dict[int, Values]:
-        found = {}
-        for place, wish in case.wishes:
-            report = places[place]
-            found[report.id] = wish.values
+    def _desired_values(self, case: ImportCase, batch: Sequence[ItemReport]) -> dict[int, Values]:
+        """Returns the values that each item asks for one DID, by the id of the item."""
+        by_item = {}
+        for index, state in case.desired:
+            report = batch[index]
             if report.did == case.did:
-                before = case.parts[report.id].values if report.id in case.parts else {}
-                found[report.id] = with_state(case.values, before, wish.values)
-        return found
+                written = case.parts[report.id].values if report.id in case.parts else {}
+                by_item[report.id] = with_state(case.values, written, state.values)
+            else:
+                by_item[report.id] = state.values
+        return by_item
 
-    def _leave_out_taken(self, cases: Sequence[ImportCase], wishes: Sequence[dict[int, Values]]) -> None:
-        """Takes the DOIs and record ids that other DIDs have out of `wishes`."""
+    def _leave_out_taken(self, cases: Sequence[ImportCase], desired: Sequence[dict[int, Values]]) -> None:
+        """Removes from `desired` the DOIs and record ids that other DIDs have, each with a note."""
         for column in opendata.UNIQUE_COLUMNS:
             key = column.field
-            wanting = [
-                (item, case.did, values)
-                for case, by_item in zip(cases, wishes)
-                for item, values in by_item.items()
-                if key in values
-            ]
-            if not wanting:
+            claims = _claims(key, cases, desired)
+            if not claims:
                 continue
-            owners = opendata.dids_with_any_case(self.tx.session, column, {values[key] for *_, values in wanting})
-            for case, desired in zip(cases, wishes):  # what they give up is free
-                if key in case.values and key in merged(case.values, case.parts, desired, self.source).changed:
+            owners = opendata.dids_with_any_case(self.tx.session, column, {claim.values[key] for claim in claims})
+            # A value that its DID gives up in this batch is free for another.
+            for case, by_item in zip(cases, desired):
+                if key in case.values and key in merged(case.values, case.parts, by_item, self.source).changed:
                     owners.pop(unique_name(key, case.values[key]), None)
-            for item, did, values in sorted(wanting, key=itemgetter(0)):  # the oldest item wins
-                if (owner := owners.setdefault(unique_name(key, values[key]), did)) != did:
-                    said = f"its {_WORDS[key]} {values.pop(key)} was left out, since {owner} has it"
-                    self.reports[item].note(_CODES[key], said)
+            for claim in sorted(claims, key=attrgetter("item")):  # the oldest item wins
+                owner = owners.setdefault(unique_name(key, claim.values[key]), claim.did)
+                if owner != claim.did:
+                    taken = claim.values.pop(key)
+                    sentence = f"its {_NOUNS[key]} {taken} was left out, since {owner} has it"
+                    self.reports[claim.item].note(_NOTE_CODES[key], sentence)
 
-    def merge(self, case: ImportCase, wishes: Mapping[int, Values]) -> MergedValues:
-        """Decides the values of one DID, and tells its items what is left as it is."""
-        if case.row is None and len(wishes) == 1:
-            ((item, values),) = wishes.items()
+    def merge(self, case: ImportCase, desired: Mapping[int, Values]) -> MergedValues:
+        """Decides the values of one DID, and notes for its items which values they do not get."""
+        if case.row is None and len(desired) == 1:  # the usual case, with nothing to merge
+            ((item, values),) = desired.items()
             return MergedValues(dict(values), {item: values}, [])
-        found = merged(case.values, case.parts, wishes, self.source)
-        for item, key in found.left:
-            if key == fields.CLOSED and wishes[item][key]:
-                found.changed[key] = found.stated[item][key] = True
-            elif key == fields.OPENDATA and wishes[item][key] == fields.SUSPENDED:
-                found.changed[key] = found.stated[item][key] = fields.SUSPENDED  # it always wins (R6.5)
+        result = merged(case.values, case.parts, desired, self.source)
+        for item, key in result.overruled:
+            value = desired[item][key]
+            # Closing and suspending win even against a value that was set here (R6.5).
+            if (key == fields.CLOSED and value) or (key == fields.OPENDATA and value == fields.SUSPENDED):
+                result.changed[key] = result.stated[item][key] = value
             else:
                 why = "since a user, a daemon or another record has given it another value"
-                self.reports[item].note("left", f"the {self._word(key)} of {case.did} stays as it is here, {why}")
-        return found
+                self.reports[item].note("left", f"the {self._describe(key)} of {case.did} stays as it is here, {why}")
+        return result
 
-    def _word(self, key: str) -> str:
+    def _describe(self, key: str) -> str:
+        """Returns what messages call the value with this key."""
         if key.startswith(AT):
-            return f"replica at {self.tx.rows.rses([key[len(AT) :]])[key[len(AT) :]].name}"
-        return "status" if key == fields.CLOSED else _WORDS.get(key) or f"key {key.removeprefix(fields.JSON_PREFIX)!r}"
+            rse_id = key.removeprefix(AT)
+            return f"replica at {self.tx.rows.rses([rse_id])[rse_id].name}"
+        if key == fields.CLOSED:
+            return "status"
+        return _NOUNS.get(key) or f"key {key.removeprefix(fields.JSON_PREFIX)!r}"
 
     # ---- rows
 
     def write_values(self, cases: Sequence[ImportCase], results: Sequence[MergedValues]) -> None:
-        """Makes or changes the DIDs with their replicas. A replica that is in use stays, and its
-        items remember it."""
+        """Makes or changes the DIDs with their replicas. A replica that is in use stays, and
+        `results` is amended so that its items remember it."""
+        # First, so that a replica that must stay is not counted as removed below.
         self._delete_replicas(cases, results)
-        desired: dict[Fact, Optional[Entry]] = {}
-        actual: dict[Fact, Entry] = {}
-        new: dict[Did, DidEntry] = {}
-        replicas: dict[tuple[Did, str], ReplicaEntry] = {}
-        drafts = []
-        for case, (changed, stated, _) in zip(cases, results):
-            values = {}
-            for key, value in changed.items():
-                if not key.startswith(AT):
-                    values[key] = value
-                elif value is not None:
-                    replicas[case.did, key[len(AT) :]] = ReplicaEntry(*value)
-            if (is_closed := values.pop(fields.CLOSED, None)) or (is_closed is False and case.row is not None):
-                self._closing[case.did] = is_closed
-            if values.get(fields.OPENDATA) == fields.PUBLIC:
-                self._published.add(case.did)
-            elif values.get(fields.OPENDATA) == DRAFT:
-                drafts.append(case.did)
-                del values[fields.OPENDATA]
-            entry = case.row or DidEntry(case.wishes[0][1].identity or Identity(fields.FILE), "", None, None, None)
-            if values:
-                entry = desired[case.did] = entry.with_values(values)
-            if case.row is None:
-                new[case.did] = entry
-                continue
-            actual[case.did] = case.row
-            if "events" in values:
-                self._collections.changed(self.tx.rows.ancestors_of([case.did]))
-            for item in stated if changed else ():
-                _count_values(self.reports[item], case, changed)
-        self._add_dids(new)
+        changes = _RowChanges()
+        for case, result in zip(cases, results):
+            self._collect(case, result, changes)
+
+        # All other rows refer to those of the DIDs.
+        self._add_dids(changes.new)
         failpoint("import-dids")
-        metadata.write(self.tx.session, desired, actual)
-        opendata.add_drafts(self.tx.session, drafts)
-        opendata.release_names(self.tx.session, desired, actual, is_home=lambda _: False)
-        opendata.write(self.tx.session, desired, actual)
+        session = self.tx.session
+        metadata.write(session, changes.desired, changes.actual)
+        opendata.add_drafts(session, changes.drafts)
+        # DOIs and record ids are unique, so old owners give them up before new ones get them.
+        opendata.release_names(session, changes.desired, changes.actual, is_home=lambda _: False)
+        opendata.write(session, changes.desired, changes.actual)
+        self._write_replicas(changes.replicas)
+
+    def _collect(self, case: ImportCase, result: MergedValues, changes: _RowChanges) -> None:
+        """Adds the changed values of one DID to `changes`, and counts them for its items."""
+        values = {}
+        for key, value in result.changed.items():
+            if not key.startswith(AT):
+                values[key] = value
+            elif value is not None:
+                changes.replicas[case.did, key.removeprefix(AT)] = ReplicaEntry(*value)
+        self._set_status_aside(case, values, changes)
+
+        entry = case.row or DidEntry(case.desired_identity or Identity(fields.FILE), "", None, None, None)
+        if values:
+            entry = entry.with_values(values)
+            changes.desired[case.did] = entry
+        if case.row is None:
+            changes.new[case.did] = entry
+            return
+        changes.actual[case.did] = case.row
+        if "events" in values:  # a collection has the sum of its files' events
+            self._collections.changed(self.tx.rows.ancestors_of([case.did]))
+        if result.changed:
+            for item in result.stated:
+                _count_values(self.reports[item], case, result.changed)
+
+    def _set_status_aside(self, case: ImportCase, values: Values, changes: _RowChanges) -> None:
+        """Takes out of `values` what is written in another way: being closed, and being a draft.
+        It also notes a DID that becomes PUBLIC, for `close`."""
+        is_closed = values.pop(fields.CLOSED, None)
+        is_reopened = is_closed is False and case.row is not None  # a new collection is open anyway
+        if is_closed or is_reopened:
+            self._closing[case.did] = is_closed
+        state = values.get(fields.OPENDATA)
+        if state == fields.PUBLIC:
+            self._published.add(case.did)
+        elif state == DRAFT:
+            changes.drafts.append(case.did)
+            del values[fields.OPENDATA]
+
+    def _write_replicas(self, replicas: Mapping[tuple[Did, str], ReplicaEntry]) -> None:
         rses = self.tx.rows.rses({rse_id for _, rse_id in replicas})
-        wanted = {Replica(did, rses[rse_id].fact): entry for (did, rse_id), entry in replicas.items()}
-        self._inserts.replicas(
-            wanted, {(rse.fact.instance, rse.fact.rse): rse for rse in rses.values() if not rse.deleted}
-        )
+        entries = {Replica(did, rses[rse_id].fact): entry for (did, rse_id), entry in replicas.items()}
+        live_rses = {(rse.fact.instance, rse.fact.rse): rse for rse in rses.values() if not rse.deleted}
+        self._inserts.replicas(entries, live_rses)
 
     def _add_dids(self, new: Mapping[Did, DidEntry]) -> None:
         for scope in sorted({did.scope for did in new}):
@@ -206,29 +276,31 @@ class ImportWriter:
         self.daemons.created({did: entry.identity.type for did, entry in new.items()})
 
     def _delete_replicas(self, cases: Sequence[ImportCase], results: Sequence[MergedValues]) -> None:
-        going = {
-            (*names_of(case.did), key[len(AT) :]): (case, result, key)
-            for case, result in zip(cases, results)
-            for key, value in result.changed.items()
-            if value is None and key.startswith(AT)
-        }
-        if not going:
+        """Deletes the replicas that `results` remove, unless a rule or a transfer needs them."""
+        unwanted = {}
+        for case, result in zip(cases, results):
+            for key, value in result.changed.items():
+                if value is None and key.startswith(AT):
+                    scope, name = names_of(case.did)
+                    unwanted[scope, name, key.removeprefix(AT)] = (case, result, key)
+        if not unwanted:
             return
-        for table in ("locks", "sources"):
-            rows = look_up(
-                self.tx.session,
-                f"c.scope, c.name, {RSE_ID}",
-                f"{table} c",
-                AT_ROW,
-                {(scope, name) for scope, name, _ in going},
-            )
-            for case, result, key in [going.pop(at) for at in set(map(tuple, rows)) if at in going]:
-                del result.changed[key]
-                for item in result.stated.keys() & case.parts.keys():
-                    result.stated[item][key] = case.values[key]
-                    why = "stays, since a local rule or transfer needs it; a later import removes it"
-                    self.reports[item].note("in-use", f"the {self._word(key)} of {case.did} {why}")
-        self.removal.delete_replicas([(scope, name, rse_id) for scope, name, rse_id in going])
+        for table in ("locks", "sources"):  # of rules, and of transfers
+            files = {(scope, name) for scope, name, _ in unwanted}
+            rows = look_up(self.tx.session, f"c.scope, c.name, {RSE_ID}", f"{table} c", AT_ROW, files)
+            for in_use in set(map(tuple, rows)):
+                if in_use in unwanted:
+                    self._retain_replica(*unwanted.pop(in_use))
+        self.removal.delete_replicas(list(unwanted))
+
+    def _retain_replica(self, case: ImportCase, result: MergedValues, key: str) -> None:
+        """Cancels the removal of a replica. Its items go on stating it, so that it remains the
+        importer's and a later import can remove it."""
+        del result.changed[key]
+        for item in result.stated.keys() & case.parts.keys():
+            result.stated[item][key] = case.values[key]
+            why = "stays, since a local rule or transfer needs it; a later import removes it"
+            self.reports[item].note("in-use", f"the {self._describe(key)} of {case.did} {why}")
 
     def correct(self, files: Mapping[Did, Identity]) -> None:
         """Gives files another size and other checksums, also in their replicas and attachments."""
@@ -236,9 +308,10 @@ class ImportWriter:
         for did, (_, size, adler32, md5) in files.items():
             values: dict[str, Any] = dict(zip(("scope", "name"), names_of(did)), bytes=size, now=utc_now())
             values.update(adler32=adler32 and adler32.hex(), md5=md5 and md5.hex())
-            for rse_id, was in session.execute(_SIZES, values).all():
-                if was != size:
-                    increase(rse_id, 0, size - was, session=session)
+            # The usage of each RSE is adjusted first, while the replicas have their old size.
+            for rse_id, old_size in session.execute(_SIZES, values).all():
+                if old_size != size:
+                    increase(rse_id, 0, size - old_size, session=session)
             for statement in _CORRECT:
                 session.execute(statement, values)
         self._collections.changed(self.tx.rows.ancestors_of(files))
@@ -266,21 +339,33 @@ class ImportWriter:
         """
         names = list(map(names_of, self._refilled - self._closing.keys()))
         rows = look_up(self.tx.session, "c.scope, c.name, c.is_open", "dids c", AT_ROW, names)
-        again = [Did(external(scope), name) for scope, name, is_open in rows if not is_open]
+        closed_anew = [Did(external(scope), name) for scope, name, is_open in rows if not is_open]
         opened = [did for did, is_closed in self._closing.items() if not is_closed]
         closed = [did for did, is_closed in self._closing.items() if is_closed]
         self._collections.changed(self._refilled)
-        self._collections.set_open([*again, *opened], True)
-        self._collections.set_open([*again, *closed], False)
+        self._collections.set_open([*closed_anew, *opened], True)
+        self._collections.set_open([*closed_anew, *closed], False)
         self._collections.recount()
-        self.daemons.reopened([*again, *opened])
-        self.daemons.closed([*again, *closed])
+        self.daemons.reopened([*closed_anew, *opened])
+        self.daemons.closed([*closed_anew, *closed])
         refused = self.daemons.published(self._published)
-        for report in (report for report in self.reports.values() if report.did in refused):
-            report.note("rule", f"it is PUBLIC without the rule of '[opendata] rule_enable': {refused[report.did]}")
+        for report in self.reports.values():
+            if report.did in refused:
+                report.note("rule", f"it is PUBLIC without the rule of '[opendata] rule_enable': {refused[report.did]}")
+
+
+def _claims(key: str, cases: Sequence[ImportCase], desired: Sequence[dict[int, Values]]) -> list[_NameClaim]:
+    """Returns the items that ask for a value with this key."""
+    claims = []
+    for case, by_item in zip(cases, desired):
+        for item, values in by_item.items():
+            if key in values:
+                claims.append(_NameClaim(item, case.did, values))
+    return claims
 
 
 def _count(report: ItemReport, case: ImportCase, identity: Optional[Identity], is_added: bool) -> None:
+    """Counts a DID in the totals of its item, and as a change if it is new there."""
     if identity is not None and identity.size is not None:
         report.files, report.bytes = report.files + 1, report.bytes + identity.size
     if is_added:
@@ -290,7 +375,8 @@ def _count(report: ItemReport, case: ImportCase, identity: Optional[Identity], i
 
 
 def _count_values(report: ItemReport, case: ImportCase, changed: Values) -> None:
-    if case.did in report.replaced:
+    """Counts the changed values of an existing DID in the report of an item."""
+    if case.did in report.replaced:  # it is reported once, as a replaced file
         return
     for key, value in changed.items():
         if key.startswith(AT):
@@ -299,9 +385,9 @@ def _count_values(report: ItemReport, case: ImportCase, changed: Values) -> None
             report.change("closed" if value else "reopened")
         elif key == fields.OPENDATA:
             report.change(f"set to {value}")
-        elif key in _WORDS:
+        elif key in _NOUNS:
             kind = ChangeKind.LOSS if key == fields.DOI else ChangeKind.ORDINARY
-            report.change(f"{_WORDS[key]} {'removed' if value is None else 'changed'}", kind)
+            report.change(f"{_NOUNS[key]} {'removed' if value is None else 'changed'}", kind)
         else:
             report.count("metadata value", "changed")
 
@@ -337,6 +423,15 @@ _CREATED = {fields.DATASET: "CREATE_DTS", fields.CONTAINER: "CREATE_CNT"}
 _LINK = ("c.scope", "c.name", "c.child_scope", "c.child_name")
 
 
+class _TypedLink(NamedTuple):
+    """An attachment with the types of its ends."""
+
+    parent: Did
+    parent_type: DIDType
+    child: Did
+    child_type: DIDType
+
+
 class DaemonMessages:
     """Writes messages within one transaction."""
 
@@ -353,17 +448,17 @@ class DaemonMessages:
 
     def registered(self, links: Collection[Attachment]) -> None:
         """Announces new attachments to containers."""
-        self._add(("REGISTER_CNT", did, {**self._by, **_child(*child)}) for did, _, *child in self._typed(links))
+        self._add(("REGISTER_CNT", link.parent, {**self._by, **_child_payload(link)}) for link in self._typed(links))
 
     def detaching(self, links: Collection[Attachment]) -> None:
-        """Announces the end of attachments. Call it while they are there."""
-        found: list[tuple[str, Did, Mapping[str, Any]]] = []
-        for did, kind, scope, name, child_type in self._typed(links):
-            if kind is DIDType.CONTAINER:
-                found.append(("ERASE_CNT", did, _child(scope, name, child_type)))
-            child = {"child_scope": scope, "child_name": name, "child_type": str(child_type)}
-            found.append(("DETACH", did, {"did_type": str(kind), **child}))
-        self._add(found)
+        """Announces the end of attachments. Call it while their rows, with the types, exist."""
+        events: list[tuple[str, Did, Mapping[str, Any]]] = []
+        for link in self._typed(links):
+            if link.parent_type is DIDType.CONTAINER:
+                events.append(("ERASE_CNT", link.parent, _child_payload(link)))
+            child = {"child_scope": link.child.scope, "child_name": link.child.name, "child_type": str(link.child_type)}
+            events.append(("DETACH", link.parent, {"did_type": str(link.parent_type), **child}))
+        self._add(events)
 
     def reopened(self, collections: Collection[Did]) -> None:
         self._add(("OPEN", did, {}) for did in collections)
@@ -396,10 +491,14 @@ class DaemonMessages:
                     refused[did] = " ".join(str(error).split())
         return refused
 
-    def _typed(self, links: Collection[Attachment]) -> list[tuple[Did, DIDType, str, str, DIDType]]:
+    def _typed(self, links: Collection[Attachment]) -> list[_TypedLink]:
         names = [(*names_of(link.parent), *names_of(link.child)) for link in links]
         rows = look_up(self._session, f"{', '.join(_LINK)}, c.did_type, c.child_type", "contents c", _LINK, names)
-        return [(Did(external(r[0]), r[1]), DIDType(r[4]), external(r[2]), r[3], DIDType(r[5])) for r in rows]
+        typed = []
+        for scope, name, child_scope, child_name, parent_type, child_type in rows:
+            parent, child = Did(external(scope), name), Did(external(child_scope), child_name)
+            typed.append(_TypedLink(parent, DIDType(parent_type), child, DIDType(child_type)))
+        return typed
 
     def _add(self, events: Iterable[tuple[str, Did, Mapping[str, Any]]]) -> None:
         messages: list[Any] = [
@@ -410,5 +509,5 @@ class DaemonMessages:
             add_messages(messages, session=self._session)
 
 
-def _child(scope: str, name: str, child_type: DIDType) -> dict[str, str]:
-    return {"childscope": scope, "childname": name, "childtype": child_type.name}
+def _child_payload(link: _TypedLink) -> dict[str, str]:
+    return {"childscope": link.child.scope, "childname": link.child.name, "childtype": link.child_type.name}

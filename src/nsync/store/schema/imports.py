@@ -32,7 +32,7 @@ imported_part = Table(
     Column("stated", LargeBinary, nullable=False),
     Index("nsync_imported_part_item", "item"),
 )
-"""What an item has written of itself, and of each DID in it (importing.parts)."""
+"""What an item has written of itself, and of each DID in it (importing.writer.parts)."""
 
 
 # ---- Defines the tables of the other Rucios that this instance imports (importing.remote).
