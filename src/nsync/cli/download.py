@@ -25,7 +25,7 @@ from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.download import Download, FileResult, results
 from nsync.client.download.download import PARALLEL, PARALLEL_MAX
 from nsync.client.reader import Reader, printable
-from nsync.client.storage import patience
+from nsync.client.storage import retries
 from nsync.wording import counted, size
 
 _COUNTED = {
@@ -66,7 +66,7 @@ _MAY_BE_LOST = "may be lost"
     "--patience",
     "patience_s",
     type=param_types.Quantity("a number of seconds", 0),
-    help=f"How many seconds to retry failing storage.  [default: {patience.VARIABLE}, or {patience.PATIENCE_S}]",
+    help=f"How many seconds to retry failing storage.  [default: {retries.VARIABLE}, or {retries.PATIENCE_S}]",
 )
 @click.option(
     "--parallel",

@@ -220,7 +220,7 @@ def test_one_request_opens_a_file(bed: MadeUpFederation, fs: Any) -> None:
 @pytest.mark.parametrize("end", [9, None])
 def test_busy_storage_is_waited_for(bed: MadeUpFederation, fs: Any, monkeypatch: Any, end: Any) -> None:
     monkeypatch.delenv("NSYNC_PATIENCE")
-    monkeypatch.setattr("nsync.client.storage.patience.PAUSE_S_MIN", 0.001)
+    monkeypatch.setattr("nsync.client.storage.retries.PAUSE_S_MIN", 0.001)
     del bed.cms.stored["/data/a.root"]
     refusals = [Said(status) for status in (500, 429, 503, 429, 429)]
     bed.atlas.fault = lambda route, asked: refusals.pop() if refusals else None

@@ -26,7 +26,7 @@ from nsync.client.storage import (
     xrootd,
 )
 from nsync.client.storage.failures import StorageBusy
-from nsync.client.storage.outages import FAILURES_MAX, PAUSE_FACTOR, Outages
+from nsync.client.storage.retries import FAILURES_MAX, PAUSE_FACTOR, Retries
 from nsync.errors import ConfigError
 from tests.support import messages
 from tests.support.plugins import left_out
@@ -227,10 +227,10 @@ def test_a_silent_storage_is_not_waited_for_again(monkeypatch: pytest.MonkeyPatc
 
 def test_a_storage_is_tried_again_after_its_pause() -> None:
     now, tried = [0.0], []
-    outages = Outages(lambda: now[0])
+    retries = Retries(0, lambda: now[0])
 
     def ask(is_down: bool) -> None:
-        with suppress(StorageDown), outages.waiting_for("one"):
+        with suppress(StorageDown), retries.asking("DISK", "one"):
             tried.append(is_down)
             now[0] += 1
             if is_down:

@@ -44,7 +44,7 @@ from nsync.client.download.sources import ReplicaSources, ReplicaWay
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_read, https, xrootd
 from nsync.client.storage.failures import origin
-from nsync.client.storage.outages import Outages
+from nsync.client.storage.retries import Retries
 from nsync.records.pfn import scheme_of
 from nsync.rucio_access.host import release
 
@@ -64,13 +64,13 @@ class AccountSources(ReplicaSources):
     """Reads replicas with the user's credentials. While it is open, the libraries of the protocols
     cannot find her token. Temporary files lie in `folder`."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, retries: Retries) -> None:
         self._client, self._folder = NsyncClient(), folder
         self._lock, self._archive_lock = threading.RLock(), threading.Lock()
         self._token, self._why_not = cache(self._ask_for_token), cache(self._why_no_protocol)
-        super().__init__(storage := StorageClient(self._token_for))
+        super().__init__(storage := StorageClient(self._token_for, retries=retries))
         self._warn_of_bypass = storage.warn_of_bypass
-        self._outages, self._traces = Outages(), TraceSender(self._client)
+        self._retries, self._traces = retries, TraceSender(self._client)
         self._archives: dict[str, Path] = {}
         self._scratch: Optional[Path] = None
         names = config_get("download", "preferred_impl", raise_exception=False, default="").replace(",", " ").split()
@@ -106,10 +106,6 @@ class AccountSources(ReplicaSources):
             return own  # Rucio's protocols verify no certificate
         rucios: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
         return own + rucios if scheme_of(pfn) in https.SCHEMES and "?" not in pfn and not impl else rucios + own
-
-    def end_pause(self, replica: Json) -> None:
-        super().end_pause(replica)
-        self._outages.end_pause(_door_of(replica))
 
     def report(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
         self._traces.add(result, collection, replica, began_s)
@@ -157,7 +153,8 @@ class AccountSources(ReplicaSources):
         rse, pfn, path = replica["rse"], replica["pfn"], self._new_path()
         if scheme_of(pfn) in xrootd.SCHEMES:
             self._warn_of_bypass(origin(pfn))
-        with self._outages.waiting_for(_door_of(replica)):
+        # These failures are counted apart from those of `StorageClient`, which may still work.
+        with self._retries.asking(rse, f"{rse} {scheme_of(pfn)}"):
             began_s = time.monotonic()
             try:
                 protocol = self._protocol(rse, scheme_of(pfn), impl)
@@ -214,11 +211,6 @@ class AccountSources(ReplicaSources):
             if self._scratch is None:
                 self._scratch = Path(self._open.enter_context(TemporaryDirectory(".part", "nsync-", self._folder)))
         return self._scratch.absolute() / uuid.uuid4().hex
-
-
-def _door_of(replica: Json) -> str:
-    """Returns the name under which the failures of Rucio's protocols are counted."""
-    return f"{replica['rse']} {scheme_of(replica['pfn'])}"
 
 
 def _member(stack: ExitStack, archive: Path, name: str, size: int) -> IO[bytes]:

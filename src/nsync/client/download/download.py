@@ -19,7 +19,7 @@ from nsync.client.reader import Reader, WrongRequest, did_of
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient
 from nsync.client.storage.https import CONNECTIONS_MAX
-from nsync.client.storage.patience import Patience
+from nsync.client.storage.retries import Retries
 from nsync.errors import NsyncError
 from nsync.records.true_names import paths_of
 
@@ -110,12 +110,12 @@ class Download:
         """Tells where each file would come from, and writes nothing."""
         return self._each(FileTransfer.preview, 1, int)
 
-    def _sources(self) -> ReplicaSources:
+    def _sources(self, retries: Retries) -> ReplicaSources:
         if self._reader.url is not None:
-            return ReplicaSources(StorageClient(member=self._reader.url.split(",")[0]))
+            return ReplicaSources(StorageClient(member=self._reader.url.split(",")[0], retries=retries))
         from nsync.client.download.account import AccountSources  # it imports Rucio's client
 
-        return AccountSources(self._folder)
+        return AccountSources(self._folder, retries)
 
     def _each(self, work: _Work, parallel: int, on_bytes: Callable[[int], object]) -> Generator[FileResult, None, None]:
         """Goes through all files without waiting for storage, and then through the postponed
@@ -123,7 +123,7 @@ class Download:
         if not 1 <= parallel <= PARALLEL_MAX:
             raise WrongRequest(f"1 to {PARALLEL_MAX} files can be fetched at a time, not {parallel}")
         workers = _Workers(min(parallel, self.length))
-        patience = Patience(self._patience_s, sleep=workers.sleep)
+        retries = Retries(self._patience_s, sleep=workers.sleep)
         postponed: set[str] = set()
 
         def handle(file: PlannedFile) -> Optional[FileResult]:
@@ -136,7 +136,7 @@ class Download:
                 on_bytes(count - told)
                 told = count
 
-            may_postpone = patience.seconds > 0 and did_of(file.listed) not in postponed
+            may_postpone = retries.patience_s > 0 and did_of(file.listed) not in postponed
             try:
                 result = work(FileTransfer(file, context, reached, may_postpone))
             except FilePostponed:
@@ -146,8 +146,8 @@ class Download:
             on_bytes(result.bytes - told)
             return result
 
-        with closing(self._sources()) as sources, workers:
-            context = TransferContext(self._folder, sources, self._rses, patience, RseSpeeds(), warned=set())
+        with closing(self._sources(retries)) as sources, workers:
+            context = TransferContext(self._folder, sources, self._rses, retries, RseSpeeds(), warned=set())
             yield from workers.results(handle, self._plan)
             if postponed:
                 yield from workers.results(handle, (file for file in self._plan if did_of(file.listed) in postponed))

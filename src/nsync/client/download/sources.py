@@ -35,10 +35,6 @@ class ReplicaSources:
         one."""
         return [partial(self._storage.read, replica, size=size)]
 
-    def end_pause(self, replica: Json) -> None:
-        """Lets the next read ask the storage of a replica, although that has failed."""
-        self._storage.end_pause(replica["pfn"])
-
     def report(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
         """Tells the server of a download. A reader tells nobody."""
 

@@ -20,7 +20,7 @@ from nsync.client.reader import did_of, printable, why_unreadable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageDown
 from nsync.client.storage.failures import ServerError
-from nsync.client.storage.patience import Patience, RsePfn
+from nsync.client.storage.retries import Retries, RsePfn
 from nsync.errors import NsyncError, some_of
 
 log = logging.getLogger("nsync.client")
@@ -41,7 +41,7 @@ class TransferContext(NamedTuple):
     sources: ReplicaSources
     rses: Collection[str]
     """The only RSEs to read from; empty for all."""
-    patience: Patience
+    retries: Retries
     speeds: RseSpeeds
     warned: set[str]
     """The RSEs whose failures the user was told."""
@@ -180,33 +180,32 @@ class FileTransfer:
         candidates = list(replicas)
         while candidates:
             replica = self._context.speeds.best(candidates)
-            was_left = _place_of(replica) in failures
+            was_left = _rse_pfn(replica) in failures
             others = [] if was_left else [other["rse"] for other in candidates]
             try:
                 return self._from_replica(replica, part, others)
             except ReplicaFailed as error:
-                failures[_place_of(replica)] = error
+                failures[_rse_pfn(replica)] = error
                 if not isinstance(error, ReplicaSlow):
                     candidates.remove(replica)
         return None
 
     def _try_again(self, replicas: Sequence[Json], part: PartFile, failures: dict[RsePfn, ReplicaFailed]) -> Path:
         """Waits for the replicas whose failures may pass. Raises NotFetched."""
-        by_place = {_place_of(replica): replica for replica in replicas}
+        by_rse_pfn = {_rse_pfn(replica): replica for replica in replicas}
 
-        def read(place: RsePfn) -> Path:
-            self._sources.end_pause(by_place[place])
-            return self._from_replica(by_place[place], part, others=[])
+        def read(rse_pfn: RsePfn) -> Path:
+            return self._from_replica(by_rse_pfn[rse_pfn], part, others=[])
 
         try:
-            return self._context.patience.retry(failures, read, lambda: self._furthest)
+            return self._context.retries.retry(failures, read, lambda: self._furthest)
         except ReplicaFailed:
             raise NotFetched(_problem(failures.values()), _causes(failures.values())) from None
 
     def _warn_of(self, failures: dict[RsePfn, ReplicaFailed]) -> None:
         assert self._used is not None
         for (rse, pfn), failure in failures.items():
-            if (rse, pfn) != _place_of(self._used) and rse not in self._context.warned:
+            if (rse, pfn) != _rse_pfn(self._used) and rse not in self._context.warned:
                 self._context.warned.add(rse)
                 log.warning(printable(f"{failure}; {did_of(self._listed)} comes from another replica"))
 
@@ -229,7 +228,7 @@ class FileTransfer:
         if count > self._furthest:
             self._furthest = count
             if self._used is not None:
-                self._context.patience.note_delivery(self._used["rse"])
+                self._context.retries.note_delivery(self._used["rse"])
         self._on_bytes(count)
 
     def _checked(self, way: ReplicaWay, rse: str, part: PartFile, others: Sequence[str]) -> Path:
@@ -264,7 +263,7 @@ class FileTransfer:
             self._notes.append(f"{path} was damaged or had different content, and was renamed to {kept.name}")
 
 
-def _place_of(replica: Json) -> RsePfn:
+def _rse_pfn(replica: Json) -> RsePfn:
     return replica["rse"], replica["pfn"]
 
 

@@ -16,8 +16,8 @@ from typing import IO
 from nsync.client.filesystem.lookup import KnownFile
 from nsync.client.reader import DataNotFound, printable
 from nsync.client.storage import ReplicaFailed, StorageClient
-from nsync.client.storage.patience import Patience, RsePfn
 from nsync.client.storage.ranges import ByteRange, WantedRanges
+from nsync.client.storage.retries import RsePfn
 from nsync.errors import TransportError
 
 NOTES_MAX = 10_000
@@ -33,7 +33,7 @@ class RangeReader:
 
     def __init__(self, storage: StorageClient, again: Callable[[KnownFile], KnownFile]) -> None:
         self._storage, self._again = storage, again
-        self._patience, self._lock = Patience(), threading.Lock()
+        self._lock = threading.Lock()
         self._works: dict[RsePfn, bool] = {}
         self._moved_bytes: dict[str, int] = {}
 
@@ -42,8 +42,8 @@ class RangeReader:
         do not give them."""
         wanted = WantedRanges(ranges)
 
-        def fetch(place: RsePfn) -> None:
-            self._storage.read_ranges(_replica(place), wanted, file.size)
+        def fetch(replica: RsePfn) -> None:
+            self._storage.read_ranges(_as_json(replica), wanted, file.size)
 
         self._from_any_replica(file, fetch, wanted.filled_bytes)
         self._count_moved(file, wanted.moved_bytes)
@@ -52,64 +52,66 @@ class RangeReader:
     def whole(self, file: KnownFile, target: IO[bytes], report: Callable[[int], object] = lambda count: None) -> None:
         """Writes a file into `target`, which can seek. `report` gets its size so far. Raises
         OSError if no replica has the right bytes."""
-        self._from_any_replica(file, lambda place: self._copy(file, place, target, report))
+        self._from_any_replica(file, lambda replica: self._copy(file, replica, target, report))
 
     def damaged(self, file: KnownFile, difference: str) -> OSError:
         """Returns the error for parts that do not add up to their file. The replica that is in use
         comes last from now on."""
-        used = next((place for place in file.replicas if self._works.get(place)), None)
+        used = next((replica for replica in file.replicas if self._works.get(replica)), None)
         if used is not None:
             self._note(used, False)
         advice = "discard it, also from a cache, and use get() or simplecache, which try each replica"
         return OSError(errno.EIO, printable(f"the data read from {file.did} are damaged: {difference}; {advice}"))
 
     def _from_any_replica(
-        self, file: KnownFile, read: Callable[[RsePfn], None], position: Callable[[], int] = int
+        self, file: KnownFile, read: Callable[[RsePfn], None], progress: Callable[[], int] = int
     ) -> None:
-        """Calls `read` for one replica after the other. Only when all have failed does it wait."""
+        """Calls `read` for one replica after the other, until it succeeds. Only when all have
+        failed does it wait and try them again. Raises OSError."""
         failures: dict[RsePfn, ReplicaFailed] = {}
 
-        def read_and_note(place: RsePfn) -> None:
-            rse, pfn = place
-            if place in failures:
-                self._storage.end_pause(pfn)
-            read(place)
-            self._note(place, True)
-            self._patience.note_delivery(rse)
+        def read_and_note(replica: RsePfn) -> None:
+            read(replica)
+            self._note(replica, True)
+            rse, _ = replica
+            self._storage.retries.note_delivery(rse)
 
-        for place in self._candidates(file):
-            if place in failures:
+        for replica in self._candidates(file):
+            if replica in failures:
                 continue
             if failures:
-                log.warning(printable(f"{file.did}: {[*failures.values()][-1]}; continuing at {place[0]}"))
+                rse, _ = replica
+                last_failure = next(reversed(failures.values()))
+                log.warning(printable(f"{file.did}: {last_failure}; continuing at {rse}"))
             try:
-                return read_and_note(place)
+                return read_and_note(replica)
             except ReplicaFailed as error:
-                failures[place] = error
-                self._note(place, False)
+                failures[replica] = error
+                self._note(replica, False)
         try:
-            self._patience.retry(failures, read_and_note, position)
+            self._storage.retries.retry(failures, read_and_note, progress)
         except ReplicaFailed:
             causes = "; ".join(map(str, failures.values())) or file.problem
             raise OSError(errno.EIO, printable(f"{file.did} cannot be read: {causes}")) from None
 
     def _candidates(self, file: KnownFile) -> Iterator[RsePfn]:
         """Yields the replicas, those that have failed before last. Then it asks for new ones."""
-        yield from sorted(file.replicas, key=lambda place: not self._works.get(place, True))
+        yield from sorted(file.replicas, key=lambda replica: not self._works.get(replica, True))
         with suppress(TransportError, DataNotFound):  # the file was listed, so the replicas are the cause
             yield from self._again(file).replicas
 
-    def _copy(self, file: KnownFile, place: RsePfn, target: IO[bytes], report: Callable[[int], object]) -> None:
+    def _copy(self, file: KnownFile, replica: RsePfn, target: IO[bytes], report: Callable[[int], object]) -> None:
         target.seek(0)
         target.truncate()
         checksum = file.checksum()
-        with closing(self._storage.read(_replica(place), 0, file.size + 1, file.size)) as chunks:
+        with closing(self._storage.read(_as_json(replica), 0, file.size + 1, file.size)) as chunks:
             for chunk in chunks:
                 target.write(chunk)
                 checksum.add(chunk)
                 report(checksum.size)
         if difference := checksum.difference():
-            raise ReplicaFailed(f"{place[0]}: it is damaged: {difference}")
+            rse, _ = replica
+            raise ReplicaFailed(f"{rse}: it is damaged: {difference}")
 
     def _count_moved(self, file: KnownFile, moved_bytes: int) -> None:
         """Warns once when the parts of a file have cost more than two copies of it."""
@@ -125,12 +127,12 @@ class RangeReader:
                 " xrootd'. To fetch it once, write simplecache:: before nsync://"
             )
 
-    def _note(self, place: RsePfn, works: bool) -> None:
+    def _note(self, replica: RsePfn, works: bool) -> None:
         if len(self._works) >= NOTES_MAX:
             self._works = {}
-        self._works[place] = works
+        self._works[replica] = works
 
 
-def _replica(place: RsePfn) -> dict[str, str]:
-    rse, pfn = place
+def _as_json(replica: RsePfn) -> dict[str, str]:
+    rse, pfn = replica
     return {"rse": rse, "pfn": pfn}

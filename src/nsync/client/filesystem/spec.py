@@ -30,7 +30,7 @@ from nsync.client.filesystem.ranges import RangeReader
 from nsync.client.local_names import folded, unfit_parts
 from nsync.client.reader import DataNotFound, DataSuspended, Reader, WrongRequest, printable
 from nsync.client.reader.shapes import Json
-from nsync.client.storage import StorageClient
+from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.ranges import ByteRange
 from nsync.errors import ProtocolError, TransportError
 from nsync.records import tree_paths
@@ -341,7 +341,10 @@ class _CheckedFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no
 
 def _connect(url: Optional[str], allow_suspended: bool) -> _PerProcess:
     reader = Reader(url)
-    storage = StorageClient(_tokens()) if reader.url is None else StorageClient(member=reader.url.split(",")[0])
+    if reader.url is None:
+        storage = StorageClient(_tokens(), retries=Retries())
+    else:
+        storage = StorageClient(member=reader.url.split(",")[0], retries=Retries())
     lookup = PathLookup(reader, allow_suspended)
     return _PerProcess(reader, storage, lookup, RangeReader(storage, lookup.again))
 

@@ -5,7 +5,7 @@
 
 `https` reads HTTP and WebDAV, and `xrootd` reads `root://`. No other address is ever opened, so a
 member cannot name a file of the reader's own machine. `ranges` and `http_ranges` read many
-parts of a file at once.
+parts of a file at once. `retries` decides when a storage that has failed is asked again.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import ipaddress
 import logging
 import socket
 from collections.abc import Generator, Iterator, Mapping
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager
 from functools import cache, partial
 from typing import Any, Callable, Optional
 from urllib.parse import urlsplit
@@ -24,8 +24,8 @@ from nsync.client.storage import https, xrootd
 from nsync.client.storage.facts import FileFacts, X509Files, user_proxy
 from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
 from nsync.client.storage.http_ranges import HttpFile
-from nsync.client.storage.outages import Outages
 from nsync.client.storage.ranges import OpenFiles, RemoteFile, WantedRanges
+from nsync.client.storage.retries import Retries
 from nsync.records.pfn import address, scheme_of
 
 __all__ = [
@@ -33,6 +33,7 @@ __all__ = [
     "FileAbsent",
     "FileFacts",
     "ReplicaFailed",
+    "Retries",
     "StorageClient",
     "StorageDown",
     "X509Files",
@@ -56,14 +57,13 @@ def can_read(pfn: str) -> bool:
 
 
 class StorageClient:
-    """Reads replicas over kept connections. Threads can share it.
+    """Reads replicas over connections that stay open. Threads can share it.
 
     Without `token_for`, storage gets no credential. With it, storage gets the user's X.509 proxy,
     and the token that it returns for the name of the RSE. `member` is the URL of the server that
     names the replicas: unless it is on this machine, no storage on this machine is read. `x509` is
-    shown in place of the user's proxy. With `is_strict`, a storage must prove who it is.
-    With `backs_off`, a storage is left alone for a while after several failures in a row, or if
-    it asks for that; see also `Patience`. Without it, a busy storage is asked three times.
+    shown in place of the user's proxy. With `is_strict`, a storage must prove who it is. `retries`
+    decides what follows a failure.
     """
 
     def __init__(
@@ -73,17 +73,17 @@ class StorageClient:
         *,
         x509: Optional[X509Files] = None,
         is_strict: bool = False,
-        backs_off: bool = True,
+        retries: Optional[Retries] = None,
     ) -> None:
         self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
         self.warn_of_bypass = cache(_warn_of_bypass)
         """Says once for SCHEME://HOST:PORT that it is called without the proxy of the shell."""
         self._x509 = x509
+        self.retries = retries or Retries(patience_s=0)
         self._https = https.Connections(
-            x509 or (user_proxy() if token_for else None), self._check_host, is_strict, waits_if_busy=not backs_off
+            x509 or (user_proxy() if token_for else None), self._check_host, is_strict, retries=self.retries
         )
-        self._outages = Outages() if backs_off else None
         self._open_files = OpenFiles()
 
     def __enter__(self) -> StorageClient:
@@ -93,7 +93,7 @@ class StorageClient:
         self.close()
 
     def close(self) -> None:
-        """Closes the kept connections and files. A later read opens new ones."""
+        """Closes the open connections and files. A later read opens new ones."""
         self._open_files.close()
         self._https.close()
 
@@ -108,7 +108,7 @@ class StorageClient:
         rse, pfn = replica["rse"], replica["pfn"]
         with _at_rse(rse, pfn):
             if end is None or start < end:
-                yield from self._watched(origin(address(pfn)), self._read(rse, pfn, start, end, size))
+                yield from self._watched(rse, pfn, self._read(rse, pfn, start, end, size))
 
     def read_ranges(self, replica: Mapping[str, Any], wanted: WantedRanges, size: int) -> None:
         """Fetches what is missing of ranges within a file of `size` bytes, and keeps the replica
@@ -116,7 +116,7 @@ class StorageClient:
         if not wanted.missing():
             return
         rse, pfn = replica["rse"], replica["pfn"]
-        with _at_rse(rse, pfn), self._waiting_for(origin(address(pfn))):
+        with _at_rse(rse, pfn), self._asking(rse, pfn):
             with self._open_files.using((rse, pfn, size), self._remote_file(rse, pfn, size)) as file:
                 file.fill(wanted)
             if missing := wanted.missing():
@@ -129,7 +129,7 @@ class StorageClient:
         The checksum `algorithm` is asked for. The wait for it grows with `size`.
         """
         rse, pfn = replica["rse"], replica["pfn"]
-        with _at_rse(rse, pfn), self._waiting_for(origin(address(pfn))):
+        with _at_rse(rse, pfn), self._asking(rse, pfn):
             if scheme_of(pfn) in https.SCHEMES:
                 return self._https.stat(address(pfn), self._token(rse), algorithm, size)
             return xrootd.stat(pfn, self._login(rse, pfn), algorithm, size)
@@ -140,7 +140,7 @@ class StorageClient:
         It asks for the last byte, which a file that was cut does not have.
         """
         rse, pfn = replica["rse"], replica["pfn"]
-        with _at_rse(rse, pfn), self._waiting_for(origin(address(pfn))):
+        with _at_rse(rse, pfn), self._asking(rse, pfn):
             if scheme_of(pfn) in https.SCHEMES:
                 byte = self._https.one_byte(address(pfn), self._token(rse), size)
             else:
@@ -148,13 +148,8 @@ class StorageClient:
             if not byte:
                 raise ReplicaFailed("it does not send the last byte of the file")
 
-    def end_pause(self, pfn: str) -> None:
-        """Lets the next read ask a storage that is left alone, since no other replica is left."""
-        if self._outages and can_read(pfn):
-            self._outages.end_pause(origin(address(pfn)))
-
-    def _waiting_for(self, host: str) -> AbstractContextManager[None]:
-        return self._outages.waiting_for(host) if self._outages else nullcontext()
+    def _asking(self, rse: str, pfn: str) -> AbstractContextManager[None]:
+        return self.retries.asking(rse, origin(address(pfn)))
 
     def _read(
         self, rse: str, pfn: str, start: int, end: Optional[int], size: Optional[int]
@@ -180,10 +175,10 @@ class StorageClient:
         ways.append("unix")
         return xrootd.XrootdLogin(",".join(ways), self._x509)
 
-    def _watched(self, host: str, chunks: Generator[bytes, None, None]) -> Generator[bytes, None, None]:
+    def _watched(self, rse: str, pfn: str, chunks: Generator[bytes, None, None]) -> Generator[bytes, None, None]:
         """Passes bytes on. Only the wait for the first tells whether a storage is down."""
         with closing(chunks):
-            with self._waiting_for(host):
+            with self._asking(rse, pfn):
                 first = next(chunks, b"")
             if first:
                 yield first
@@ -212,15 +207,16 @@ def _warn_of_bypass(host: str) -> None:
 
 def _names_this_machine(host: str) -> bool:
     try:
-        found = ipaddress.ip_address(host.partition("%")[0])
+        ip = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
         return host == "localhost"
-    found = getattr(found, "ipv4_mapped", None) or found
-    return found.is_loopback or found.is_link_local or found.is_unspecified
+    ip = getattr(ip, "ipv4_mapped", None) or ip
+    return ip.is_loopback or ip.is_link_local or ip.is_unspecified
 
 
 def _is_local(host: str) -> bool:
+    """Tells whether a host name resolves to an address of this machine or of its link."""
     try:
-        return any(_names_this_machine(str(found[4][0])) for found in socket.getaddrinfo(host, None))
+        return any(_names_this_machine(str(ip)) for *_, (ip, *_) in socket.getaddrinfo(host, None))
     except (OSError, UnicodeError):  # only a proxy may know it
         return False

@@ -43,13 +43,13 @@ class RunningChecksum:
 
     def wrong(self) -> dict[str, str]:
         """Returns the checksums of the bytes that are not the expected ones, by name."""
-        found = {"adler32": f"{self._adler32:08x}", "md5": self._md5.hexdigest()}
-        return {name: found[name] for name, right in self.expected.checksums.items() if found[name] != right}
+        computed = {"adler32": f"{self._adler32:08x}", "md5": self._md5.hexdigest()}
+        return {name: computed[name] for name, right in self.expected.checksums.items() if computed[name] != right}
 
     def difference(self) -> Optional[str]:
         """Returns how the bytes differ from those of the file; None if they do not."""
         if self.size != (size := self.expected.size):
             return f"it has more than {size} bytes" if self.size > size else f"it has {self.size} of {size} bytes"
-        for name, found in self.wrong().items():
-            return f"its {name} is {found}, and should be {self.expected.checksums[name]}"
+        for name, computed in self.wrong().items():
+            return f"its {name} is {computed}, and should be {self.expected.checksums[name]}"
         return None

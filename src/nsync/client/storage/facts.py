@@ -42,7 +42,7 @@ class X509Files(NamedTuple):
 def user_proxy() -> Optional[X509Files]:
     """Returns the X.509 proxy where Rucio looks for it; None if there is none."""
     path = os.environ.get("X509_USER_PROXY")
-    if not path and hasattr(os, "geteuid"):  # Windows has no usual place
+    if not path and hasattr(os, "geteuid"):  # Windows has no usual path
         path = f"/tmp/x509up_u{os.geteuid()}"  # noqa: S108
     return X509Files(path, path) if path and Path(path).exists() else None
 
@@ -59,14 +59,14 @@ def as_hex(algorithm: str, value: Optional[str]) -> Optional[str]:
     if re.fullmatch(rf"[0-9A-Fa-f]{{1,{digits}}}", value):
         return value.lower().zfill(digits)
     try:
-        found = base64.b64decode(value + "=" * (-len(value) % 4), validate=True).hex()
+        decoded = base64.b64decode(value + "=" * (-len(value) % 4), validate=True).hex()
     except ValueError:
         return None
-    return found if len(found) == digits else None
+    return decoded if len(decoded) == digits else None
 
 
 def digests_in(header: str) -> dict[str, str]:
     """Returns the checksums in a header `Digest` (RFC 3230) that Rucio knows."""
     parts = (part.partition("=") for part in header.split(","))
-    said = {name.strip().lower(): value for name, _, value in parts}
-    return {name: found for name in DIGITS if (found := as_hex(name, said.get(name)))}
+    values = {name.strip().lower(): value for name, _, value in parts}
+    return {name: checksum for name in DIGITS if (checksum := as_hex(name, values.get(name)))}

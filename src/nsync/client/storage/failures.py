@@ -32,6 +32,10 @@ class StorageDown(ReplicaFailed):
     is_transient = True
 
 
+class Interrupted(StorageDown):
+    """Reports a broken connection. The same request may well succeed at once."""
+
+
 class StorageBusy(StorageDown):
     """Reports a storage that says it cannot serve now. Wait, and send fewer requests."""
 

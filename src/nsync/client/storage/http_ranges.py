@@ -16,8 +16,8 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Optional
 
-from nsync.client.storage.failures import ReplicaFailed, StorageBusy, StorageDown, origin
-from nsync.client.storage.https import CHUNK_BYTES, TRIES_MAX, Connections, Interrupted, is_compressed
+from nsync.client.storage.failures import Interrupted, ReplicaFailed, StorageBusy, StorageDown, origin
+from nsync.client.storage.https import CHUNK_BYTES, Connections, is_compressed
 from nsync.client.storage.ranges import ByteRange, WantedRanges, check_size
 
 RANGES_MAX = 64
@@ -31,8 +31,8 @@ _CONTENT_RANGE = re.compile(r"bytes (\d{1,20})-(\d{1,20})/(\d{1,20}|\*)")
 
 
 class HttpFile:
-    """Is a `RemoteFile`. It remembers where a redirect has led: a door of dCache or EOS selects a
-    pool for each request that it gets."""
+    """Is a `RemoteFile`. It remembers where a redirect has led: the front end of dCache or EOS
+    selects a pool for each request that it gets."""
 
     def __init__(self, connections: Connections, url: str, token: Callable[[], Optional[str]], size: int) -> None:
         self._connections, self._url, self._token, self._size = connections, url, token, size
@@ -45,20 +45,19 @@ class HttpFile:
 
     def fill(self, wanted: WantedRanges) -> None:
         """Fetches what is missing. After a broken connection it goes on where it was."""
-        tries = 0
-        while wanted.missing():
-            before = wanted.filled_bytes()
-            cause = f"{self._host} does not send the part of the file that was asked for"
-            try:
-                self._fetch_missing(wanted)
-            except StorageBusy:
-                self._at_once = max(1, self._at_once // 2)
-                raise
-            except Interrupted as error:
-                cause = str(error)
-            tries = 0 if wanted.filled_bytes() > before else tries + 1
-            if tries == TRIES_MAX:
-                raise StorageDown(cause)
+        self._connections.retries.repeat(lambda: self._fill_once(wanted), wanted.filled_bytes)
+
+    def _fill_once(self, wanted: WantedRanges) -> None:
+        """Asks once for each missing range. Raises Interrupted if one is still missing then."""
+        if not wanted.missing():
+            return
+        try:
+            self._fetch_missing(wanted)
+        except StorageBusy:
+            self._at_once = max(1, self._at_once // 2)
+            raise
+        if wanted.missing():
+            raise Interrupted(f"{self._host} does not send the part of the file that was asked for")
 
     def close(self) -> None:
         """Does nothing, since the connections serve other files too."""
@@ -66,6 +65,8 @@ class HttpFile:
     # ---- choosing the requests
 
     def _fetch_missing(self, wanted: WantedRanges) -> None:
+        """Fetches the missing ranges together if the server may take that, and otherwise one by
+        one."""
         takes_several = self._connections.takes_several_ranges
         if len(wanted.missing()) == 1 or takes_several.get(self._host) is False:
             self._fetch_singly(wanted)
@@ -106,6 +107,8 @@ class HttpFile:
     # ---- one request
 
     def _fetch(self, ranges: Sequence[ByteRange], wanted: WantedRanges) -> None:
+        """Sends one request: to where the last redirect has led, or else to the file's own
+        address."""
         header = "bytes=" + ",".join(f"{start}-{end - 1}" for start, end in ranges)
         if location := self._location:
             try:
@@ -128,6 +131,7 @@ class HttpFile:
             self._take(answer, ranges, wanted)
 
     def _take(self, answer: Any, ranges: Sequence[ByteRange], wanted: WantedRanges) -> None:
+        """Adds the bytes of an answer to `wanted`, in whichever form the server has sent them."""
         media_type = answer.headers.get("Content-Type", "").lower()
         if len(ranges) == 1 and (answer.status == 416 or is_compressed(answer, self._url, self._size)):
             self._take_unpacked(wanted)
@@ -164,6 +168,8 @@ class HttpFile:
         wanted.moved_bytes += offset - unchecked.filled_bytes()
 
     def _take_from_start(self, answer: Any, media_type: str, wanted: WantedRanges) -> None:
+        """Reads an answer that has the whole file, after checking its size, up to the last missing
+        byte."""
         if answer.length_remaining is None and not media_type.startswith("text/html"):
             if not self._has_right_size:
                 wanted.moved_bytes += self._size  # without ranges, measuring takes a pass of its own
@@ -191,14 +197,14 @@ class HttpFile:
 
     def _part_in(self, content_range: str) -> ByteRange:
         """Returns the range that a header names, and checks the size of the file in it."""
-        found = _CONTENT_RANGE.fullmatch(content_range)
-        if found and found[3] == "*":
+        match = _CONTENT_RANGE.fullmatch(content_range)
+        if match and match[3] == "*":
             self._measure()
-        elif found:
-            check_size(int(found[3]), self._size)
-        if not found or not int(found[1]) <= int(found[2]) < self._size:
+        elif match:
+            check_size(int(match[3]), self._size)
+        if not match or not int(match[1]) <= int(match[2]) < self._size:
             raise ReplicaFailed(f"{self._host} sends a different part of the file than requested")
-        return ByteRange(int(found[1]), int(found[2]) + 1)
+        return ByteRange(int(match[1]), int(match[2]) + 1)
 
     def _measure(self) -> None:
         """Checks the size at a server that does not tell it, by reading across the file's end."""

@@ -15,15 +15,14 @@ import os
 import re
 import ssl
 import threading
-import time
 import warnings
 import zlib
 from collections.abc import Generator, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Callable, Optional, TypeVar
+from typing import Any, Callable, Optional
 from urllib.parse import unquote, urlsplit
 
 import urllib3  # type: ignore[import-untyped]
@@ -35,12 +34,14 @@ from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, di
 from nsync.client.storage.failures import (
     AccessRefused,
     FileAbsent,
+    Interrupted,
     ReplicaFailed,
     ServerError,
     StorageBusy,
     StorageDown,
     origin,
 )
+from nsync.client.storage.retries import Retries
 from nsync.net import HttpPolicy
 from nsync.records.pfn import WEB_SCHEMES, is_signed
 
@@ -51,12 +52,8 @@ CONNECT_S = 10
 """Limits the wait for a connection: three lost packets."""
 SILENCE_S = 60
 """Limits the wait for the next byte. Busy storage queues a request for a while."""
-TRIES_MAX = 3
-"""Limits the tries without a new byte. A server may close a kept connection at any time."""
-BUSY_WAIT_S = 0.2
-"""Sets the wait between these tries for a busy storage that names none."""
 CONNECTIONS_MAX = 64
-"""Limits the kept connections to one host: one for each thread of the widest download."""
+"""Limits the idle connections to one host: one for each thread of the widest download."""
 SMALL_BODY_BYTES = 1 << 16
 """Limits an unwanted body that is read to keep its connection."""
 
@@ -73,12 +70,7 @@ _ASK_LOCALITY = (
     b'<FileLocality xmlns="http://srm.lbl.gov/StorageResourceManager"/></prop></propfind>'
 )
 _LOCALITY = re.compile(rb"FileLocality[^<>]{0,200}>\s*([A-Z_]+)\s*<")
-_T = TypeVar("_T")
 _log = logging.getLogger("nsync.storage")
-
-
-class Interrupted(StorageDown):
-    """Reports a failure after which the same request may well succeed."""
 
 
 class Connections:
@@ -90,9 +82,10 @@ class Connections:
         check_host: Callable[[str], None],
         is_strict: bool,
         policy: HttpPolicy = HttpPolicy.STORAGE,
-        waits_if_busy: bool = False,
+        retries: Optional[Retries] = None,
     ) -> None:
-        self._policy, self._waits_if_busy = policy, waits_if_busy
+        self._policy = policy
+        self.retries = retries or Retries(patience_s=0)
         self._check_host, self._is_strict, self._lock = check_host, is_strict, threading.Lock()
         self._tls = cache(lambda verifies: _tls(policy, verifies, x509))
         self._proxy_for = cache(lambda host: net.proxy_for(policy, host))
@@ -115,17 +108,7 @@ class Connections:
         self, url: str, token: Optional[str], start: int, end: Optional[int], size: Optional[int]
     ) -> Generator[bytes, None, None]:
         """Yields a range of a file. After a broken connection it goes on where it was."""
-        tries = 0
-        while end is None or start < end:
-            try:
-                with closing(self._read_once(url, token, start, end, size)) as chunks:
-                    for chunk in chunks:
-                        start, tries = start + len(chunk), 0
-                        yield chunk
-                return
-            except Interrupted as error:
-                if (tries := tries + 1) == TRIES_MAX:
-                    raise StorageDown(str(error)) from error
+        return self.retries.resume(lambda offset: self._read_once(url, token, offset, end, size), start, end)
 
     @contextmanager
     def get(self, url: str, token: Optional[str], ranges: str) -> Iterator[tuple[Any, str]]:
@@ -145,12 +128,15 @@ class Connections:
     def stat(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
         """Returns what a storage says of a file, with a checksum if it gives one (RFC 3230)."""
         if is_signed(url):
-            return _retried(lambda: self._stat_by_get(url))
-        return _retried(lambda: self._stat_once(url, token, algorithm, size))
+            return self.retries.repeat(lambda: self._stat_by_get(url))
+        facts = self.retries.repeat(lambda: self._stat_by_head(url, token, algorithm, size))
+        # After HEAD, whose answer tells whether the server is dCache.
+        locality = self._locality(url, token)
+        return facts._replace(is_offline=locality == "NEARLINE", is_lost=locality in ("LOST", "UNAVAILABLE"))
 
     def one_byte(self, url: str, token: Optional[str], size: int) -> bytes:
         """Returns the last byte of a file, or the first if the server knows no ranges."""
-        return _retried(lambda: self._one_byte_once(url, token, size))
+        return self.retries.repeat(lambda: self._one_byte_once(url, token, size))
 
     def first_byte_status(self, url: str, wait_s: float) -> int:
         """Asks once for the first byte of a file, without a token. Returns the HTTP status."""
@@ -158,19 +144,17 @@ class Connections:
         _release(answer)
         return int(answer.status)
 
-    def _stat_once(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
-        wanted = {"Want-Digest": algorithm} if algorithm else {}
-        answer = self._follow("HEAD", url, token, wanted, SILENCE_S + (checksum_wait_s(size) if algorithm else 0))
+    def _stat_by_head(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
+        headers = {"Want-Digest": algorithm} if algorithm else {}
+        answer = self._follow("HEAD", url, token, headers, SILENCE_S + (checksum_wait_s(size) if algorithm else 0))
         _release(answer)
         if algorithm and answer.status not in (200, 404, *_BUSY):  # so XRootD answers without that algorithm
-            return self._stat_once(url, token, None, size)
+            return self._stat_by_head(url, token, None, size)
         if answer.status != 200:
             raise _refusal(answer, origin(url))
         if answer.headers.get("Server", "").startswith("dCache"):
             self._tells_locality[origin(url)] = True
-        locality = self._locality(url, token)
-        facts = _facts_in(answer.headers, answer.headers.get("Content-Length", ""))
-        return facts._replace(is_offline=locality == "NEARLINE", is_lost=locality in ("LOST", "UNAVAILABLE"))
+        return _facts_in(answer.headers, answer.headers.get("Content-Length", ""))
 
     def _stat_by_get(self, url: str) -> FileFacts:
         """Asks for one byte, since an address that is signed for GET is refused for HEAD."""
@@ -185,12 +169,13 @@ class Connections:
         raise _refusal(answer, origin(url))
 
     def _locality(self, url: str, token: Optional[str]) -> Optional[str]:
-        """Returns dCache's word for where a file is. A storage that has none is asked only once."""
+        """Returns dCache's locality of a file, such as NEARLINE for one that is only on tape. A
+        storage that does not tell it is not asked again. A failure counts only at one that does."""
         host = origin(url)
         if self._tells_locality.get(host) is False:
             return None
         try:
-            locality = self._ask_locality(url, token)
+            locality = self.retries.repeat(lambda: self._ask_locality(url, token))
         except ReplicaFailed:
             if self._tells_locality.get(host):
                 raise
@@ -202,11 +187,13 @@ class Connections:
         headers = {"Depth": "0", "Content-Type": "application/xml"}
         answer = self._follow("PROPFIND", url, token, headers, SILENCE_S, _ASK_LOCALITY)
         try:
-            if answer.status == 500 or answer.status in _BUSY:
-                kind = StorageBusy if answer.status in _BUSY else Interrupted
-                raise kind(f"{origin(url)} does not say whether the file is on disk (HTTP {answer.status})")
-            found = _LOCALITY.search(answer.read(SMALL_BODY_BYTES))
-            return found[1].decode() if found else None
+            text = f"{origin(url)} does not say whether the file is on disk (HTTP {answer.status})"
+            if answer.status in _BUSY:
+                raise StorageBusy(text, net.retry_after_s(answer.headers) or 0)
+            if answer.status == 500:
+                raise Interrupted(text)
+            match = _LOCALITY.search(answer.read(SMALL_BODY_BYTES))
+            return match[1].decode() if match else None
         except (exceptions.HTTPError, OSError) as error:
             raise _failure(origin(url), error) from error
         finally:
@@ -216,7 +203,7 @@ class Connections:
         answer = self._follow("GET", url, token, {"Range": f"bytes={size - 1}-{size - 1}"}, SILENCE_S)
         try:
             _, told_size = _position(answer, size - 1, origin(url))
-            return b"" if _is_other(answer, told_size, size) else bytes(answer.read(1))
+            return b"" if _is_other_file(answer, told_size, size) else bytes(answer.read(1))
         except (exceptions.HTTPError, OSError) as error:
             raise _failure(origin(url), error) from error
         finally:
@@ -225,33 +212,25 @@ class Connections:
     def _read_once(
         self, url: str, token: Optional[str], start: int, end: Optional[int], file_size: Optional[int]
     ) -> Generator[bytes, None, None]:
-        part = {"Range": f"bytes={start}-{'' if end is None else end - 1}"} if start or end is not None else {}
-        answer = self._follow("GET", url, token, part, SILENCE_S)
-        if (true_end := _end_of_uncut_range(answer)) is not None:
-            _release(answer)
-            if start >= true_end:
-                return
-            answer = self._follow("GET", url, token, {"Range": f"bytes={start}-{true_end - 1}"}, SILENCE_S)
-        if part and file_size is not None and _may_be_compressed(answer, url, start, file_size):
-            _release(answer)  # its range is one of the compressed bytes
-            answer = self._follow("GET", url, token, {}, SILENCE_S)
+        """Yields a range of a file from one answer. With `file_size`, it unpacks a file that the
+        server has compressed. Raises Interrupted if the answer ends early."""
+        answer = self._answer_with_range(url, token, start, end, file_size)
+        if answer is None:
+            return
         try:
             if answer.status == 416:  # the file ends before `start`
                 return
-            at, size = _position(answer, start, origin(url))
+            offset, told_size = _position(answer, start, origin(url))
             body = answer
             if file_size is not None and is_compressed(answer, url, file_size):
-                body, size = gzip.GzipFile(fileobj=answer, mode="rb"), None
-            elif answer.status == 200 and size is not None and size <= start:
+                body = gzip.GzipFile(fileobj=answer, mode="rb")
+                told_size = None  # it is that of the compressed bytes
+            elif answer.status == 200 and told_size is not None and told_size <= start:
                 return
-            while (end is None or at < end) and (chunk := body.read(CHUNK_BYTES)):
-                wanted = chunk[max(start - at, 0) : None if end is None else end - at]
-                at += len(chunk)
-                if wanted:
-                    yield wanted
-            if size is not None and at < min(size, size if end is None else end):
+            reached = yield from _chunks_within(body, offset, start, end)
+            if told_size is not None and reached < told_size and (end is None or reached < end):
                 raise Interrupted(f"{origin(url)} sends only a part of the file")
-        except (gzip.BadGzipFile, zlib.error) as error:
+        except (gzip.BadGzipFile, zlib.error) as error:  # first, since BadGzipFile is an OSError
             raise ReplicaFailed(
                 f"{origin(url)} sends the file compressed, and it cannot be unpacked ({error})"
             ) from error
@@ -259,6 +238,27 @@ class Connections:
             raise _failure(origin(url), error) from error
         finally:
             _release(answer)
+
+    def _answer_with_range(
+        self, url: str, token: Optional[str], start: int, end: Optional[int], file_size: Optional[int]
+    ) -> Any:
+        """Asks for a range, and asks in another way if the server cannot serve it as it was asked.
+        Returns the answer, or None if the file ends before `start`."""
+        headers = {}
+        if end is not None:
+            headers["Range"] = f"bytes={start}-{end - 1}"
+        elif start:
+            headers["Range"] = f"bytes={start}-"
+        answer = self._follow("GET", url, token, headers, SILENCE_S)
+        if (true_end := _end_of_uncut_range(answer)) is not None:
+            _release(answer)
+            if start >= true_end:
+                return None
+            answer = self._follow("GET", url, token, {"Range": f"bytes={start}-{true_end - 1}"}, SILENCE_S)
+        if headers and file_size is not None and _may_be_compressed(answer, url, start, file_size):
+            _release(answer)  # a part of the compressed bytes cannot be unpacked, so all are read
+            answer = self._follow("GET", url, token, {}, SILENCE_S)
+        return answer
 
     def _follow(
         self,
@@ -276,7 +276,7 @@ class Connections:
             headers["Authorization"] = f"Bearer {token}"
         first, chain = origin(url), chain or net.RedirectChain(self._policy, url)
         while True:
-            answer = self._ask_until_free(method, chain.url, dict(headers), wait_s, body)
+            answer = self._ask(method, chain.url, dict(headers), wait_s, body)
             if not (location := answer.get_redirect_location()):
                 return answer
             _release(answer)
@@ -287,21 +287,9 @@ class Connections:
             if origin(chain.url) != first:
                 headers.pop("Authorization", None)  # for good, also if a later redirect leads back
 
-    def _ask_until_free(
-        self, method: str, url: str, headers: dict[str, str], wait_s: float, body: Optional[bytes]
-    ) -> Any:
-        """Returns the answer to a request. With `waits_if_busy`, a busy storage gets more tries."""
-        answer = self._ask(method, url, headers, wait_s, body)
-        for _ in range(TRIES_MAX - 1):
-            if not self._waits_if_busy or answer.status not in _BUSY:
-                break
-            _release(answer)
-            asked_s = net.retry_after_s(answer.headers)
-            time.sleep(BUSY_WAIT_S if asked_s is None else min(asked_s, self._policy.wait_s_max))
-            answer = self._ask(method, url, headers, wait_s, body)
-        return answer
-
     def _ask(self, method: str, url: str, headers: dict[str, str], wait_s: float, body: Optional[bytes]) -> Any:
+        """Sends one request. If the server's certificate cannot be verified, and `_distrust` allows
+        it, the request is sent again without verification."""
         host = origin(url)
         self._check_host(urlsplit(host).hostname or "")
         self._notice_new_certificate()
@@ -325,7 +313,7 @@ class Connections:
             return self._ask(method, url, headers, wait_s, body)
 
     def _notice_new_certificate(self) -> None:
-        """Connects anew when the X.509 proxy was renewed. A long run outlives the first."""
+        """Connects anew when the X.509 proxy was renewed. A long job outlives the first."""
         version = _version_of(self._x509)
         if version is not None and version != self._x509_version:
             with self._lock:
@@ -334,6 +322,8 @@ class Connections:
             self._x509_version = version
 
     def _distrust(self, host: str, why: str) -> None:
+        """Raises AccessRefused for a host whose certificate cannot be verified, if this client must
+        verify it. Otherwise it warns once, and notes that the host is read unverified."""
         text = f"the certificate of {host} cannot be verified ({why})"
         if os.environ.get(net.STORAGE_CA):
             raise AccessRefused(f"{text} with the CA certificates in {net.STORAGE_CA}")
@@ -353,16 +343,6 @@ class Connections:
             if (proxy, verifies) not in self._managers:
                 self._managers[proxy, verifies] = _new_manager(proxy, self._tls(verifies))
             return self._managers[proxy, verifies]
-
-
-def _retried(request: Callable[[], _T]) -> _T:
-    for _ in range(TRIES_MAX - 1):
-        with suppress(Interrupted):
-            return request()
-    try:
-        return request()
-    except Interrupted as error:
-        raise StorageDown(str(error)) from error
 
 
 def _facts_in(headers: Any, length: str) -> FileFacts:
@@ -392,6 +372,8 @@ def _is_loopback(host: str) -> bool:
 
 
 def _new_manager(proxy: Optional[str], tls: ssl.SSLContext) -> Any:
+    """Returns a pool manager of urllib3 that connects directly, or through an HTTP or SOCKS
+    proxy."""
     options = {
         "num_pools": CONNECTIONS_MAX,
         "maxsize": CONNECTIONS_MAX,
@@ -432,10 +414,10 @@ def _end_of_uncut_range(answer: Any) -> Optional[int]:
 
     XRootD 5.5 sends no byte of a range that is open, or that reaches beyond the file.
     """
-    found = re.fullmatch(r"bytes \d{1,20}-(-1|\d{1,20})/(\d{1,20})", answer.headers.get("Content-Range", ""))
-    if answer.status != 206 or not found:
+    match = re.fullmatch(r"bytes \d{1,20}-(-1|\d{1,20})/(\d{1,20})", answer.headers.get("Content-Range", ""))
+    if answer.status != 206 or not match:
         return None
-    last, size = int(found[1]), int(found[2])
+    last, size = int(match[1]), int(match[2])
     return None if 0 <= last < size else size
 
 
@@ -444,11 +426,23 @@ def _position(answer: Any, start: int, host: str) -> tuple[int, Optional[int]]:
     if answer.status == 200:  # also from a server that ignores Range
         return 0, answer.length_remaining
     if answer.status == 206:
-        found = re.fullmatch(r"bytes (\d{1,20})-(\d{1,20})/(\d{1,20}|\*)", answer.headers.get("Content-Range", ""))
-        if not found or int(found[1]) > start:
+        match = re.fullmatch(r"bytes (\d{1,20})-(\d{1,20})/(\d{1,20}|\*)", answer.headers.get("Content-Range", ""))
+        if not match or int(match[1]) > start:
             raise ReplicaFailed(f"{host} sends a different part of the file than requested")
-        return int(found[1]), int(found[2]) + 1 if found[3] == "*" else int(found[3])
+        first, last, size = match.groups()
+        return int(first), int(last) + 1 if size == "*" else int(size)
     raise _refusal(answer, host)
+
+
+def _chunks_within(body: Any, offset: int, start: int, end: Optional[int]) -> Generator[bytes, None, int]:
+    """Yields the bytes between `start` and `end` of a body that begins at `offset` in the file.
+    Returns the offset up to which it has read."""
+    while (end is None or offset < end) and (chunk := body.read(CHUNK_BYTES)):
+        within = chunk[max(start - offset, 0) : None if end is None else end - offset]
+        offset += len(chunk)
+        if within:
+            yield within
+    return offset
 
 
 def is_compressed(answer: Any, url: str, file_size: int) -> bool:
@@ -471,7 +465,7 @@ def _may_be_compressed(answer: Any, url: str, start: int, file_size: int) -> boo
     return answer.status == 206 and is_compressed(answer, url, file_size)
 
 
-def _is_other(answer: Any, told_size: Optional[int], file_size: int) -> bool:
+def _is_other_file(answer: Any, told_size: Optional[int], file_size: int) -> bool:
     """Tells whether an answer is not about a file of this size."""
     if told_size is None:
         return bool(answer.headers.get("Content-Type", "").lower().startswith("text/html"))
@@ -498,6 +492,7 @@ def _release(answer: Any) -> None:
 
 
 def _failure(host: str, error: BaseException) -> ReplicaFailed:
+    """Returns the failure for an error of urllib3 or of the socket."""
     cause = net.root_cause(error)
     why = net.cause_text(error)
     if isinstance(error, (exceptions.TimeoutError, exceptions.ProxyError)):  # also a refused connection

@@ -84,7 +84,7 @@ class OpenFiles:
 
     @contextmanager
     def using(self, key: Hashable, new: RemoteFile) -> Iterator[RemoteFile]:
-        """Provides the file that is kept under `key`, or else `new`. It is not closed meanwhile."""
+        """Provides the file that is cached under `key`, or else `new`. It stays open meanwhile."""
         with self._lock:
             file = self._files[key] = self._files.pop(key, new)
             self._readers[key] += 1
@@ -111,10 +111,10 @@ class OpenFiles:
             return taken
 
 
-def check_size(found: int, size: int) -> None:
+def check_size(told_size: int, size: int) -> None:
     """Raises ReplicaFailed unless a replica has the `size` of its file."""
-    if found != size:
-        raise ReplicaFailed(f"it is damaged: it has {'more' if found > size else 'fewer'} than {size} bytes")
+    if told_size != size:
+        raise ReplicaFailed(f"it is damaged: it has {'more' if told_size > size else 'fewer'} than {size} bytes")
 
 
 def _joined(ranges: Iterable[ByteRange]) -> list[ByteRange]:

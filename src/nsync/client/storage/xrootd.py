@@ -38,7 +38,7 @@ VECTOR_RANGES_MAX, VECTOR_RANGE_BYTES_MAX = 1024, (1 << 18) - 16
 """Limit a vector read to what servers with small buffers take. Asking would cost a round trip."""
 CLOSE_S = 5
 """Limits the wait for closing a file. Nothing depends on the answer."""
-_PATIENCE = {"XRD_CONNECTIONWINDOW": "10", "XRD_CONNECTIONRETRY": "1", "XRD_STREAMTIMEOUT": "60"}
+_TIMEOUTS = {"XRD_CONNECTIONWINDOW": "10", "XRD_CONNECTIONRETRY": "1", "XRD_STREAMTIMEOUT": "60"}
 """Limits the waits in seconds, unless the user has. By itself XRootD tries for ten minutes."""
 _NO_ANSWER = range(100, 200)
 """Holds XRootD's codes for errors of the connection (XrdClStatus.hh)."""
@@ -76,7 +76,7 @@ class XrootdLogin(NamedTuple):
 
     def environment(self) -> dict[str, str]:
         """Returns the environment for a command."""
-        return {**_PATIENCE, **os.environ, **self.x509_variables(), "XrdSecPROTOCOL": self.ways}
+        return {**_TIMEOUTS, **os.environ, **self.x509_variables(), "XrdSecPROTOCOL": self.ways}
 
 
 def is_installed() -> bool:
@@ -100,18 +100,18 @@ def stat(pfn: str, login: XrootdLogin, algorithm: Optional[str], size: int) -> F
     server, path = _server_and_path(pfn, login)
     ask = _ask_bindings if find_spec("XRootD") else _ask_command
     listing = ask(server, login, path, None, ANSWER_S)
-    found = re.search(r"^Size: +(\d+)$", listing, re.MULTILINE)
-    told_size = int(found[1]) if found else None
+    size_line = re.search(r"^Size: +(\d+)$", listing, re.MULTILINE)
+    told_size = int(size_line[1]) if size_line else None
     flags = re.search(r"^Flags: +(\d+)", listing, re.MULTILINE)
     if flags and int(flags[1]) & _OFFLINE:  # to compute a checksum, the server would recall the file
         return FileFacts(told_size, {}, is_offline=True)
     try:
-        said = ask(server, login, path, algorithm, ANSWER_S + checksum_wait_s(size)) if algorithm else ""
+        checksum_line = ask(server, login, path, algorithm, ANSWER_S + checksum_wait_s(size)) if algorithm else ""
     except StorageDown:
         raise
     except ReplicaFailed:  # it has no checksums, or not of this kind
-        said = ""
-    return FileFacts(told_size, digests_in("=".join(said.split()[:2])))
+        checksum_line = ""
+    return FileFacts(told_size, digests_in("=".join(checksum_line.split()[:2])))
 
 
 def one_byte(pfn: str, login: XrootdLogin, size: int) -> bytes:
@@ -131,7 +131,7 @@ def _server_and_path(pfn: str, login: XrootdLogin) -> tuple[str, str]:
 
 
 def _bindings(login: XrootdLogin) -> Any:
-    for name, value in {**_PATIENCE, **login.x509_variables()}.items():
+    for name, value in {**_TIMEOUTS, **login.x509_variables()}.items():
         os.environ.setdefault(name, value)  # read once, when the library starts
     from XRootD import client  # type: ignore[import-not-found,import-untyped,unused-ignore]
 
@@ -139,6 +139,7 @@ def _bindings(login: XrootdLogin) -> Any:
 
 
 def _checked(url: str, status: Any, result: Any) -> Any:
+    """Returns the result of a call of the bindings, or raises the failure that its status means."""
     if status.ok:
         return result
     kind = AccessRefused if status.code in _NO_LOGIN else _SERVER_SAYS.get(status.errno, ReplicaFailed)
@@ -151,8 +152,8 @@ def _ask_bindings(server: str, login: XrootdLogin, path: str, algorithm: Optiona
     client, wait_s = _bindings(login), min(wait_s, 0xFFFF)
     files = client.FileSystem(login.url(server))
     if algorithm is None:
-        found = _checked(server, *files.stat(path, timeout=wait_s))
-        return f"Size: {found.size}\nFlags: {found.flags}"
+        info = _checked(server, *files.stat(path, timeout=wait_s))
+        return f"Size: {info.size}\nFlags: {info.flags}"
     answer = files.query(client.flags.QueryCode.CHECKSUM, f"{path}?cks.type={algorithm}", timeout=wait_s)
     return str(_checked(server, *answer).rstrip(b"\0").decode(errors="replace"))
 
@@ -187,7 +188,8 @@ class _Handle:
 
 
 def _with_bindings(url: str, login: XrootdLogin, start: int, end: Optional[int]) -> Generator[bytes, None, None]:
-    """Sends reads ahead, so that the line to a far storage stays full."""
+    """Yields a range of a file. It sends reads ahead, so that the line to a far storage stays
+    full."""
     with closing(_Handle(url, login)) as handle, ThreadPoolExecutor(READS_AT_ONCE) as pool:
         end = handle.size if end is None else min(end, handle.size)
         sent: deque[tuple[ByteRange, Future[bytes]]] = deque()
@@ -295,14 +297,14 @@ class _CommandFile:
 
 def _failure(url: str, code: int, errors: bytes) -> ReplicaFailed:
     """Returns the failure of a command. Its exit code is that of Status::GetShellCode."""
-    said = " ".join(errors[:1000].decode(errors="replace").split()) or f"XRootD's command exited with code {code}"
-    if answer := re.search(r"Server responded with an error: \[(\d+)\]", said):
+    message = " ".join(errors[:1000].decode(errors="replace").split()) or f"XRootD's command exited with code {code}"
+    if answer := re.search(r"Server responded with an error: \[(\d+)\]", message):
         kind = _SERVER_SAYS.get(int(answer[1]), ReplicaFailed)
-    elif code == _NO_ANSWER.start // 100 + 50 or "expired" in said:
+    elif code == _NO_ANSWER.start // 100 + 50 or "expired" in message:
         kind = StorageDown
     else:
-        kind = AccessRefused if re.search("(Auth|Login) failed", said) else ReplicaFailed
-    return kind(f"{origin(url)}: {said}")
+        kind = AccessRefused if re.search("(Auth|Login) failed", message) else ReplicaFailed
+    return kind(f"{origin(url)}: {message}")
 
 
 def _ask_command(server: str, login: XrootdLogin, path: str, algorithm: Optional[str], wait_s: int) -> str:
@@ -324,8 +326,8 @@ def _xrdfs(server: str, login: XrootdLogin, question: list[str], wait_s: int) ->
 
 
 def _with_command(url: str, login: XrootdLogin, start: int, end: Optional[int]) -> Generator[bytes, None, None]:
-    """Reads from the beginning of the file, since `xrdcp` knows no ranges."""
-    command, at = ["xrdcp", "--nopbar", url, "-"], 0
+    """Yields a range of a file. It reads from the beginning, since `xrdcp` knows no ranges."""
+    command, offset = ["xrdcp", "--nopbar", url, "-"], 0
     with (
         TemporaryFile() as errors,
         subprocess.Popen(  # noqa: S603 - the address begins with its scheme, so it is no option
@@ -335,10 +337,10 @@ def _with_command(url: str, login: XrootdLogin, start: int, end: Optional[int]) 
         assert process.stdout
         try:
             while chunk := process.stdout.read(CHUNK_BYTES):
-                if wanted := chunk[max(start - at, 0) : None if end is None else end - at]:
-                    yield wanted
-                at += len(chunk)
-                if end is not None and at >= end:
+                if within := chunk[max(start - offset, 0) : None if end is None else end - offset]:
+                    yield within
+                offset += len(chunk)
+                if end is not None and offset >= end:
                     return
             if code := process.wait():
                 errors.seek(0)

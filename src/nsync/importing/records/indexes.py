@@ -12,7 +12,7 @@ from typing import Any, Optional
 
 from nsync.client.storage import ReplicaFailed, StorageClient
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
-from nsync.client.storage.patience import Patience, RsePfn
+from nsync.client.storage.retries import Retries, RsePfn
 from nsync.core.charter.saved_text import decoded
 from nsync.importing.records import reading
 from nsync.importing.records.entries import FileEntry, read_entry
@@ -32,8 +32,7 @@ class IndexReader:
     """Reads index files from `folder`, or without one from their storage."""
 
     def __init__(self, places: Places, folder: Optional[Path]) -> None:
-        self._places, self._folder, self._storage = places, folder, StorageClient()
-        self._patience = Patience()
+        self._places, self._folder, self._storage = places, folder, StorageClient(retries=Retries())
         self._by_name: dict[str, list[Path]] = defaultdict(list)
         for path in reading.walk(folder) if folder else ():
             self._by_name[path.name].append(path)
@@ -74,22 +73,24 @@ class IndexReader:
         raise UnreadableIndex(f"its index {index.path} cannot be read: {why}")
 
     def _from_storage(self, index: FileEntry) -> bytes:
-        """Tries each address, and waits for storage that is busy or down."""
+        """Returns the bytes of an index file. It tries each address, and then waits for storage
+        that is busy or down."""
 
-        def read(place: RsePfn) -> bytes:
-            rse, pfn = place
+        def read(replica: RsePfn) -> bytes:
+            rse, pfn = replica
             data = _checked(index, self._storage.read({"rse": rse, "pfn": pfn}))
-            self._patience.note_delivery(rse)
+            self._storage.retries.note_delivery(rse)
             return data
 
         failures = {}
-        for place in ((index.replica.rse, pfn) for pfn in self._places.pfns(index.replica)):
+        for pfn in self._places.pfns(index.replica):
+            replica = (index.replica.rse, pfn)
             try:
-                return read(place)
+                return read(replica)
             except ReplicaFailed as error:
-                failures[place] = error
+                failures[replica] = error
         try:
-            return self._patience.retry(failures, read)
+            return self._storage.retries.retry(failures, read)
         except ReplicaFailed as error:
             why = "; ".join([*map(str, failures.values()), "name a folder that has it with --indexes"])
             raise UnreadableIndex(f"its index {index.path} cannot be read: {why}") from error

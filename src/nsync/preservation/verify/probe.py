@@ -25,6 +25,7 @@ from nsync.client.storage import (
     FileAbsent,
     FileFacts,
     ReplicaFailed,
+    Retries,
     StorageClient,
     StorageDown,
     https,
@@ -440,9 +441,13 @@ class Prober:
     ) -> None:
         access = access or StorageAccess()
         self._by_reading, self._again_s = by_reading, again_s
-        self._with_token = StorageClient(access.token_for, x509=access.x509, is_strict=True, backs_off=False)
-        self._own = StorageClient(x509=access.x509, is_strict=True, backs_off=False)
-        self._foreign = StorageClient(member=access.own_url, x509=access.x509, is_strict=True, backs_off=False)
+        self._with_token = StorageClient(
+            access.token_for, x509=access.x509, is_strict=True, retries=Retries(0, backs_off=False)
+        )
+        self._own = StorageClient(x509=access.x509, is_strict=True, retries=Retries(0, backs_off=False))
+        self._foreign = StorageClient(
+            member=access.own_url, x509=access.x509, is_strict=True, retries=Retries(0, backs_off=False)
+        )
 
     def __enter__(self) -> Prober:
         return self

@@ -9,7 +9,7 @@ import pytest
 from nsync.cli import progress
 from nsync.client.download import speeds
 from nsync.client.filesystem import NsyncFileSystem
-from nsync.client.storage import ReplicaFailed, StorageClient, patience
+from nsync.client.storage import ReplicaFailed, Retries, StorageClient, retries
 from tests.support import cli, messages
 from tests.support.waiting import wait_until
 from tests.support.web.downloading import download, here
@@ -24,7 +24,7 @@ def world(members, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.setenv("NSYNC_FROM", members.ska.url)
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("NSYNC_PATIENCE")
-    monkeypatch.setattr(patience, "PAUSE_S_MIN", 0.001)
+    monkeypatch.setattr(retries, "PAUSE_S_MIN", 0.001)
     return members
 
 
@@ -64,7 +64,7 @@ def test_streaming_outlasts_a_failure(failure, world):
 def test_the_client_of_verify_has_no_patience(failure, requests, world):
     replica = world.publish("s:d", {"f": b"data"})["f"]["replicas"][0]
     fail_at_first(world.atlas, FAILURES[failure])
-    with StorageClient(is_strict=True, backs_off=False) as storage, pytest.raises(ReplicaFailed):
+    with StorageClient(is_strict=True, retries=Retries(0, backs_off=False)) as storage, pytest.raises(ReplicaFailed):
         list(storage.read(replica))
     assert world.atlas.asked("/data/f") == requests
 

@@ -14,12 +14,11 @@ from nsync.client.storage.failures import (
     StorageBusy,
     StorageDown,
 )
-from nsync.client.storage.outages import Outages
-from nsync.client.storage.patience import FORGOTTEN_S, PAUSE_S_MAX, Patience, configured_s
+from nsync.client.storage.retries import FAILURES_MAX, FORGOTTEN_S, PAUSE_S_MAX, Retries, configured_s
 from nsync.errors import ConfigError
 from tests.support import messages
 
-PLACE = ("DISK", "https://127.0.0.1/f")
+REPLICA = ("DISK", "https://127.0.0.1/f")
 
 
 class Waiting:
@@ -27,20 +26,20 @@ class Waiting:
 
     def __init__(self):
         self.pauses = []
-        self.patience = Patience(100, self.now_s, self.pauses.append)
+        self.retries = Retries(100, self.now_s, self.pauses.append)
 
     def now_s(self):
         return sum(self.pauses)
 
     def gets_file(self, failure, until_s=10_000, meanwhile=lambda: None, position=int):
-        def read(place):
+        def read(replica):
             meanwhile()
             if self.now_s() < until_s:
                 raise failure
             return True
 
         with suppress(ReplicaFailed):
-            return self.patience.retry({PLACE: failure}, read, position)
+            return self.retries.retry({REPLICA: failure}, read, position)
         return False
 
 
@@ -62,12 +61,12 @@ def test_a_final_answer_is_not_waited_for(kind):
 @pytest.mark.parametrize(("kind", "arrives"), [(StorageBusy, True), (ServerError, False)])
 def test_while_other_files_arrive_only_a_busy_storage_gets_more_time(kind, arrives):
     waiting = Waiting()
-    assert waiting.gets_file(kind(), 500, lambda: waiting.patience.note_delivery("DISK")) == arrives
+    assert waiting.gets_file(kind(), 500, lambda: waiting.retries.note_delivery("DISK")) == arrives
 
 
 def test_a_file_that_grows_is_not_given_up():
     waiting = Waiting()
-    assert waiting.gets_file(StorageDown(), 200, lambda: waiting.patience.note_delivery("DISK"), waiting.now_s)
+    assert waiting.gets_file(StorageDown(), 200, lambda: waiting.retries.note_delivery("DISK"), waiting.now_s)
 
 
 def test_a_later_outage_gets_its_own_time():
@@ -79,24 +78,24 @@ def test_a_later_outage_gets_its_own_time():
 
 def test_repeated_tries_go_one_at_a_time():
     paused, reading = threading.Barrier(2, timeout=60), threading.Barrier(2, timeout=0.1)
-    patience = Patience(100, sleep=lambda seconds: paused.wait())
+    retries = Retries(100, sleep=lambda seconds: paused.wait())
 
-    def read(place):
+    def read(replica):
         with pytest.raises(threading.BrokenBarrierError):
             reading.wait()
 
     with ThreadPoolExecutor(2) as pool:
-        list(pool.map(lambda _: patience.retry({PLACE: StorageBusy()}, read), range(2)))
+        list(pool.map(lambda _: retries.retry({REPLICA: StorageBusy()}, read), range(2)))
 
 
 @pytest.mark.parametrize(("failure", "asked_at"), [(StorageBusy("", 4), [0, 5]), (StorageDown(), list(range(7)))])
 def test_only_retry_after_keeps_a_repeated_try_from_storage(failure, asked_at):
     now_s, asked = 0, []
-    outages = Outages(lambda: now_s)
+    retries = Retries(0, lambda: now_s)
     for second in range(7):
         now_s = second
-        outages.end_pause("storage")
-        with pytest.raises(type(failure)), outages.waiting_for("storage"):
+        retries.end_pauses("DISK")
+        with pytest.raises(type(failure)), retries.asking("DISK", "storage"):
             asked.append(second)
             now_s += 1
             raise failure
@@ -108,3 +107,21 @@ def test_a_wrong_variable_is_refused(text, monkeypatch):
     monkeypatch.setenv("NSYNC_PATIENCE", text)
     with pytest.raises(ConfigError, match=messages.SHOULD_BE_SECONDS):
         configured_s()
+
+
+def test_the_last_replica_is_asked_although_its_storage_is_avoided():
+    waiting, asked = Waiting(), []
+
+    def read(replica):
+        with waiting.retries.asking("DISK", "storage"):
+            asked.append(replica)
+            if len(asked) <= FAILURES_MAX:
+                waiting.pauses.append(30)  # a time-out, for which the storage is avoided for 300 s
+                raise StorageDown
+
+    for _ in range(FAILURES_MAX + 1):
+        with pytest.raises(StorageDown):
+            read(REPLICA)
+    assert len(asked) == FAILURES_MAX
+    waiting.retries.retry({REPLICA: StorageDown()}, read)
+    assert len(asked) == FAILURES_MAX + 1
