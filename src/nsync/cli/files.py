@@ -15,6 +15,7 @@ from nsync.cli.options import examples, from_option, json_option, parts_option, 
 from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.reader import Reader, did_of, families, printable, why_unreadable
+from nsync.client.reader.reader import datasets_in
 from nsync.client.reader.shapes import Json
 from nsync.records.pfn import address, scheme_of
 from nsync.records.true_names import paths_of
@@ -154,7 +155,7 @@ def _fileset(reader: Reader, listing: AddressListing, records: Sequence[Json], t
     for record in records:
         samples: Iterable[Json] = [record]
         if by_dataset and record["did_type"] == "CONTAINER":
-            samples = families.datasets_in(reader, record)
+            samples = datasets_in(reader, record)
             if record["incomplete"] or not record["length"]:  # none of its datasets may tell of that
                 listing.say(f"{did_of(record)} is incomplete: {record['incomplete'] or 'it has no files'}")
         for sample in samples:

@@ -296,7 +296,7 @@ class _Asker:
 
         from nsync.client.reader.account import OwnBacklog
 
-        self.doubt = OwnBacklog(client).doubt(terms.scope)
+        self.doubt = OwnBacklog(client).error_if_behind(terms.scope)
         try:
             return self.show(terms, part) if part else self.search(terms)
         except DataIdentifierNotFound:

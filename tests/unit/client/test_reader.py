@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from nsync.client import DataNotFound, Reader, WrongRequest
-from nsync.client.reader.addresses import base_urls
-from nsync.client.reader.members import Members, ReaderWaits, recall_members
+from nsync.client.reader.addresses import base_urls, recall_members
+from nsync.client.reader.members import Members, ReaderWaits
 from nsync.errors import ProtocolError, TransportError
 from nsync.monitoring.checks.anonymous_read import ask_server
 from nsync.net import DIRECT

@@ -1,9 +1,11 @@
 """Finds records and lists their files, with or without an account (docs/user/streaming.md).
 
 reader      is the class that programs use
+families    follows records to their parts and index files, with a reader
 wanted      reads what people type: a DID, a pattern, a DOI or a record id
 public      asks the public routes; `members` chooses whom to ask, and `requesting` sends it
 account     asks the user's own Rucio server
+backlog     tells whether a server may lack changes, so that its answer is not final
 shapes      checks what servers answer
 """
 

@@ -48,7 +48,7 @@ class OwnBacklog(Backlog):
         super().__init__(client._list_pending)
         self._host = client.host
 
-    def doubt(self, scope: Optional[str]) -> Optional[MembersBehind]:
+    def error_if_behind(self, scope: Optional[str]) -> Optional[MembersBehind]:
         """Returns an error if the server is behind in a scope. Call it before the question: changes
         that are applied after an answer do not make it whole."""
         if not (pending := self.pending(scope)):
@@ -72,37 +72,37 @@ class AccountSource:
     def search(self, asked: Json) -> Iterator[Json]:
         """Yields the records that match."""
         query_of(asked)
-        doubt = self._backlog.doubt(asked.get("scope"))
-        found = self._search(asked)
-        return found if doubt is None else partial_list(found, doubt)
+        behind = self._backlog.error_if_behind(asked.get("scope"))
+        records = self._search(asked)
+        return records if behind is None else partial_list(records, behind)
 
     def first_page(self, asked: Json) -> Json:
         """Returns the first page of a search, if the server has all changes."""
         query_of(asked)
-        if doubt := self._backlog.doubt(asked.get("scope")):
-            raise doubt
+        if behind := self._backlog.error_if_behind(asked.get("scope")):
+            raise behind
         return self._first_page(asked)
 
     def find(self, wanted: WantedData) -> list[str]:
         """Returns the DIDs that a pattern, a DOI or a record id names, also private ones."""
         is_pattern = wanted.kind is WantedKind.PATTERN
-        doubt = self._backlog.doubt(search_for(wanted).get("scope"))
-        found = self._find(wanted)
-        if doubt and (is_pattern or not found):
-            raise doubt
-        return found
+        behind = self._backlog.error_if_behind(search_for(wanted).get("scope"))
+        dids = self._find(wanted)
+        if behind and (is_pattern or not dids):
+            raise behind
+        return dids
 
     def record(self, did: str) -> Json:
         """Returns the record of any DID that the user may see."""
-        doubt = self._backlog.doubt(named(did)["scope"])
+        behind = self._backlog.error_if_behind(named(did)["scope"])
         try:
             record = self._record(did)
         except DataNotFound:
-            if doubt:
-                raise doubt from None
+            if behind:
+                raise behind from None
             raise
-        if doubt and record["did_type"] != "FILE":
-            accept_if_closed(record, doubt)
+        if behind and record["did_type"] != "FILE":
+            accept_if_closed(record, behind)
         return record
 
     def look_up(self, wanted: WantedData, files_max: int) -> Optional[Json]:
@@ -159,8 +159,8 @@ class AccountSource:
         if wanted.kind is WantedKind.RECORD_ID:
             return list(map(did_of, self._search(search_for(wanted))))
         with suppress(NoSuchPath):
-            if found := list(map(did_of, self._search(search_for(wanted)))):
-                return found
+            if dids := list(map(did_of, self._search(search_for(wanted)))):
+                return dids
         return list(map(did_of, self._client.list_dids(doi=wanted.text)))  # also a draft
 
     def _record(self, did: str) -> Json:
@@ -184,17 +184,17 @@ class AccountSource:
     def _listed_files(self, did: str) -> tuple[list[FileInRucio], set[str]]:
         """Returns the files of a DID, and the names of those that their home has withdrawn."""
         try:
-            listed: Iterator[Json] = self._client.list_files(**named(did))
+            lines: Iterator[Json] = self._client.list_files(**named(did))
         except InvalidObject:  # nsync's path takes any name, and Rucio's own one any number of files
             url = f"{self._client.host}/dids/{'/'.join(map(quote_plus, did.split(':', 1)))}/files"
             answer = self._client._send_request(url, stream=True, **release.http_method("GET"))
-            listed = lines_of(self._client._checked(answer))
-        each, withdrawn = {}, set()
-        for file in listed:
-            each[did_of(file)] = FileInRucio.of(file)
+            lines = lines_of(self._client._checked(answer))
+        by_did, withdrawn = {}, set()
+        for file in lines:
+            by_did[did_of(file)] = FileInRucio.of(file)
             if file.get("withdrawn"):
                 withdrawn.add(did_of(file))
-        return sorted(each.values()), withdrawn
+        return sorted(by_did.values()), withdrawn
 
     def _list_replicas(self, asked: Json) -> Iterator[Json]:
         url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
@@ -217,41 +217,56 @@ class AccountSource:
         return []
 
     def _from_rucio(self, did: str) -> Json:
-        if not (described := list(self._client.get_metadata(**named(did)))):
+        """Puts the record of a DID together from Rucio's own paths."""
+        described = list(self._client.get_metadata(**named(did)))
+        if not described:
             raise ProtocolError(f"{self._client.host} sent a truncated answer about {did}; try again")
         columns = described[0]
         files, withdrawn = self._listed_files(did)
         if columns.get("withdrawn"):
             withdrawn.add(did)
-        opened, suspended = self._as_open_data(did), self._all_suspended() | withdrawn
-        inside = {f"{scope}:{name}" for scope, name, _, _ in files} if suspended else set()
-        if suspended and columns["did_type"] == "CONTAINER":
-            inside |= self._collections_in(did)
+        open_data = self._as_open_data(did)
+        suspended = self._all_suspended() | withdrawn  # for a reader, both mean the same
+        state = None
+        if did in suspended:
+            state = "SUSPENDED"
+        elif open_data.get("state") == "PUBLIC":
+            state = "PUBLIC"
+        suspended_inside = self._among_content(suspended, did, columns["did_type"], files)
         return {
             **dict.fromkeys(shapes.RECORD),
             **named(did),
             "did_type": columns["did_type"],
-            "state": "SUSPENDED" if did in suspended else "PUBLIC" if opened.get("state") == "PUBLIC" else None,
-            "doi": opened.get("doi"),
-            "record_id": opened.get("record_id"),
+            "state": state,
+            "doi": open_data.get("doi"),
+            "record_id": open_data.get("record_id"),
             "length": len(files),
             "bytes": sum(size for _, _, size, _ in files),
-            "document": opened.get("meta") or {},
+            "document": open_data.get("meta") or {},
             "metadata": {key: value for key, value in columns.items() if value is not None},
             "copies": [],
             "holders": [],
             "within": [],
-            "suspended": list(map(named, sorted(suspended & inside - {did}))),
+            "suspended": list(map(named, sorted(suspended_inside))),
         }
 
+    def _among_content(self, dids: set[str], parent: str, parent_type: str, files: list[FileInRucio]) -> set[str]:
+        """Returns those of `dids` that are in `parent`, at any depth."""
+        if not dids:  # spares a request for each collection in a container
+            return set()
+        content = {f"{scope}:{name}" for scope, name, _, _ in files}
+        if parent_type == "CONTAINER":
+            content |= self._collections_in(parent)
+        return (dids & content) - {parent}
+
     def _collections_in(self, container: str) -> set[str]:
-        found, waiting = set(), [container]
+        children, waiting = set(), [container]
         while waiting:
             for child in self.content(waiting.pop()):
-                if child["did_type"] == "CONTAINER" and did_of(child) not in found:
+                if child["did_type"] == "CONTAINER" and did_of(child) not in children:
                     waiting.append(did_of(child))
-                found.add(did_of(child))
-        return found
+                children.add(did_of(child))
+        return children
 
     def _all_suspended(self) -> set[str]:
         """Returns the SUSPENDED DIDs of this Rucio. A server may lack this path, and refuses it to

@@ -61,6 +61,8 @@ class Backlog:
         return look.pending
 
     def _wait(self, scope: str, pending: frozenset[str]) -> frozenset[str]:
+        """Waits briefly until the member has applied the `pending` changes. Returns those that
+        remain."""
         end = time.monotonic() + CATCH_UP_S
         while pending and time.monotonic() < end:
             time.sleep(POLL_S)
@@ -76,18 +78,18 @@ def lacks(pending: frozenset[str]) -> str:
     return printable(f"may lack changes of {', '.join(sorted(pending))}")
 
 
-def accept_if_closed(record: Json, doubt: MembersBehind) -> None:
-    """Raises `doubt` about a collection, unless it is a PUBLIC dataset. Rucio publishes only closed
-    ones, so a member that shows the state has all files with which it was published."""
+def accept_if_closed(record: Json, behind: MembersBehind) -> None:
+    """Raises the error `behind` for a collection, unless it is a PUBLIC dataset. Rucio publishes
+    only closed ones, so a member that shows the state has all files with which it was published."""
     if record["did_type"] != "DATASET" or record["state"] != "PUBLIC" or record["within"]:
-        raise doubt
-    log.warning("%s is read from a member that %s", printable(did_of(record)), lacks(doubt.pending))
+        raise behind
+    log.warning("%s is read from a member that %s", printable(did_of(record)), lacks(behind.pending))
 
 
-def partial_list(items: Iterator[Json], doubt: MembersBehind) -> Iterator[Json]:
-    """Yields what a member that is behind has found, and then raises `doubt`."""
+def partial_list(items: Iterator[Json], behind: MembersBehind) -> Iterator[Json]:
+    """Yields what a member that is behind has found, and then raises `behind`."""
     yield from items
-    raise doubt
+    raise behind
 
 
 def _pending_in(instances: list[Json]) -> frozenset[str]:

@@ -11,27 +11,22 @@ may lack changes of the home (`backlog`)    its list or its "not found" is not f
 
 from __future__ import annotations
 
-import hashlib
-import json
 import logging
-import os
 import random
-import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple, Optional
 from urllib.parse import parse_qsl, urlencode
 
-from nsync.client.reader.addresses import base_url
+from nsync.client.reader.addresses import MEMBERS_MAX, recall_members, remember_members, usable_addresses
 from nsync.client.reader.backlog import Backlog, lacks
 from nsync.client.reader.errors import DataNotFound, MembersBehind, TookTooLong, WrongRequest
 from nsync.client.reader.requesting import MemberFailed, MemberTimedOut, Requester, awaited
 from nsync.client.reader.shapes import Json
-from nsync.errors import TransportError
+from nsync.errors import NsyncError, TransportError
 from nsync.net import HttpPolicy
 
 SILENT_S = 120
@@ -78,11 +73,11 @@ class Members:
         self._silent_until: dict[str, float] = {}
         self._backlogs: dict[str, Backlog] = {}
         self._thread = threading.local()
-        """Holds in `member` who has answered this thread last."""
+        """Its attribute `member` says who has answered this thread last."""
 
-    def ask(self, route: str, query: str, is_known: bool = False, must_be_whole: bool = False) -> Json:
-        """Returns the first usable answer. If the data are `is_known` to exist, a member that lacks
-        them is passed over too. So is one that may lack a part of an answer that `must_be_whole`;
+    def ask(self, route: str, query: str, must_exist: bool = False, must_be_whole: bool = False) -> Json:
+        """Returns the first usable answer. If the data `must_exist`, a member that lacks them
+        is passed over too. So is one that may lack a part of an answer that `must_be_whole`;
         MembersBehind says that only such members answer."""
         failures: dict[str, MemberFailed] = {}
         end = time.monotonic() + self._waits.all_busy_s
@@ -94,9 +89,10 @@ class Members:
                 try:
                     if must_be_whole:
                         self._check_current(member, _scope_in(query), is_substitute=bool(_lacked(failures)))
-                    return self._ask_one(member, route, query, is_known)
+                    return self._ask_one(member, route, query, must_exist)
                 except MemberFailed as failure:
                     failures[member] = failure
+            # All have failed. Only those that are busy get another try.
             busy = {member: failure.retry_s for member, failure in failures.items() if failure.retry_s is not None}
             if not busy or time.monotonic() + min(busy.values()) >= end:
                 raise _no_answer(failures)
@@ -119,44 +115,62 @@ class Members:
         is late. Only their home knows. Raises DataNotFound if others have them, but not the home,
         and MembersBehind if it cannot be told.
         """
-        first, now = getattr(self._thread, "member", self._order[0]), time.monotonic()
-        others = [member for member in self._order if member != first]
-        failures = {member: _SILENT for member in others if self._is_silent(member)}
-        requests = {
-            member: self._requester.start(member, route, query, self._waits.glance_s)
-            for member in others
-            if member not in failures
-        }
-        end = now + self._waits.glance_s
-        having: dict[str, set[str]] = {}
+        current = getattr(self._thread, "member", self._order[0])
+        other_members = [member for member in self._order if member != current]
+        failures: dict[str, str] = {}
+        homes_by_member: dict[str, set[str]] = {}  # of the members that show the data
+        for member, answer in self._ask_all(other_members, route, query, failures):
+            homes = {record["home"] for record in records_in(answer)}
+            if self._organisation(member) in homes:
+                log.warning("%s does not show these data; continuing with their home, %s", current, member)
+                self._prefer(member)
+                return answer
+            if homes:
+                homes_by_member[member] = homes
+
+        lacking = [current]
+        lacking += [member for member in other_members if member not in failures and member not in homes_by_member]
+        if homes_by_member:
+            member, homes = next(iter(homes_by_member.items()))
+            raise self._disagreement(member, homes, lacking)
+        self._check_absence(lacking, failures, _scope_in(query))
+        return None
+
+    def _ask_all(
+        self, members: Sequence[str], route: str, query: str, failures: dict[str, str]
+    ) -> Iterator[tuple[str, Json]]:
+        """Asks members at the same time, and yields the answers. A member that fails is entered in
+        `failures`, and one that says "not found" is left out."""
+        asked_s = time.monotonic()
+        requests = {}
+        for member in members:
+            if self._is_silent(member):
+                failures[member] = _SILENT
+            else:
+                requests[member] = self._requester.start(member, route, query, self._waits.glance_s)
+        end_s = asked_s + self._waits.glance_s
         for member, request in requests.items():
             try:
-                answer = awaited(request, max(0, end - time.monotonic()))
+                answer = awaited(request, max(0, end_s - time.monotonic()))
             except DataNotFound:
                 continue
             except (MemberFailed, WrongRequest) as error:
                 failures[member] = str(error)
-                self._note_failure(member, now)
+                self._note_failure(member, asked_s)
                 continue
-            homes = {record["home"] for record in records_in(answer)}
-            if self._organisation(member) in homes:
-                log.warning("%s does not show these data; continuing with their home, %s", first, member)
-                self._prefer(member)
-                return answer
-            if homes:
-                having[member] = homes
-        lacking = [first, *(member for member in others if member not in failures and member not in having)]
-        for member, homes in having.items():
-            if homes.issubset(map(self._organisation, lacking)):
-                raise DataNotFound(
-                    f"{member} shows these data, but their home does not: they were just suspended or withdrawn"
-                )
-            raise MembersBehind(
-                f"{member} shows these data, {first} does not, and their home does not answer: they are new, or were"
-                " just suspended or withdrawn; try again later"
+            yield member, answer
+
+    def _disagreement(self, showing: str, homes: set[str], lacking: Sequence[str]) -> NsyncError:
+        """Returns the error for data that a member other than their home is `showing`, while the
+        members in `lacking` do not."""
+        if homes.issubset(map(self._organisation, lacking)):
+            return DataNotFound(
+                f"{showing} shows these data, but their home does not: they were just suspended or withdrawn"
             )
-        self._check_absence(lacking, failures, _scope_in(query))
-        return None
+        return MembersBehind(
+            f"{showing} shows these data, {lacking[0]} does not, and their home does not answer: they are new, or were"
+            " just suspended or withdrawn; try again later"
+        )
 
     def close(self) -> None:
         """Closes the connections."""
@@ -173,18 +187,19 @@ class Members:
         """Raises MembersBehind if the data may be among changes that none of the `lacking` members
         has. So a member that is gone for good keeps nobody from reading."""
         names = self._names or {}
-        unheard = self._instances - {names.get(member) for member in lacking}
+        # The instances that have not said "not found" themselves, nor through a current member.
+        unconfirmed = self._instances - {names.get(member) for member in lacking}
         for member in lacking:
-            if unheard:
+            if unconfirmed:
                 # No wait: what the member applies now was not in its answer.
                 with suppress(MemberFailed):
-                    unheard &= self._backlog(member).pending(scope, may_wait=False)
-        if unheard:
+                    unconfirmed &= self._backlog(member).pending(scope, may_wait=False)
+        if unconfirmed:
             causes = "".join(f". {member} {cause}" for member, cause in failures.items())
             raise MembersBehind(
                 f"it is not known whether these data exist; try again later. {lacking[0]} does not show them, but"
-                f" {lacks(unheard)}{causes}",
-                unheard,
+                f" {lacks(unconfirmed)}{causes}",
+                unconfirmed,
             )
 
     def _check_current(self, member: str, scope: Optional[str], is_substitute: bool) -> None:
@@ -219,11 +234,11 @@ class Members:
     def _organisation(self, member: str) -> str:
         return (self._names or {}).get(member, "").partition("-")[0]
 
-    def _ask_one(self, member: str, route: str, query: str, is_known: bool) -> Json:
+    def _ask_one(self, member: str, route: str, query: str, must_exist: bool) -> Json:
         try:
             answer = self._get(member, route, query, self._waits.one_busy_s)
         except DataNotFound as error:
-            if is_known:
+            if must_exist:
                 raise MemberFailed("does not show these data") from error
             self._prefer(member)
             raise
@@ -248,22 +263,22 @@ class Members:
 
     def _learn(self, member: str) -> Json:
         """Asks a member for the addresses of the others, and returns its answer."""
-        names = {}
         answer = self._requester.get(member, "instances", "", self._waits.glance_s)
         instances = answer["instances"]
+        names = {}
         for instance in instances:
-            for url in _usable_addresses([instance["rucio"]], self._given):
+            for url in usable_addresses([instance["rucio"]], self._given):
                 names[url] = instance["name"]
             if instance["me"]:
                 names[member] = instance["name"]
-        named = {name for url, name in names.items() if url in self._given}
-        others = [url for url, name in names.items() if name not in named][:MEMBERS_MAX]
+        given_names = {name for url, name in names.items() if url in self._given}
+        fallbacks = [url for url, name in names.items() if name not in given_names][:MEMBERS_MAX]
         for given in self._given:
-            if given == member or member not in self._given:
-                _remember_members(given, others)
+            if given == member or member not in self._given:  # a fallback answers for all given ones
+                remember_members(given, fallbacks)
         self._instances = frozenset(instance["name"] for instance in instances)
-        random.shuffle(others)  # the readers of a member that is down do not all go to the same one
-        self._order, self._names = list(dict.fromkeys([member, *self._given, *others])), names
+        random.shuffle(fallbacks)  # the readers of a member that is down do not all go to the same one
+        self._order, self._names = list(dict.fromkeys([member, *self._given, *fallbacks])), names
         self._backlog(member).note(instances)
         return answer
 
@@ -295,58 +310,3 @@ def _no_answer(failures: Mapping[str, MemberFailed]) -> TransportError:
     if len(failures) == 1:
         return kind(f"{causes}. No other member is known; correct the address, or give that of another member")
     return kind(f"no member answers; try again later. {causes}")
-
-
-# ---- the addresses of members, kept in the user's cache directory
-#
-# A file that cannot be read or written is no error: then only the members that the user names are
-# known at the start.
-
-MEMBERS_MAX = 100
-"""Limits the addresses that are taken from a server. Each may be tried."""
-
-_NO_FILE = (OSError, RuntimeError, KeyError)
-"""What is raised for a file, and for a user without a home directory."""
-
-
-def _usable_addresses(named: Iterable[object], given: Sequence[str]) -> list[str]:
-    """Returns those of the `named` addresses that are valid. One without TLS is valid only if the
-    user has `given` none with TLS."""
-    found = []
-    for text in named:
-        with suppress(WrongRequest):
-            found.append(base_url(text if isinstance(text, str) else ""))
-    needs_tls = any(url.startswith("https://") for url in given)
-    return [url for url in dict.fromkeys(found) if url.startswith("https://") or not needs_tls][:MEMBERS_MAX]
-
-
-def recall_members(given: Sequence[str]) -> list[str]:
-    """Returns the addresses that were learnt from the `given` members."""
-    named = []
-    for member in given:
-        with suppress(*_NO_FILE, ValueError):
-            stored = json.loads(_cache_file(member).read_bytes())
-            named += stored if isinstance(stored, list) else []
-    return _usable_addresses(named, given)
-
-
-def _remember_members(member: str, others: Sequence[str]) -> None:
-    """Stores the addresses to try when `member` is down. Others see all of them or none."""
-    with suppress(*_NO_FILE):
-        path, text = _cache_file(member), json.dumps(others).encode()
-        if path.is_file() and path.read_bytes() == text:
-            return
-        path.parent.mkdir(parents=True, exist_ok=True)
-        descriptor, draft = tempfile.mkstemp(dir=path.parent)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(text)
-            Path(draft).replace(path)
-        finally:
-            Path(draft).unlink(missing_ok=True)
-
-
-def _cache_file(member: str) -> Path:
-    cache = Path(os.environ.get("XDG_CACHE_HOME", ""))
-    folder = cache if cache.is_absolute() else Path.home() / ".cache"
-    return folder / "nsync" / "members" / f"{hashlib.sha256(member.encode()).hexdigest()[:32]}.json"

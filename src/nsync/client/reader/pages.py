@@ -15,19 +15,20 @@ EMPTY_PAGES_MAX = 100
 
 
 def items(page: Json, key: str, following: Callable[[str], Json]) -> Iterator[Json]:
-    """Yields the items of a first page and of those that follow. Raises ProtocolError if a server
-    never comes to an end."""
-    cursors: set[int] = set()
-    empty = 0
-    first: Optional[str] = None
+    """Yields the items under `key` of a first page, and of the pages that `following` returns for
+    each cursor. Raises ProtocolError if a server never comes to an end."""
+    cursor_hashes: set[int] = set()
+    empty_pages = 0
+    previous_first: Optional[str] = None
     while True:
-        before, first = first, did_of(page[key][0]) if page[key] else None
-        empty = 0 if first else empty + 1
-        repeats = (first and first == before) or hash(page["next"]) in cursors
-        if repeats or empty > EMPTY_PAGES_MAX or len(cursors) > PAGES_MAX:
+        first = did_of(page[key][0]) if page[key] else None
+        empty_pages = 0 if first else empty_pages + 1
+        repeats = (first and first == previous_first) or hash(page["next"]) in cursor_hashes
+        if repeats or empty_pages > EMPTY_PAGES_MAX or len(cursor_hashes) > PAGES_MAX:
             raise ProtocolError(f"the server's list of {key} does not end; try another member")
         yield from page[key]
         if page["next"] is None:
             return
-        cursors.add(hash(page["next"]))
+        previous_first = first
+        cursor_hashes.add(hash(page["next"]))
         page = following(page["next"])

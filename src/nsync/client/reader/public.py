@@ -14,7 +14,7 @@ from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
 
 QUERY_BYTES_MAX = 3500
-"""Limits a request. gunicorn takes 4094 bytes, with the path and the place in a listing."""
+"""Limits a request. gunicorn takes 4094 bytes, with the path and the cursor of a listing."""
 
 
 def query_of(asked: Mapping[str, Any]) -> str:
@@ -48,13 +48,13 @@ class PublicSource:
         query = query_of(asked)
         if asked.get("doi") or asked.get("record_id") is not None:  # one record is all that there is
             try:
-                return iter(self._found(query, must_be_whole=False))
+                return iter(self._matching_records(query, must_be_whole=False))
             except DataNotFound:  # it was retracted, or just withdrawn
                 return iter(())
         try:
-            return self._listed("records", query, must_be_whole=True)
-        except MembersBehind as doubt:
-            return partial_list(self._listed("records", query), doubt)
+            return self._items("records", query, must_be_whole=True)
+        except MembersBehind as behind:
+            return partial_list(self._items("records", query), behind)
 
     def first_page(self, asked: Json) -> Json:
         """Returns the first page of a search, from a member that has all changes."""
@@ -63,7 +63,7 @@ class PublicSource:
     def find(self, wanted: WantedData) -> list[str]:
         """Returns the records that a pattern, a DOI or a record id names."""
         query = query_of({**search_for(wanted), "limit": 1000})
-        return list(map(did_of, self._found(query, must_be_whole=wanted.kind is WantedKind.PATTERN)))
+        return list(map(did_of, self._matching_records(query, must_be_whole=wanted.kind is WantedKind.PATTERN)))
 
     def record(self, did: str) -> Json:
         """Returns the record of a DID. That of a collection says how many files a list must have,
@@ -76,8 +76,8 @@ class PublicSource:
             return record
         try:
             return self._any_record(did, must_be_whole=True)
-        except MembersBehind as doubt:
-            accept_if_closed(record, doubt)
+        except MembersBehind as behind:
+            accept_if_closed(record, behind)
             return record
 
     def look_up(self, wanted: WantedData, files_max: int) -> Optional[Json]:
@@ -90,23 +90,27 @@ class PublicSource:
 
     def files(self, did: str) -> Iterator[Json]:
         """Yields the files of a DID that exists."""
-        return self._listed("files", query_of(named(did)), is_known=True)
+        return self._items("files", query_of(named(did)), must_exist=True)
 
     def content(self, did: str) -> Iterator[Json]:
         """Yields what is directly in a collection that exists."""
-        return self._listed("content", query_of(named(did)), is_known=True, must_be_whole=True)
+        return self._items("content", query_of(named(did)), must_exist=True, must_be_whole=True)
 
     def close(self) -> None:
         """Closes the connections."""
         self._members.close()
 
-    def _found(self, query: str, must_be_whole: bool) -> list[Json]:
-        found = list(self._listed("records", query, must_be_whole=must_be_whole))
-        if not found and self._members.ask_home("records", query, lambda page: page["records"]):
-            return list(self._listed("records", query, must_be_whole=must_be_whole))
-        return found
+    def _matching_records(self, query: str, must_be_whole: bool) -> list[Json]:
+        """Returns the results of a search. If there are none, and their home has some, it asks
+        again: `ask_home` has made the home the first choice."""
+        records = list(self._items("records", query, must_be_whole=must_be_whole))
+        if not records and self._members.ask_home("records", query, lambda page: page["records"]):
+            return list(self._items("records", query, must_be_whole=must_be_whole))
+        return records
 
     def _any_record(self, did: str, must_be_whole: bool = False) -> Json:
+        """Returns the record of a DID from the current member, or else from its home. Raises
+        DataNotFound."""
         query = query_of(named(did))
         try:
             return self._members.ask("record", query, must_be_whole=must_be_whole)
@@ -119,11 +123,11 @@ class PublicSource:
             f"{did} is not among the public data: it does not exist, is private, or was suspended or withdrawn"
         )
 
-    def _listed(self, route: str, query: str, is_known: bool = False, must_be_whole: bool = False) -> Iterator[Json]:
+    def _items(self, route: str, query: str, must_exist: bool = False, must_be_whole: bool = False) -> Iterator[Json]:
         def following(after: str) -> Json:
-            return self._members.ask(route, f"{query}&{urlencode({'after': after})}", is_known, must_be_whole)
+            return self._members.ask(route, f"{query}&{urlencode({'after': after})}", must_exist, must_be_whole)
 
-        first = self._members.ask(route, query, is_known, must_be_whole)
+        first = self._members.ask(route, query, must_exist, must_be_whole)
         text = dict(parse_qsl(query)).get("text", "")
         if route == "records" and "tombstone" in first and not text:
             raise DataRetracted(first["tombstone"])

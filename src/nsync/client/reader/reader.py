@@ -5,18 +5,18 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Optional, Union
 
 from nsync.client.reader import addresses, searching, wanted
 from nsync.client.reader.errors import DataNotFound, WrongRequest
-from nsync.client.reader.families import PathFinder
 from nsync.client.reader.members import Members
 from nsync.client.reader.public import PublicSource
 from nsync.client.reader.shapes import Json, did_of, printable
 from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ConfigError, TransportError, some_of
 from nsync.records.file_lists import shortfall
-from nsync.records.true_names import as_keys
+from nsync.records.true_names import TrueNames, as_keys, may_have_true_name, paths_of
 
 if TYPE_CHECKING:
     from nsync.client.reader.account import AccountSource
@@ -169,6 +169,8 @@ class Reader:
         return [asked.text] if asked.kind is WantedKind.DID else self._find(asked)
 
     def _find(self, asked: WantedData) -> list[str]:
+        """Returns the DIDs that a pattern, a DOI or a record id names. Raises DataNotFound for
+        none, and WrongRequest for several with one DOI or record id."""
         dids, kind = self._source.find(asked), asked.kind.value
         if not dids and asked.kind is WantedKind.PATTERN:
             raise DataNotFound(f"no {'public record' if self.is_anonymous else 'DID'} matches {asked.text}")
@@ -180,8 +182,9 @@ class Reader:
         return dids
 
     def _counted(self, record: Json) -> Iterator[Json]:
-        """Yields the files of a record. An account may see more than the record counts."""
-        count, length, finder = 0, record["length"], PathFinder(self, record)
+        """Yields the files of a record, with their true names. Raises TransportError if there are
+        fewer than the record counts, or more without an account, which may see private ones."""
+        count, length, finder = 0, record["length"], _PathFinder(self, record)
         for count, file in enumerate(self._source.files(did_of(record)), 1):
             if self.is_anonymous and length is not None and count > length:
                 raise _miscounted(record, "more")
@@ -198,15 +201,72 @@ class Reader:
                     yield file
 
 
+class _PathFinder:
+    """Finds the true names that a listing lacks: those of Rucio itself, or of an older server."""
+
+    def __init__(self, reader: Reader, record: Json) -> None:
+        self._reader, self._record = reader, record
+
+    def find(self, file: Json) -> list[str]:
+        """Returns the paths of a file below its record, or else its name."""
+        name: str = file["name"]
+        if paths := paths_of(file):
+            return paths
+        if not may_have_true_name(name):
+            return [name]
+        if self._record["did_type"] == "CONTAINER":
+            return self._in_datasets.get(did_of(file), [name])
+        return [self._names.of(name)]
+
+    @cached_property
+    def _names(self) -> TrueNames:
+        record = self._record
+        if record["did_type"] == "FILE" and record["within"]:
+            record = self._reader.record(record["within"][0])
+        elif record["document"] is None:  # the caller has dropped it
+            record = self._reader.record({"scope": record["scope"], "name": record["name"]})
+        return TrueNames(record["document"])
+
+    @cached_property
+    def _in_datasets(self) -> dict[str, list[str]]:
+        """The paths of each file of a container that has a true name, as DATASET/TRUE_NAME."""
+        paths: dict[str, list[str]] = {}
+        for dataset in datasets_in(self._reader, self._record):
+            names = TrueNames(dataset["document"])
+            if names.folder is None:  # it has no true names, so its files need not be listed
+                continue
+            for file in self._reader.content(dataset):
+                if (path := names.of(file["name"])) != file["name"]:
+                    paths.setdefault(did_of(file), []).append(f"{dataset['name']}/{path}")
+        return paths
+
+
+def datasets_in(reader: Reader, record: Json, prefix: str = "") -> Iterator[Json]:
+    """Yields the record of each dataset in a container, at any depth, whose name begins with
+    `prefix`. They are sorted by DID. A DID that is no container stands for itself."""
+    by_did, unread = {did_of(record): record}, [record]
+    while unread:
+        collection = unread.pop()
+        if collection["did_type"] != "CONTAINER":
+            continue
+        for child in reader.content(collection):
+            if did_of(child) not in by_did:  # it may be in several containers
+                by_did[did_of(child)] = child
+                unread.append(child)
+    for _, child in sorted(by_did.items()):
+        if child["did_type"] != "CONTAINER" and child["name"].startswith(prefix):
+            yield reader.record(child)
+
+
 def why_unreadable(file: Json) -> str:
     """Returns a sentence for a file without replicas."""
     return PROBLEMS.get(file["problem"]) or printable(f"it has no replica ({file['problem']})")
 
 
-def _miscounted(record: Json, listed: str) -> TransportError:
+def _miscounted(record: Json, number_listed: str) -> TransportError:
     return TransportError(
         printable(
-            f"{did_of(record)} has {record['length']} files, but {listed} were listed: it has just changed, a member"
+            f"{did_of(record)} has {record['length']} files, but {number_listed} were listed: it has just changed, a member"
             " is behind, or the list was truncated; try again"
         )
     )

@@ -35,7 +35,7 @@ class MemberFailed(Exception):
     def __init__(self, cause: str, retry_s: Optional[float] = None) -> None:
         super().__init__(cause)
         self.retry_s = retry_s
-        """Holds after how many seconds a busy member wants to be asked again."""
+        """After how many seconds a busy member wants to be asked again."""
 
 
 class MemberTimedOut(MemberFailed):
@@ -81,6 +81,8 @@ class Requester:
         self._session.close()
 
     def _get(self, url: str, route: str, wait_s: float) -> Json:
+        """Sends a request, follows the redirects that the policy allows, and returns the checked
+        JSON."""
         chain = net.RedirectChain(self._policy, url)
         timeout = (CONNECT_S_MAX, wait_s + 1)
         try:
@@ -136,6 +138,8 @@ class _VerifyingAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no t
 
 
 def _understood(answer: Any, route: str) -> Json:
+    """Returns the JSON of an answer, after checking its shape. Raises MemberFailed, DataNotFound or
+    WrongRequest."""
     answer.raw.enforce_content_length = True  # the default only since urllib3 2
     body = net.read_body(answer.iter_content(net.CHUNK_BYTES), ANSWER_BYTES_MAX)
     try:
@@ -156,33 +160,46 @@ def _understood(answer: Any, route: str) -> Json:
     return dict(value)
 
 
-def _refusal(answer: Any, said: Json, route: str) -> Exception:
-    """Returns what a status means. Release 0.3.0 also answers 400 for failures of its own."""
+def _refusal(answer: Any, body: Json, route: str) -> Exception:
+    """Returns the error for an answer whose status is not 200: a verdict on the request, which no
+    other member would change, or else a failure of this member."""
     status = answer.status_code
-    kind, text = (said.get(key) or answer.headers.get(key) for key in ("ExceptionClass", "ExceptionMessage"))
-    sentence = sentence_of(str(text or answer.reason))
+    kind = body.get("ExceptionClass") or answer.headers.get("ExceptionClass")
+    message = body.get("ExceptionMessage") or answer.headers.get("ExceptionMessage")
+    sentence = sentence_of(str(message or answer.reason))
     if status in (404, 410) and kind == "DataIdentifierNotFound" and route in ("record", "files", "content"):
-        try:
-            shapes.check(said, {"tombstone": shapes.TOMBSTONE})
-        except ValueError:
-            return DataNotFound(sentence)
-        return DataRetracted(said["tombstone"])
+        return _absence(body, sentence)
+    # The class decides, since release 0.3.0 also answers 400 for failures of its own.
     if status == 400 and kind in ("InvalidObject", "DIDFilterSyntaxError", "UnsupportedOperation"):
         return WrongRequest(sentence)
-    if status == 408 and kind:
-        return MemberTimedOut(
-            f"cancelled the query: {sentence}"
-            if route == "records"
-            else "cancelled the query: its database is too slow"
-        )
+    return _member_failure(answer, route, sentence, is_from_rucio=bool(kind))
+
+
+def _absence(body: Json, sentence: str) -> DataNotFound:
+    """Returns the error for a DID that is not there, with its tombstone if it was retracted."""
+    try:
+        shapes.check(body, {"tombstone": shapes.TOMBSTONE})
+    except ValueError:
+        return DataNotFound(sentence)
+    return DataRetracted(body["tombstone"])
+
+
+def _member_failure(answer: Any, route: str, sentence: str, is_from_rucio: bool) -> MemberFailed:
+    """Returns why another member should be asked. An answer that names no class of error may come
+    from a web server in front of Rucio."""
+    status = answer.status_code
+    if status == 408 and is_from_rucio:
+        cause = sentence if route == "records" else "its database is too slow"
+        return MemberTimedOut(f"cancelled the query: {cause}")
     if status == 404:
         return MemberFailed("has no public routes: it is not a Rucio server with nsync 0.3 or later")
     if status == 429 or (status == 503 and "Retry-After" in answer.headers):
         retry_s = net.retry_after_s(answer.headers)
         return MemberFailed("is busy", 1.0 if retry_s is None else retry_s)
-    if status == 403 and kind:
+    if status == 403 and is_from_rucio:
         return MemberNotPublic(f"refuses with 403: {sentence}")
-    return MemberFailed(f"{'refuses' if status in (401, 403) else 'fails'} with {status}: {sentence}")
+    verb = "refuses" if status in (401, 403) else "fails"
+    return MemberFailed(f"{verb} with {status}: {sentence}")
 
 
 def sentence_of(message: str) -> str:

@@ -15,7 +15,7 @@ log = logging.getLogger("nsync.client")
 
 
 def suspension(record: Json) -> Optional[str]:
-    """Returns a sentence if a record is SUSPENDED, or holds data that are."""
+    """Returns a sentence if a record is SUSPENDED, or contains data that are."""
     if record["state"] == "SUSPENDED":
         if record.get("metadata", {}).get("withdrawn") is True:
             return printable(f"{did_of(record)} was withdrawn by its publisher, and counts as SUSPENDED here")

@@ -20,11 +20,11 @@ def parse(what: str, as_doi: bool = False) -> WantedData:
     if as_doi:
         return WantedData(WantedKind.DOI, doi.parse(text) or text)
     try:
-        found = pasted.parse(what)
+        parsed = pasted.parse(what)
     except pasted.NotUnderstood as error:
         raise InvalidName(str(error)) from None
-    checked(found.text)  # a link can have any byte
-    return found
+    checked(parsed.text)  # a link can have any byte
+    return parsed
 
 
 def checked(text: str) -> str:
