@@ -78,18 +78,18 @@ class AccountSources(ReplicaSources):
         self._open = ExitStack()
         self._open.enter_context(token_hidden(self._client))
 
-    def replicas(self, listed: Json) -> Sequence[Json]:
-        """Returns the replicas of a file, or else those of the archives that hold it."""
-        if listed["problem"] != "archive":
-            return super().replicas(listed)
-        dids = [{"scope": listed["scope"], "name": listed["name"]}]
+    def replicas(self, file: Json) -> Sequence[Json]:
+        """Returns the replicas of a file, or else those of the archives that contain it."""
+        if file["problem"] != "archive":
+            return super().replicas(file)
+        dids = [{"scope": file["scope"], "name": file["name"]}]
         asked = json.dumps({"dids": dids, "resolve_archives": True, "ignore_availability": False})
         with self._lock:
             url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
             answer = self._client._checked(self._client._send_request(url, data=asked, **post))
             pfns = {pfn: replica for line in lines_of(answer) for pfn, replica in line["pfns"].items()}
         return [
-            {"rse": details["rse"], "pfn": pfn, "member": listed if details["client_extract"] else None}
+            {"rse": details["rse"], "pfn": pfn, "member": file if details["client_extract"] else None}
             for pfn, details in sorted(pfns.items(), key=lambda item: item[1]["priority"])
             if details["type"] != "TAPE"
         ]
@@ -98,14 +98,19 @@ class AccountSources(ReplicaSources):
         return None if can_read(replica["pfn"]) else self._why_not(replica["rse"], scheme_of(replica["pfn"]))
 
     def ways(self, replica: Json, size: Optional[int] = None) -> Sequence[ReplicaWay]:
-        if replica.get("member"):
+        """Returns the ways to a replica, in the order of the table in the header."""
+        if replica.get("member"):  # the file is a member of an archive
             return [lambda start: self._from_archive(replica)]
         pfn, impl = replica["pfn"], self._preferred_impl(replica)
         own = list(super().ways(replica, size)) if can_read(pfn) else []
-        if scheme_of(pfn) in https.SCHEMES and os.environ.get(net.STORAGE_CA):
+        is_web = scheme_of(pfn) in https.SCHEMES
+        if is_web and os.environ.get(net.STORAGE_CA):
             return own  # Rucio's protocols verify no certificate
-        rucios: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
-        return own + rucios if scheme_of(pfn) in https.SCHEMES and "?" not in pfn and not impl else rucios + own
+        by_rucio: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
+        may_be_signed = "?" in pfn
+        if is_web and not may_be_signed and not impl:
+            return own + by_rucio
+        return by_rucio + own
 
     def report(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
         self._traces.add(result, collection, replica, began_s)
@@ -150,6 +155,8 @@ class AccountSources(ReplicaSources):
         return xrootd.MISSING if type(protocol).__module__.endswith(".xrootd") else None
 
     def _by_rucio(self, replica: Json, impl: Optional[str], start: int) -> Path:
+        """Fetches a whole replica with one of Rucio's protocols, whatever `start` is. Returns the
+        temporary file. Raises ReplicaFailed, or OSError if the disk is full."""
         rse, pfn, path = replica["rse"], replica["pfn"], self._new_path()
         if scheme_of(pfn) in xrootd.SCHEMES:
             self._warn_of_bypass(origin(pfn))
@@ -161,7 +168,7 @@ class AccountSources(ReplicaSources):
                 protocol.connect()
                 with closing(protocol):
                     protocol.get(pfn, str(path), transfer_timeout=None if _is_web(protocol) else TRANSFER_S)
-                path.stat()
+                path.stat()  # raises if the protocol has written no file
                 return path
             except Exception as error:  # each protocol has the errors of its libraries
                 if getattr(error, "errno", None) in disk.FULL:
@@ -173,6 +180,8 @@ class AccountSources(ReplicaSources):
             raise kind(f"{rse}, by Rucio's protocol: {why}")  # without its cause, which holds an open connection
 
     def _from_archive(self, replica: Json) -> Path:
+        """Extracts a file from its archive into a temporary file. The archive is fetched unless it
+        is among the last few."""
         pfn, name = re.sub(r"[?&]xrdcl\.unzip=[^&]*", "", replica["pfn"]), replica["member"]["name"]
         with self._archive_lock, ExitStack() as stack:
             if pfn not in self._archives:
@@ -193,8 +202,8 @@ class AccountSources(ReplicaSources):
 
     def _whole(self, replica: Json) -> Path:
         """Returns a temporary file with the bytes of a replica, which are not checked."""
-        *others, last = self.ways(replica)
-        for way in others:
+        *earlier_ways, last = self.ways(replica)
+        for way in earlier_ways:
             with suppress(ReplicaFailed):
                 return self._stored(way)
         return self._stored(last)
@@ -217,13 +226,13 @@ def _member(stack: ExitStack, archive: Path, name: str, size: int) -> IO[bytes]:
     """Opens a file in an archive. Nothing is unpacked by the names in it."""
     if zipfile.is_zipfile(archive):
         packed = stack.enter_context(zipfile.ZipFile(archive))
-        found, member = packed.getinfo(name).file_size, packed.open(name)
+        packed_size, member = packed.getinfo(name).file_size, packed.open(name)
     else:
         tar = stack.enter_context(tarfile.open(archive))  # noqa: SIM115 - the stack closes it
-        found, member = tar.getmember(name).size, tar.extractfile(name)  # type: ignore[assignment]
+        packed_size, member = tar.getmember(name).size, tar.extractfile(name)  # type: ignore[assignment]
     stack.enter_context(member)
-    if found != size:
-        raise ValueError(f"it has {found} bytes there, and should have {size}")
+    if packed_size != size:
+        raise ValueError(f"it has {packed_size} bytes there, and should have {size}")
     return member
 
 
@@ -295,6 +304,8 @@ class TraceSender:
             log.warning(f"{self._url} is too slow to accept all traces of this download; the files are not affected")
 
     def _run(self) -> None:
+        """Sends the queued traces: when enough have come, when none has come for a while, and at
+        the end, which None in the queue marks."""
         with requests.Session() as session:
             traces: list[Json] = []
             is_open = True

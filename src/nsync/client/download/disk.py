@@ -67,18 +67,19 @@ def make_room(folder: Path, path: Path) -> None:
 
 
 def install(source: Path, path: Path) -> Optional[Path]:
-    """Gives a complete file its name. What had this name may be the user's own work, so it is kept
-    under another one, which is returned."""
-    kept = None
+    """Gives a complete file its name. What had this name may be the user's own work, so it is
+    renamed, and its new path is returned."""
+    backup = None
     if os.path.lexists(path):
         stem = os.fsencode(path.name)[: FILE_BYTES_MAX - len(".old")].decode(errors="ignore")
         names = (path.with_name(f"{stem}.old{number or ''}") for number in count())
-        path.rename(kept := next(name for name in names if not os.path.lexists(name)))
+        backup = next(name for name in names if not os.path.lexists(name))
+        path.rename(backup)
     if source.parent == path.parent:
         source.rename(path)  # `move` would copy a file that Windows refuses to rename
     else:
         shutil.move(source, path)
-    return kept
+    return backup
 
 
 class PartFile:
@@ -124,7 +125,7 @@ class PartFile:
         """Writes the next bytes, until they end or are more than the file has. What was received
         before an error is written too."""
         chunks = _until_beyond(chunks, self._listed["bytes"] - self.checksum.size)
-        if self._listed["bytes"] < LARGE_BYTES:
+        if self._listed["bytes"] < LARGE_BYTES:  # a second thread would not pay
             for chunk in chunks:
                 self.append(chunk)
             return
@@ -175,10 +176,13 @@ def _until_beyond(chunks: Iterator[bytes], count: int) -> Iterator[bytes]:
 
 
 def _locked(path: Path) -> BinaryIO:
+    """Opens or makes a part file, and locks it. Raises NotFetched if it is a link, or another
+    download has it."""
     if path.is_symlink() or (path.exists() and (not path.is_file() or path.stat().st_nlink > 1)):
         raise NotFetched("local", f"{path} is a link or not a regular file; move it away")
     flags = os.O_RDWR | os.O_CREAT | getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_BINARY", 0)
     file = os.fdopen(os.open(path, flags, 0o666), "r+b", buffering=0)
+    # Checked after the lock: the download that held it may have renamed the file meanwhile.
     if not (_try_lock(file) and _is_at(file, path)):
         file.close()
         raise NotFetched("local", f"another download is writing {path}; wait for it")

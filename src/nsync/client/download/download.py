@@ -118,8 +118,8 @@ class Download:
         return AccountSources(self._folder, retries)
 
     def _each(self, work: _Work, parallel: int, on_bytes: Callable[[int], object]) -> Generator[FileResult, None, None]:
-        """Goes through all files without waiting for storage, and then through the postponed
-        ones."""
+        """Yields the result of `work` for each file. The first pass does not wait for failing
+        storage, and postpones such files. The second pass has only those, and waits."""
         if not 1 <= parallel <= PARALLEL_MAX:
             raise WrongRequest(f"1 to {PARALLEL_MAX} files can be fetched at a time, not {parallel}")
         workers = _Workers(min(parallel, self.length))
@@ -127,14 +127,14 @@ class Download:
         postponed: set[str] = set()
 
         def handle(file: PlannedFile) -> Optional[FileResult]:
-            told = 0
+            reported_bytes = 0
 
             def reached(count: int) -> None:
-                nonlocal told
+                nonlocal reported_bytes
                 workers.check_running()
                 count = min(count, file.listed["bytes"])
-                on_bytes(count - told)
-                told = count
+                on_bytes(count - reported_bytes)
+                reported_bytes = count
 
             may_postpone = retries.patience_s > 0 and did_of(file.listed) not in postponed
             try:
@@ -143,7 +143,7 @@ class Download:
                 postponed.add(did_of(file.listed))
                 reached(0)  # its next transfer counts the part again
                 return None
-            on_bytes(result.bytes - told)
+            on_bytes(result.bytes - reported_bytes)
             return result
 
         with closing(self._sources(retries)) as sources, workers:
@@ -174,7 +174,8 @@ class _Workers:
             thread.join(STOP_S / len(self._threads))
 
     def results(self, handle: _Handle, files: Iterable[PlannedFile]) -> Iterator[FileResult]:
-        """Yields the results that `handle` returns, and raises its errors."""
+        """Yields the results that `handle` returns, and raises its errors. At most two files for
+        each thread are queued, so that a long list stays on the disk."""
         waiting = 0
         for file in files:
             self._todo.put((handle, file))
@@ -245,7 +246,7 @@ def download_files(
             with_parts=with_parts,
         ) as download,
     ):
-        found = list(download.fetch(parallel))
-    if (missing := [result for result in found if result.problem]) or download.incomplete:
+        results = list(download.fetch(parallel))
+    if (missing := [result for result in results if result.problem]) or download.incomplete:
         raise FilesMissing(missing, download.incomplete)
-    return sorted(path for result in found for path in result.paths)
+    return sorted(path for result in results for path in result.paths)

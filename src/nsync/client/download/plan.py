@@ -62,7 +62,7 @@ class DownloadPlan:
         try:
             named = (record for text in what for record in reader.records(text))
             chosen = families.chosen(reader, named, with_parts, allow_suspended, log.warning, self.incomplete.append)
-            # All are found before the first is listed. Their texts can be large.
+            # All records are found before the first is listed, so their large values are dropped.
             for record in [{**record, "document": None, "metadata": {}, "copies": []} for record in chosen]:
                 self._add(record, reader.files(record, self.incomplete.append), is_wanted)
                 for inner in record["suspended"]:
@@ -71,7 +71,7 @@ class DownloadPlan:
                 raise DataNotFound(
                     "; ".join(filter(None, [some_of(self.empty), *self.incomplete])) or "name what to download"
                 )
-            self._place()
+            self._assign_paths()
         except BaseException:
             self.close()
             raise
@@ -90,6 +90,8 @@ class DownloadPlan:
         self._spool.close()
 
     def _add(self, record: Json, files: Iterator[Json], is_wanted: Callable[[Json], bool]) -> None:
+        """Adds the wanted files of a record, up to the limit. The names of all its files are noted,
+        since the path of a file depends on them."""
         collection = None if record["did_type"] == "FILE" else did_of(record)
         has_wanted, is_suspended = False, record["state"] == "SUSPENDED"
         unwanted: list[str] = []
@@ -97,7 +99,8 @@ class DownloadPlan:
             did, names = did_of(file), paths_of(file) if self._true_names else [""]
             self._files += [WantedFile(did, collection, name) for name in names]
             if not is_wanted(file):
-                unwanted += [file["path"]][: EXAMPLES_MAX - len(unwanted)]
+                if len(unwanted) < EXAMPLES_MAX:
+                    unwanted.append(file["path"])
                 continue
             has_wanted = True
             if is_suspended:
@@ -113,7 +116,7 @@ class DownloadPlan:
         if not has_wanted:
             self.empty.append(printable(_why_empty(record, unwanted)))
 
-    def _place(self) -> None:
+    def _assign_paths(self) -> None:
         """Gives the wanted files their paths. These do not depend on which others are wanted."""
         for file, path in zip(self._files, local_paths(self._files)):
             if file.did in self._paths and path not in self._paths[file.did]:

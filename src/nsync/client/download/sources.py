@@ -12,7 +12,7 @@ from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient, why_unreadable
 
 ReplicaWay = Callable[[int], Union[Generator[bytes, None, None], Path]]
-"""Stands for one way to read a replica. It yields the bytes after a position, or returns a
+"""Stands for one way to read a replica. It yields the bytes after an offset, or returns a
 temporary file with all of them. It raises ReplicaFailed."""
 
 
@@ -22,9 +22,9 @@ class ReplicaSources:
     def __init__(self, storage: StorageClient) -> None:
         self._storage = storage
 
-    def replicas(self, listed: Json) -> Sequence[Json]:
+    def replicas(self, file: Json) -> Sequence[Json]:
         """Returns the replicas of a file in the order in which they are tried."""
-        return list(listed["replicas"])
+        return list(file["replicas"])
 
     def why_unreadable(self, replica: Json) -> Optional[str]:
         """Returns why this machine has no way to a replica; None if it has one."""

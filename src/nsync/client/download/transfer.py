@@ -77,6 +77,8 @@ class FileTransfer:
         return self._result(self._preview)
 
     def _result(self, work: Callable[[], str]) -> FileResult:
+        """Does `work`, which returns the state of the file, and turns a failure of this one file
+        into a result. A full disk raises NsyncError, since it ends the whole download."""
         problem = None
         try:
             state = work()
@@ -102,8 +104,8 @@ class FileTransfer:
             if not path.is_file():
                 why = "" if self._replicas else f", and {why_unreadable(self._listed)}"
                 raise NotFetched("absent", f"{path} is not here{why}", results.FILE_NOT_FOUND)
-            if found := disk.difference(path, self._listed, self._on_bytes):
-                raise NotFetched("local-damaged", f"{path} is damaged: {found}", results.FAIL_VALIDATE)
+            if difference := disk.difference(path, self._listed, self._on_bytes):
+                raise NotFetched("local-damaged", f"{path} is damaged: {difference}", results.FAIL_VALIDATE)
         return results.ALREADY_DONE
 
     def _preview(self) -> str:
@@ -118,22 +120,24 @@ class FileTransfer:
         return results.AVAILABLE
 
     def _fetch(self) -> str:
-        right = [path for path in self._paths if self._is_right(path)]
-        source = right[0] if right else self._paths[0]
-        if not right:
+        """Fetches the file unless one of its paths has it intact, and copies it to its other paths.
+        Returns its state."""
+        intact = [path for path in self._paths if self._is_right(path)]
+        source = intact[0] if intact else self._paths[0]
+        if not intact:
             replicas = self._readable()
             disk.make_room(self._folder, source)
             with PartFile(self._folder / f"{self._file.paths[0]}{PART}", self._listed, self._reached) as part:
                 fetched = self._from_replicas(replicas, part)
                 if fetched == part.path:
-                    self._note_kept(source, part.install(source))
+                    self._note_backup(source, part.install(source))
                 else:  # another protocol has fetched the whole file
-                    self._note_kept(source, disk.install(fetched, source))
+                    self._note_backup(source, disk.install(fetched, source))
                     part.clear()
         for path in self._paths:
-            if path != source and path not in right:
+            if path != source and path not in intact:
                 self._copy(source, path)
-        return results.ALREADY_DONE if right else results.DONE
+        return results.ALREADY_DONE if intact else results.DONE
 
     def _is_right(self, path: Path) -> bool:
         return path.is_file() and disk.difference(path, self._listed, self._on_bytes) is None
@@ -181,9 +185,9 @@ class FileTransfer:
         while candidates:
             replica = self._context.speeds.best(candidates)
             was_left = _rse_pfn(replica) in failures
-            others = [] if was_left else [other["rse"] for other in candidates]
+            alternatives = [] if was_left else [other["rse"] for other in candidates]
             try:
-                return self._from_replica(replica, part, others)
+                return self._from_replica(replica, part, alternatives)
             except ReplicaFailed as error:
                 failures[_rse_pfn(replica)] = error
                 if not isinstance(error, ReplicaSlow):
@@ -203,6 +207,7 @@ class FileTransfer:
             raise NotFetched(_problem(failures.values()), _causes(failures.values())) from None
 
     def _warn_of(self, failures: dict[RsePfn, ReplicaFailed]) -> None:
+        """Warns of the replicas that failed before another one delivered, once for each RSE."""
         assert self._used is not None
         for (rse, pfn), failure in failures.items():
             if (rse, pfn) != _rse_pfn(self._used) and rse not in self._context.warned:
@@ -232,23 +237,25 @@ class FileTransfer:
         self._on_bytes(count)
 
     def _checked(self, way: ReplicaWay, rse: str, part: PartFile, others: Sequence[str]) -> Path:
+        """Reads the rest of the file in one way, and returns the temporary file if its checksums
+        are right. Otherwise it drops the bytes and raises _Damaged."""
         start, began_s = part.checksum.size, time.monotonic()
         fetched = way(start)
         if isinstance(fetched, Path):
             if self._listed["bytes"] >= FILE_BYTES_MIN:
                 self._context.speeds.add(rse, self._listed["bytes"], time.monotonic() - began_s)
-            if (found := disk.difference(fetched, self._listed, self._reached)) is None:
+            if (difference := disk.difference(fetched, self._listed, self._reached)) is None:
                 return fetched
             fetched.unlink()
         else:
             with closing(fetched):
                 part.extend(self._context.speeds.watched(fetched, self._listed["bytes"] - start, rse, others))
-            if (found := part.checksum.difference()) is None:
+            if (difference := part.checksum.difference()) is None:
                 return part.path
             part.clear()
             if start:  # the wrong bytes may be the earlier ones
                 return self._checked(way, rse, part, others)
-        raise _Damaged(f"Checksum validation failed, so the replica at {rse} is damaged: {found}")
+        raise _Damaged(f"Checksum validation failed, so the replica at {rse} is damaged: {difference}")
 
     def _copy(self, source: Path, path: Path) -> None:
         disk.make_room(self._folder, path)
@@ -256,11 +263,11 @@ class FileTransfer:
             part.clear()
             for chunk in disk.chunks_of(source):
                 part.append(chunk)
-            self._note_kept(path, part.install(path))
+            self._note_backup(path, part.install(path))
 
-    def _note_kept(self, path: Path, kept: Optional[Path]) -> None:
-        if kept:
-            self._notes.append(f"{path} was damaged or had different content, and was renamed to {kept.name}")
+    def _note_backup(self, path: Path, backup: Optional[Path]) -> None:
+        if backup:
+            self._notes.append(f"{path} was damaged or had different content, and was renamed to {backup.name}")
 
 
 def _rse_pfn(replica: Json) -> RsePfn:

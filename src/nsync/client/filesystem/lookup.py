@@ -42,12 +42,12 @@ FRESH_S = 600
 FILES_MAX = 250_000
 """Limits the remembered files. They take some 150 MB."""
 DIRECTORIES_MAX = 64
-"""Limits the remembered directories, each of which may hold the list of its files."""
+"""Limits the remembered directories, each of which may have the list of its files."""
 SPLITS_MAX = 16
 """Limits the slashes at which a directory may end. Each costs a request."""
 
 _MAGIC = re.compile(r"[*?\[]")
-_Kept = TypeVar("_Kept")
+_Cached = TypeVar("_Cached")
 
 
 class KnownFile(NamedTuple):
@@ -152,49 +152,55 @@ class PathLookup:
             with suppress(DataNotFound):
                 return self._named(earlier)
         is_in_tree = path.startswith(tree_paths.PREFIX)
-        found = self._find_in_tree(self.divide(path)) if is_in_tree else self._find_by_names(path)
-        if isinstance(found, KnownFile) and found.did != path:
+        target = self._find_in_tree(self.divide(path)) if is_in_tree else self._find_by_names(path)
+        if isinstance(target, KnownFile) and target.did != path:
             with self._lock:
-                _keep(self._dids, {path: found.did}, FILES_MAX)
-            if earlier not in (None, found.did):
-                raise TransportError(printable(f"{path} was {earlier}, and is now {found.did}; open it again"))
-        return found
+                _cache(self._dids, {path: target.did}, FILES_MAX)
+            if earlier not in (None, target.did):
+                raise TransportError(printable(f"{path} was {earlier}, and is now {target.did}; open it again"))
+        return target
 
     def entries(self, path: str) -> list[Json]:
         """Returns fsspec's details of what is in a folder of a tree, or of the file itself."""
-        found = self.find(path)
-        if isinstance(found, KnownFile):
-            return [tree_info(path, found)]
-        return self._tree_of(found).entries(self.divide(path))
+        target = self.find(path)
+        if isinstance(target, KnownFile):
+            return [tree_info(path, target)]
+        return self._tree_of(target).entries(self.divide(path))
 
     def divide(self, path: str, is_pattern: bool = False) -> TreePath:
         """Returns a path in a tree, divided where its record ends. Raises DataNotFound if there is
-        no such record."""
+        no such record.
+
+        A record's name can have slashes, so each way to divide the path is tried, the shortest
+        record first. The first record that has the next part of the path wins. If none has it, the
+        first that exists is returned.
+        """
         readings = _understood_readings(path, is_pattern)
-        start = max((at for at, reading in enumerate(readings) if reading.root in self._roots), default=0)
-        lacking: Optional[TreePath] = None
-        absent: Optional[DataNotFound] = None
-        for reading in readings[start:]:
+        remembered = [index for index, reading in enumerate(readings) if reading.root in self._roots]
+        candidates = readings[max(remembered, default=0) :]
+        first_existing: Optional[TreePath] = None
+        absence: Optional[DataNotFound] = None
+        for reading in candidates:
             try:
                 has_beginning = self._has_beginning(reading)
-            except DataRetracted as error:
-                absent = error
+            except DataRetracted as error:  # a tombstone says more than any other absence
+                absence = error
                 continue
             except DataNotFound as error:
-                absent = absent or DataNotFound(printable(f"{path} begins with no record: {error}"))
+                absence = absence or DataNotFound(printable(f"{path} begins with no record: {error}"))
                 continue
-            if reading != readings[start]:
+            if reading != candidates[0]:
                 with self._lock:
-                    _keep(self._roots, {reading.root: reading.record}, FILES_MAX)
+                    _cache(self._roots, {reading.root: reading.record}, FILES_MAX)
             if has_beginning:
                 return reading
-            lacking = lacking or reading
-            if re.fullmatch(r"[^/]*\.[^/]*", reading.inner):
+            first_existing = first_existing or reading
+            if re.fullmatch(r"[^/]*\.[^/]*", reading.inner):  # one name with a dot, such as .zarray
                 break  # libraries probe for many such files, and each would cost a request
-        if lacking is not None:
-            return lacking
-        assert absent is not None
-        raise absent
+        if first_existing is not None:
+            return first_existing
+        assert absence is not None
+        raise absence
 
     def files(self, known: Known) -> list[KnownFile]:
         """Returns all files of a directory, or the file itself. Warns if some cannot be listed."""
@@ -224,16 +230,16 @@ class PathLookup:
         for head, rest in [(pattern, ""), *_splits(pattern)]:
             if _MAGIC.search(head) and (dids := self._dids_like(head)):
                 with _known_to_exist():
-                    found = list(map(self._named, dids))
-                return [file for known in found for file in self._matching(known, rest)] if rest else found
+                    matches = list(map(self._named, dids))
+                return [file for match in matches for file in self._matching(match, rest)] if rest else matches
         raise DataNotFound(
             printable(f"no data match {pattern}, and it does not begin with a dataset, DOI or record id")
         )
 
     def again(self, file: KnownFile) -> KnownFile:
         """Asks for the replicas of a file again."""
-        found = self._ask(file.did)
-        return found if isinstance(found, KnownFile) else file
+        fresh = self._ask(file.did)
+        return fresh if isinstance(fresh, KnownFile) else file
 
     def _has_beginning(self, path: TreePath) -> bool:
         """Tells whether the record of a path has the first part of the rest. Raises DataNotFound if
@@ -251,6 +257,7 @@ class PathLookup:
         return tree.is_folder(first) or tree.file(first) is not None
 
     def _find_in_tree(self, path: TreePath) -> Known:
+        """Returns the file at a divided path, or its record for a folder. Raises DataNotFound."""
         try:
             root = self._named(path.record, FILES_AT_ONCE)
         except TransportError:  # storage may work while no member does
@@ -277,6 +284,8 @@ class PathLookup:
             return directory.tree
 
     def _find_by_names(self, path: str) -> Known:
+        """Returns what a path outside `tree/` names: data of this very name, or else a file in the
+        directory with which it begins. Raises DataNotFound."""
         if file := self._in_known_record(path):
             return file
         _check_understood(path)
@@ -300,13 +309,15 @@ class PathLookup:
             return None
         for head, name in _splits(path):
             if isinstance(directory := self._fresh(head), KnownDirectory):
-                found = _with_name(directory.files or [], name)
-                return found[0] if len(found) == 1 else None
+                matches = _with_name(directory.files or [], name)
+                return matches[0] if len(matches) == 1 else None
         return None
 
     def _named(self, path: str, files_max: int = 1) -> Known:
-        if kept := self._fresh(path):
-            return kept
+        """Returns the file or collection that a whole path names, from the cache while it is fresh.
+        A collection with at most `files_max` files brings them along. Raises DataNotFound."""
+        if cached := self._fresh(path):
+            return cached
         if "*" in path:
             raise DataNotFound(printable(f"{path} is a pattern; use glob() or fsspec.open_files() for it"))
         if problem := _misunderstanding(path):  # the caller has understood another part of its path
@@ -321,55 +332,61 @@ class PathLookup:
                 return self._files[path]
 
     def _fresh(self, path: str) -> Optional[Known]:
-        kept = self._files.get(path) or self._directories.get(path)
-        return kept if kept is not None and time.monotonic() - kept.asked_s < FRESH_S else None
+        cached = self._files.get(path) or self._directories.get(path)
+        return cached if cached is not None and time.monotonic() - cached.asked_s < FRESH_S else None
 
     def _ask(self, path: str, files_max: int = 1) -> Known:
+        """Asks the reader what a path names, and caches the answer. Raises DataSuspended unless
+        that is allowed."""
         with self._lock:
             record, listed = self._reader._look_up(path, files_max)
             check_suspension(record, self._allow_suspended, "allow_suspended=True")
             if record["did_type"] != "FILE":
                 directory = KnownDirectory(path, record, listed)
-                _keep(self._directories, {path: directory}, DIRECTORIES_MAX)
+                _cache(self._directories, {path: directory}, DIRECTORIES_MAX)
                 return directory
             files = self._list(record, listed, [])
             if not files:
                 raise TransportError(
                     printable(f"{path} cannot be listed: {record['incomplete'] or 'it has just changed'}; try again")
                 )
-            _keep(self._files, {path: files[0], files[0].did: files[0]}, FILES_MAX)
+            _cache(self._files, {path: files[0], files[0].did: files[0]}, FILES_MAX)
             return files[0]
 
     def _list(self, record: Json, listed: Optional[list[Json]], incomplete: list[str]) -> list[KnownFile]:
         files = [_known(file) for file in listed or self._reader.files(record, incomplete.append)]
-        _keep(self._files, {file.did: file for file in files}, max(FILES_MAX, len(files)))
+        _cache(self._files, {file.did: file for file in files}, max(FILES_MAX, len(files)))
         return files
 
     def _directory_in(self, path: str) -> Optional[tuple[KnownDirectory, str]]:
-        """Returns the longest directory with which a path begins, and the rest."""
-        doubt = None
+        """Returns the longest directory with which a path begins, and the rest. If it cannot be
+        told whether a longer one exists, a shorter one counts only if the rest matches a file in
+        it; otherwise MembersBehind is raised."""
+        behind = None
         for head, rest in _splits(path):
             try:
-                found = self._named(head)
+                directory = self._named(head)
             except DataNotFound:
                 continue
             except MembersBehind as error:
-                doubt = error
+                behind = error
                 continue
-            if isinstance(found, KnownDirectory) and (doubt is None or self._matching(found, rest)):
-                return found, rest
-        if doubt is not None:
-            raise doubt
+            if isinstance(directory, KnownDirectory) and (behind is None or self._matching(directory, rest)):
+                return directory, rest
+        if behind is not None:
+            raise behind
         return None
 
     def _file_in(self, directory: KnownDirectory, name: str) -> Optional[KnownFile]:
         """Returns the file of this name; None only if the directory surely has none."""
-        found = _with_name(self.files(directory), name)
-        if len(found) > 1:
-            raise WrongRequest(printable(f"{directory.path} has {len(found)} files named {name}; name one by its DID"))
-        if not found:
+        matches = _with_name(self.files(directory), name)
+        if len(matches) > 1:
+            raise WrongRequest(
+                printable(f"{directory.path} has {len(matches)} files named {name}; name one by its DID")
+            )
+        if not matches:
             _check_absence(directory, name)
-        return found[0] if found else None
+        return matches[0] if matches else None
 
     def _matching(self, known: Known, pattern: str) -> list[KnownFile]:
         plain = f"/{pattern}".replace("/**/*", "/*").replace("/**/", "/*").lstrip("/")
@@ -451,10 +468,10 @@ def _known(file: Json) -> KnownFile:
     )
 
 
-def _keep(kept: dict[str, _Kept], new: dict[str, _Kept], most: int) -> None:
+def _cache(cached: dict[str, _Cached], new: dict[str, _Cached], most: int) -> None:
     """Adds entries, and forgets the oldest ones beyond `most`."""
     for key in new:
-        kept.pop(key, None)
-    kept.update(new)
-    for key in list(islice(kept, max(0, len(kept) - most))):
-        del kept[key]
+        cached.pop(key, None)
+    cached.update(new)
+    for key in list(islice(cached, max(0, len(cached) - most))):
+        del cached[key]

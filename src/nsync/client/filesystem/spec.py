@@ -191,13 +191,13 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         `fsspec.get_mapper` takes no other class of mapper, so it is recognised as the caller.
         """
         is_for_mapper = sys._getframe(1).f_code is FSMap.getitems.__code__
-        found = super().cat(path, recursive, "raise" if on_error == "raise" else "return", **options)
-        if not isinstance(found, dict) or (on_error == "return" and not is_for_mapper):
-            return found
-        for value in found.values():
+        results = super().cat(path, recursive, "raise" if on_error == "raise" else "return", **options)
+        if not isinstance(results, dict) or (on_error == "return" and not is_for_mapper):
+            return results
+        for value in results.values():
             if not isinstance(value, (bytes, FileNotFoundError, IsADirectoryError)):
                 raise value
-        return {key: value for key, value in found.items() if is_for_mapper or isinstance(value, bytes)}
+        return {key: value for key, value in results.items() if is_for_mapper or isinstance(value, bytes)}
 
     def cat_file(self, path: str, start: Optional[int] = None, end: Optional[int] = None, **options: Any) -> bytes:
         """Returns a range of a file, counted as in a slice."""
@@ -212,15 +212,12 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         Unlike fsspec, it raises an error unless told to return it: uproot and the block cache would
         take the error for bytes.
         """
-        each = [
-            list(offsets) if isinstance(offsets, (list, tuple)) else [offsets] * len(paths)
-            for offsets in (starts, ends)
-        ]
-        if not isinstance(paths, list) or any(len(offsets) != len(paths) for offsets in each):
+        starts, ends = _for_each_path(starts, paths), _for_each_path(ends, paths)
+        if not isinstance(paths, list) or len(starts) != len(paths) or len(ends) != len(paths):
             raise ValueError("paths should be a list, with as many starts and ends")
 
         slices: dict[str, list[slice]] = {}
-        for path, start, end in zip(paths, *each):
+        for path, start, end in zip(paths, starts, ends):
             slices.setdefault(path, []).append(slice(start, end))
 
         def fetch(path: str) -> Iterator[Union[bytes, Exception]]:
@@ -236,9 +233,10 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         else:
             with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
                 results = dict(zip(slices, pool.map(fetch, slices)))
-        return [next(results[path]) for path in paths]
+        return [next(results[path]) for path in paths]  # a path gets its slices in their order
 
     def _read_slices(self, path: str, slices: Sequence[slice]) -> list[bytes]:
+        """Returns the bytes of each slice of one file."""
         file = self._file(path)
         ranges = [_range_in(file, part) for part in slices]
         with _as_os_errors():
@@ -247,8 +245,8 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
                 data = target.getvalue()
                 return [data[part] for part in slices]
             needed = [part for part in ranges if part.start < part.end]
-            found = dict(zip(needed, self._shared.ranges.parts(file, needed))) if needed else {}
-        return [found.get(part, b"") for part in ranges]
+            fetched = dict(zip(needed, self._shared.ranges.parts(file, needed))) if needed else {}
+        return [fetched.get(part, b"") for part in ranges]
 
     def get(self, *args: Any, **options: Any) -> None:
         """Copies files. fsspec puts those of a list into one folder, where two names can meet."""
@@ -266,6 +264,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             return
         if isinstance(lpath, str) and Path(lpath).is_dir():  # fsspec finds no name in a DID without a slash
             lpath = str(Path(lpath, Path(file.did.partition(":")[2]).name))
+        # `get` passes in `written` the targets of its earlier files.
         if (other := options.get("written", {}).setdefault(folded(str(lpath)), file.did)) != file.did:
             text = f"{other} and {file.did} would both be {lpath}; get their dataset, or name a path for each"
             raise FileExistsError(errno.EEXIST, printable(text))
@@ -373,9 +372,18 @@ def _range_in(file: KnownFile, part: slice) -> ByteRange:
     return ByteRange(start, end)
 
 
-def _shown(found: Sequence[Known], detail: bool) -> Union[dict[str, Json], list[str]]:
-    infos = dict(sorted({info["name"]: info for info in (known.info() for known in found)}.items()))
-    return infos if detail else list(infos)
+def _for_each_path(offsets: Any, paths: Sequence[str]) -> list[Any]:
+    """Returns a list of offsets. A single one stands for all paths."""
+    return list(offsets) if isinstance(offsets, (list, tuple)) else [offsets] * len(paths)
+
+
+def _shown(entries: Sequence[Known], detail: bool) -> Union[dict[str, Json], list[str]]:
+    """Returns the names of entries, sorted and each once; with `detail`, their details by name."""
+    by_name = {}
+    for entry in entries:
+        info = entry.info()
+        by_name[info["name"]] = info
+    return dict(sorted(by_name.items())) if detail else sorted(by_name)
 
 
 @contextmanager
