@@ -18,7 +18,7 @@ from sqlalchemy import text
 
 from nsync.core.namespace import fields
 from nsync.errors import ConfigError
-from nsync.importing.records import places
+from nsync.importing.records import locations
 from nsync.importing.writer import writing
 from nsync.importing.writer.items import ImportedFile, ImportedRse, OpenDataValues
 from nsync.records import addresses
@@ -163,7 +163,7 @@ def test_the_attributes_of_an_rse_follow_the_source_unless_they_were_set_by_hand
             found = list_rse_attributes(**its)
         return {key: found[key] for key in SHARED_ATTRIBUTES if key in found}
 
-    web = places.rse_at([addresses.parse("https://web.example.org/data/")], "WEB")
+    web = locations.rse_at([addresses.parse("https://web.example.org/data/")], "WEB")
     assert imported(istape="True") == {"OpenData": True, "verify_checksum": False, "istape": True}
     for name, value in {"verify_checksum": True, "use_ipv4": True, "OpenData": None}.items():
         set_attribute(site.home, name, value, "WEB")

@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
-from nsync.importing.records.places import ON_DEMAND
+from nsync.importing.records.locations import ON_DEMAND
 from nsync.importing.writer.items import ImportedDid, ImportedFile
 from nsync.importing.writer.parts import AT_ROW
 from nsync.importing.writer.refusals import is_same, shared_identities
@@ -47,17 +47,24 @@ def earlier_imports(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Ea
 def corrected_paths(tx: RucioTransaction, files: Mapping[str, ImportedFile]) -> list[str]:
     """Returns the paths whose names were shared with other content. The first claim counts, since
     it stays when the row goes (R3.6)."""
-    found = []
-    for some in chunks(files):
-        paths = {Did(files[path].scope, files[path].name): path for path in some}
-        wanted = {did: _identity(files[path]) for did, path in paths.items()}
+    corrected = []
+    for chunk in chunks(files):
+        paths = {Did(files[path].scope, files[path].name): path for path in chunk}
+        identities = {did: _identity(files[path]) for did, path in paths.items()}
         rows = tx.rows.read_dids(paths)
-        unsure = [did for did in paths if did not in rows or rows[did].identity != wanted[did]]
-        for did, shared in shared_identities(tx, unsure).items():
-            has_checksum = wanted[did].adler32 or wanted[did].md5
-            if not shared.agrees(wanted[did]) or (has_checksum and not is_same(shared, wanted[did])):
-                found.append(paths[did])
-    return found
+        differing = [did for did in paths if did not in rows or rows[did].identity != identities[did]]
+        for did, shared in shared_identities(tx, differing).items():
+            if _is_other_content(shared, identities[did]):
+                corrected.append(paths[did])
+    return corrected
+
+
+def _is_other_content(shared: Identity, in_record: Identity) -> bool:
+    """Tells whether a record contradicts a shared file, or has only checksums that it lacks."""
+    if not shared.agrees(in_record):
+        return True
+    has_checksum = bool(in_record.adler32 or in_record.md5)
+    return has_checksum and not is_same(shared, in_record)
 
 
 def _identity(file: ImportedFile) -> Identity:
@@ -70,8 +77,8 @@ def mirrors_of(tx: RucioTransaction, did: Did) -> list[str]:
     ranges = current_sums(tx).of({did: fields.DATASET}).get(did, ())
     rses = tx.rows.rses({at.rse_id for spread, _ in files_in(ranges) for at in spread.replicas})
     rules = look_up(tx.session, "c.rse_expression", "rules c", AT_ROW, [names_of(did)])
-    others = {rse.fact.instance for rse in rses.values()} - {tx.me.name}
-    return [*sorted(others), *sorted({f"a local rule at {expression}" for (expression,) in rules})]
+    instances = {rse.fact.instance for rse in rses.values()} - {tx.me.name}
+    return [*sorted(instances), *sorted({f"a local rule at {expression}" for (expression,) in rules})]
 
 
 _COLUMNS = "o.scope, o.name, i.doi, c.child_scope, c.child_name AS file, s.rse, p.path"
@@ -85,20 +92,26 @@ _PUBLISHED = """
 
 
 def shrinking(session: Session, items: Sequence[ImportedDid]) -> list[ImportedDid]:
-    """Returns the items whose datasets have a file, a locked replica or a DOI that the item lacks.
-    A curator may have added it, and then it stays."""
+    """Returns the items whose published datasets have a file, a locked replica or a DOI that the
+    item lacks. These are only candidates: what a curator has added stays."""
     files = {item.did: {names_of(Did(file.scope, file.name)): file for file in item.files} for item in items}
-    dois, found = {item.did: item.opendata and item.opendata.doi for item in items}, set()
+    dois = {item.did: item.opendata and item.opendata.doi for item in items}
+    candidates = set()
     rows = look_up(session, _COLUMNS, _PUBLISHED, ("o.scope", "o.name"), list(map(names_of, files)))
     for scope, name, doi, file_scope, file_name, rse, path in rows:
         did = Did(external(scope), name)
         file = files[did].get((file_scope, file_name))
         if file is None:
-            is_lacking = file_name is not None
+            is_lacking = file_name is not None  # an empty dataset has one row without a file
         else:
-            is_lacking = path is not None and (rse.removesuffix(ON_DEMAND), path) not in (
-                (replica.rse.removesuffix(ON_DEMAND), replica.path) for replica in file.replicas
-            )
+            is_lacking = path is not None and not _has_address(file, rse, path)
         if is_lacking or doi not in (None, dois[did]):
-            found.add(did)
-    return [item for item in items if item.did in found]
+            candidates.add(did)
+    return [item for item in items if item.did in candidates]
+
+
+def _has_address(file: ImportedFile, rse: str, path: str) -> bool:
+    """Tells whether a file has a replica at this address. An RSE shares its addresses with the
+    tape RSE beside it."""
+    disk = rse.removesuffix(ON_DEMAND)
+    return any(replica.rse.removesuffix(ON_DEMAND) == disk and replica.path == path for replica in file.replicas)

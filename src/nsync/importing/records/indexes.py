@@ -16,7 +16,7 @@ from nsync.client.storage.retries import Retries, RsePfn
 from nsync.core.charter.saved_text import decoded
 from nsync.importing.records import reading
 from nsync.importing.records.entries import FileEntry, read_entry
-from nsync.importing.records.places import Places
+from nsync.importing.records.locations import Locations
 from nsync.records.file_lists import INDICES, index_files, objects_in, whole_number
 
 INDEX_BYTES_MAX = 64 << 20
@@ -31,8 +31,8 @@ class UnreadableIndex(Exception):
 class IndexReader:
     """Reads index files from `folder`, or without one from their storage."""
 
-    def __init__(self, places: Places, folder: Optional[Path]) -> None:
-        self._places, self._folder, self._storage = places, folder, StorageClient(retries=Retries())
+    def __init__(self, locations: Locations, folder: Optional[Path]) -> None:
+        self._locations, self._folder, self._storage = locations, folder, StorageClient(retries=Retries())
         self._by_name: dict[str, list[Path]] = defaultdict(list)
         for path in reading.walk(folder) if folder else ():
             self._by_name[path.name].append(path)
@@ -53,7 +53,7 @@ class IndexReader:
         if inline:
             return
         # An index.txt has the same addresses without sizes, and the portal ignores it too.
-        indexes = [read_entry(entry, self._places) for entry in index_files(record) if entry["type"] == "index.json"]
+        indexes = [read_entry(entry, self._locations) for entry in index_files(record) if entry["type"] == "index.json"]
         if not indexes:
             raise UnreadableIndex("it has no index of the type index.json, which gives sizes and checksums")
         if sum(index.bytes for index in indexes) > INDEX_BYTES_MAX:
@@ -83,7 +83,7 @@ class IndexReader:
             return data
 
         failures = {}
-        for pfn in self._places.pfns(index.replica):
+        for pfn in self._locations.pfns(index.replica):
             replica = (index.replica.rse, pfn)
             try:
                 return read(replica)
@@ -102,6 +102,7 @@ def _chunks(path: Path) -> Generator[bytes, None, None]:
 
 
 def _checked(index: FileEntry, chunks: Generator[bytes, None, None]) -> bytes:
+    """Returns the bytes of an index file. Raises ReplicaFailed if its size or checksum is wrong."""
     checksum, read = RunningChecksum(ExpectedFile.of(index.bytes, index.adler32, index.md5)), []
     with closing(chunks):
         for chunk in chunks:

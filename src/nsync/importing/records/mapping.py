@@ -16,14 +16,15 @@ from nsync.core.namespace.canonical_json import normal_json, written
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.large_values import DOCUMENT_BYTES_MAX
 from nsync.importing.records.entries import BadRecord, FileEntry, check_keys, read_entry
-from nsync.importing.records.naming import corrected_name, file_name
-from nsync.importing.records.places import Places
+from nsync.importing.records.locations import Locations
 from nsync.importing.writer.desired_state import shared_document
 from nsync.importing.writer.items import ImportedDid, ImportedFile, OpenDataValues
 from nsync.records import doi
 from nsync.records.file_lists import ADDED, INDICES, has_indexes, index_files, objects_in, whole_number
+from nsync.records.file_names import is_plain, name_for
 from nsync.records.relations import IMPORTED
 from nsync.records.true_names import MARK_CHARS, SLASH, TrueNames, common_folder, mark_of, may_have_true_name
+from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 
 RULES = {
     "renamed": "have a name that Rucio refuses, and were renamed",
@@ -46,7 +47,7 @@ OF_FILES = ("renamed", "short-checksum", "no-checksum", "on-demand", "corrected"
 """The rules that are about files. The others are about records."""
 
 RECORD_ID_MAX = (1 << 31) - 1
-"""The greatest number that Rucio's column for record ids holds."""
+"""The greatest number that Rucio's column for record ids can store."""
 
 _UNSTORABLE = "it has a value which a document cannot store"
 _RECID = re.compile("[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
@@ -68,19 +69,19 @@ def recid_of(record: Any) -> str:
     """Returns the identifier of a record, a number without leading zeros. Raises BadRecord."""
     if not isinstance(record, dict):
         raise BadRecord(f"{fields.show(record)} is not a record, which is an object with the key 'recid'")
-    if (found := record.get("recid")) is None:
+    if (recid := record.get("recid")) is None:
         raise BadRecord("it has no 'recid', after which its dataset is named")
-    if (number := whole_number(found)) is not None:
-        found = str(number)
-    if not isinstance(found, str) or not _RECID.fullmatch(found.strip()):
-        raise BadRecord(f"its recid {fields.show(found)} should be a number, or letters, digits and '-'")
-    return found.strip()
+    if (number := whole_number(recid)) is not None:
+        recid = str(number)
+    if not isinstance(recid, str) or not _RECID.fullmatch(recid.strip()):
+        raise BadRecord(f"its recid {fields.show(recid)} should be a number, or letters, digits and '-'")
+    return recid.strip()
 
 
 def mapped(
     record: Mapping[str, Any],
     scope: str,
-    where: Places,
+    locations: Locations,
     state: Optional[str],
     indexed: Optional[Iterable[Any]] = None,
     earlier: Any = None,
@@ -91,39 +92,62 @@ def mapped(
     `indexed` has the entries of its indexes, if they are expanded, and `earlier` the document of
     its last import. `find_corrected` returns the paths whose names stand for other content.
     """
-    recid, applied = recid_of(record), dict[str, list[str]]()
-    check_keys("it ", record, "files", "doi")
-    for key in ("files", INDICES):
-        if not isinstance(record.get(key) or [], list):
-            raise BadRecord(f"its {key!r} should be a list of objects with 'uri', 'size' and 'checksum'")
-    if objects_in(record, INDICES) and not index_files(record) and index_files(earlier):
-        # The API leaves the index files out, and readers must not lose them.
-        record = {**record, "files": [*(record.get("files") or ()), *index_files(earlier)]}
-    entries = [read_entry(listed, where) for listed in record.get("files") or ()]
-    entries += [_in_index(read_entry(listed, where)) for listed in indexed or ()]
+    recid = recid_of(record)
+    _check_form(record)
+    record = _with_earlier_indexes(record, earlier)
+    applied: dict[str, list[str]] = {}
+
+    entries = [read_entry(entry, locations) for entry in record.get("files") or ()]
+    entries += [_in_index(read_entry(entry, locations)) for entry in indexed or ()]
     files = _files(entries, scope, applied)
     if not files:
         applied["no-files"] = []
     if indexed is None and has_indexes(record):
         applied["index-files"] = [index["uri"] for index in index_files(record)]
 
-    before = TrueNames(earlier)
-    replaced = _rename_corrected(files, before, set(find_corrected(files)), applied)
-    folder = common_folder(files)
-    if before.folder is not None and (folder.startswith(before.folder) or not files):
-        folder = before.folder  # the true names stay when files go
-    elif before.folder is not None:
-        applied["new-folder"] = [f"/{before.folder} as /{folder}"]
-    paths = _true_names(entries, folder, applied)
-    names = {file.name: paths[path] for path, file in files.items()}
-    document = _document(record, names, folder, indexed is not None, applied)
+    # Corrected files are renamed first, since the document maps the final names to true names.
+    earlier_names = TrueNames(earlier)
+    replaced = _rename_corrected(files, earlier_names, set(find_corrected(files)), applied)
+    folder = _base_folder(files, earlier_names.folder, applied)
+    by_path = _true_names(entries, folder, applied)
+    true_names = {file.name: by_path[path] for path, file in files.items()}
+    document = _document(record, true_names, folder, indexed is not None, applied)
     try:
         shared_document(document)
     except ValueError as error:
         raise BadRecord(f"{_UNSTORABLE}: {error}") from error
+
     values = OpenDataValues(state, document, _doi(record, applied), _record_id(recid, applied))
     item = ImportedDid(did_of(scope, recid), fields.DATASET, tuple(files.values()), opendata=values, replaced=replaced)
     return MappedRecord(item, applied)
+
+
+def _check_form(record: Mapping[str, Any]) -> None:
+    """Raises BadRecord for a mistyped key, and for files that are not in a list."""
+    check_keys("it ", record, "files", "doi")
+    for key in ("files", INDICES):
+        if not isinstance(record.get(key) or [], list):
+            raise BadRecord(f"its {key!r} should be a list of objects with 'uri', 'size' and 'checksum'")
+
+
+def _with_earlier_indexes(record: Mapping[str, Any], earlier: Any) -> Mapping[str, Any]:
+    """Adds the index files of the last import to a record from the portal's API. The API leaves
+    them out, and readers must not lose them."""
+    if objects_in(record, INDICES) and not index_files(record) and index_files(earlier):
+        return {**record, "files": [*(record.get("files") or ()), *index_files(earlier)]}
+    return record
+
+
+def _base_folder(paths: Collection[str], earlier_folder: Optional[str], applied: dict[str, list[str]]) -> str:
+    """Returns the folder below which true names begin. That of the last import stays while it
+    contains all files, so that true names do not change when other files go."""
+    folder = common_folder(paths)
+    if earlier_folder is None:
+        return folder
+    if not paths or folder.startswith(earlier_folder):
+        return earlier_folder
+    applied["new-folder"] = [f"/{earlier_folder} as /{folder}"]
+    return folder
 
 
 def did_of(scope: str, recid: str) -> Did:
@@ -132,7 +156,8 @@ def did_of(scope: str, recid: str) -> Did:
 
 
 def _in_index(entry: FileEntry) -> FileEntry:
-    """The portal's indexes repeat the end of each address as a name. Its folders still count."""
+    """Drops the name of an entry of an index if it only repeats the end of the address, as the
+    portal's indexes do. So the folders in the address stay in the true name."""
     return entry._replace(name=None) if entry.path.rpartition("/")[2] == entry.name else entry
 
 
@@ -200,16 +225,20 @@ def _rename_corrected(
 def _corrected_before(paths: Iterable[str], names: Iterable[str]) -> dict[str, str]:
     """Returns for the paths of corrected files which of these names they had. It goes by the names
     alone, since a true name need not be a path at the server."""
+    # After its size and checksum, such a name has the path itself, or begins with the path's mark.
     by_rest, by_mark = {}, {}
-    for found in filter(None, map(_CORRECTED.match, names)):
-        rest = found.string[found.end() :]
-        by_rest[rest] = found
-        by_mark[rest[:MARK_CHARS]] = found
+    for name in names:
+        if match := _CORRECTED.match(name):
+            prefix, rest = match.group(), name[match.end() :]
+            by_rest[rest] = by_mark[rest[:MARK_CHARS]] = (prefix, name)
+    if not by_rest:
+        return {}
     old_names = {}
-    for path in paths if by_rest else ():
-        for found in filter(None, (by_rest.get(path.replace("/", SLASH)), by_mark.get(mark_of(path)))):
-            if file_name(path, found[0]) == found.string:
-                old_names[path] = found.string
+    for path in paths:
+        candidates = (by_rest.get(path.replace("/", SLASH)), by_mark.get(mark_of(path)))
+        for prefix, name in filter(None, candidates):
+            if file_name(path, prefix) == name:
+                old_names[path] = name
     return old_names
 
 
@@ -220,26 +249,35 @@ def _document(
     is_expanded: bool,
     applied: dict[str, list[str]],
 ) -> Mapping[str, Any]:
-    """Returns the record, with what else it takes to know the true `names` of its files."""
+    """Returns the record, with what else it takes to know the true `names` of its files.
+
+    If that is too large for a document, its list of files is dropped, and then its true names.
+    Raises BadRecord if even the rest is.
+    """
     document = _without(record, ADDED)
     if indices := objects_in(record, INDICES):
         document[INDICES] = [_without(index, "files") for index in indices]
     if is_expanded:
         document[ADDED] = {"expanded": True}
-    if _json_bytes(named := _with_true_names(document, names, folder)) <= DOCUMENT_BYTES_MAX:
-        return named
+    whole = _with_true_names(document, names, folder)
+    if _json_bytes(whole) <= DOCUMENT_BYTES_MAX:
+        return whole
+
     applied["large-document"] = []
     document = _without(document, "files", "_files")
     if indexes := index_files(record):
         document["files"] = indexes
-    if _json_bytes(named := _with_true_names(document, names, folder)) <= DOCUMENT_BYTES_MAX:
-        return named
+    without_files = _with_true_names(document, names, folder)
+    if _json_bytes(without_files) <= DOCUMENT_BYTES_MAX:
+        return without_files
+
     applied["no-true-names"] = []
-    if _json_bytes(named := {**named, ADDED: _without(named.get(ADDED, {}), "paths")}) > DOCUMENT_BYTES_MAX:
+    without_names = {**without_files, ADDED: _without(without_files.get(ADDED, {}), "paths")}
+    if _json_bytes(without_names) > DOCUMENT_BYTES_MAX:
         raise BadRecord(
             f"it has more than {DOCUMENT_BYTES_MAX >> 20} MiB without its files, which a document cannot store"
         )
-    return named
+    return without_names
 
 
 def _with_true_names(document: dict[str, Any], names: Mapping[str, str], folder: str) -> dict[str, Any]:
@@ -267,10 +305,10 @@ def _json_bytes(value: Any) -> int:
 def _doi(record: Mapping[str, Any], applied: dict[str, list[str]]) -> Optional[str]:
     if not (stated := str(record.get("doi") or "").strip()):
         return None
-    if (found := doi.parse(stated)) is None or not _DOI.fullmatch(found):
+    if (parsed := doi.parse(stated)) is None or not _DOI.fullmatch(parsed):
         applied["no-doi"] = [stated]
         return None
-    return found
+    return parsed
 
 
 def _record_id(recid: str, applied: dict[str, list[str]]) -> Optional[int]:
@@ -278,3 +316,21 @@ def _record_id(recid: str, applied: dict[str, list[str]]) -> Optional[int]:
         return int(recid)
     applied["no-record-id"] = [recid]
     return None
+
+
+# ---- the name of a file: after its path, and after its content if that was corrected (ADR 41)
+
+
+def file_name(path: str, prefix: str = "") -> str:
+    """Returns the name of the DID for a path, by the schema of this Rucio."""
+    return name_for(path, prefix, _is_allowed)
+
+
+def corrected_name(path: str, file: ImportedFile) -> str:
+    """Returns the name for a path whose first name stands for other content. It has no counter, so
+    a restored database chooses the same."""
+    return file_name(path, f"{file.bytes}-{file.adler32 or file.md5 or ''}.")
+
+
+def _is_allowed(name: str) -> bool:
+    return (is_plain(name) or is_valid("name", name)) and name_problem("name", name) is None

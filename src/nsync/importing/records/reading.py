@@ -33,7 +33,7 @@ def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path
     """Returns these files, and those in these folders at any depth, each once. Names that begin
     with a dot are left out, and so is the folder `without` if it lies within another. Raises
     ConfigError."""
-    found: dict[Path, Path] = {}
+    by_real_path: dict[Path, Path] = {}
     for path in paths:
         inside = [file for file in walk(path) if file.name.lower().endswith(SUFFIXES)] if path.is_dir() else [path]
         if without is not None and path.resolve() in without.resolve().parents:
@@ -41,8 +41,8 @@ def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path
         if not inside:
             raise ConfigError(f"{path} has no file that ends with {' or '.join(SUFFIXES)}; name other files one by one")
         for child in inside:
-            found.setdefault(child.resolve(), child)
-    return list(found.values())
+            by_real_path.setdefault(child.resolve(), child)
+    return list(by_real_path.values())
 
 
 def records_in(path: Path) -> list[Any]:
@@ -52,7 +52,7 @@ def records_in(path: Path) -> list[Any]:
             data = file.read(FILE_BYTES_MAX + 1)
         if len(data) > FILE_BYTES_MAX:
             raise UnreadableFile(f"it has more than {FILE_BYTES_MAX >> 20} MiB; split it")
-        found = [record for value in _values(decoded(data)) for record in _unwrapped(value)]
+        records = [record for value in _values(decoded(data)) for record in _unwrapped(value)]
     except OSError as error:
         raise UnreadableFile(f"it cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
@@ -65,20 +65,24 @@ def records_in(path: Path) -> list[Any]:
         raise UnreadableFile("it is nested too deeply") from error
     except ValueError as error:
         raise UnreadableFile(str(error)) from error
-    if not found:
+    if not records:
         raise UnreadableFile("it has no record")
-    return found
+    return records
 
 
 def walk(folder: Path) -> Iterator[Path]:
     """Yields the files in a folder at any depth, without hidden ones. Raises ConfigError."""
     seen = set()
-    for at, folders, names in os.walk(folder, onerror=_unlisted, followlinks=True):
-        is_new = (real := os.path.realpath(at)) not in seen
-        seen.add(real)
-        folders[:] = sorted(folder for folder in folders if is_new and not folder.startswith("."))
-        wanted = (name for name in names if is_new and not name.startswith("."))
-        yield from (Path(at, name) for name in sorted(wanted))
+    for parent, folders, names in os.walk(folder, onerror=_unlisted, followlinks=True):
+        real_path = os.path.realpath(parent)
+        if real_path in seen:  # a link has led here again
+            folders.clear()
+            continue
+        seen.add(real_path)
+        folders[:] = sorted(name for name in folders if not name.startswith("."))  # `os.walk` enters only these
+        for name in sorted(names):
+            if not name.startswith("."):
+                yield Path(parent, name)
 
 
 def _unlisted(error: OSError) -> NoReturn:
@@ -93,15 +97,15 @@ def _values(text: str) -> Iterator[Any]:
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) < len(pairs) and any(found[key] != value for key, value in pairs):
+    values = dict(pairs)
+    if len(values) < len(pairs) and any(values[key] != value for key, value in pairs):
         key, _ = Counter(key for key, _ in pairs).most_common(1)[0]
         raise UnreadableFile(f"the key {key!r} occurs twice in one object; keep one")
-    return found
+    return values
 
 
-def _no_number(word: str) -> NoReturn:
-    raise UnreadableFile(f"{word} is not a JSON value; write null, or put it in quotation marks")
+def _no_number(literal: str) -> NoReturn:
+    raise UnreadableFile(f"{literal} is not a JSON value; write null, or put it in quotation marks")
 
 
 def _unwrapped(value: Any) -> Iterator[Any]:

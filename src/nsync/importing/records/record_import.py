@@ -1,6 +1,6 @@
 """Registers the records of files in this Rucio, some hundreds in one transaction.
 
-A second run changes only what differs. So a run that was stopped is simply begun again.
+A second import changes only what differs. So one that was stopped is simply begun again.
 """
 
 from __future__ import annotations
@@ -80,8 +80,15 @@ class _Refusal(NamedTuple):
     why: str
 
 
+class _Gain(NamedTuple):
+    """What a published record would gain from its indexes."""
+
+    bytes: int
+    is_mirrored: bool
+
+
 class RecordImport:
-    """Makes one run. Raises ConfigError before it writes anything if an option is wrong."""
+    """Does one import. Raises ConfigError before it writes anything if an option is wrong."""
 
     def __init__(self, paths: Sequence[Path], options: RecordOptions, dialogue: Dialogue) -> None:
         self.files = reading.files_in(paths, without=options.index_folder)
@@ -92,7 +99,7 @@ class RecordImport:
         self._options, self._dialogue = options, dialogue
         self._target = ImportTarget(self._database, options, dialogue)
         self._importer = Importer(self._database, SOURCE, options.account, options.dry_run)
-        self._indexes = IndexReader(self._target.places, options.index_folder)
+        self._indexes = IndexReader(self._target.locations, options.index_folder)
         self._replaced: set[Did] = set()
         self._has_files = self._has_republished = False
         self._agreed = self._agree_to_expansions() if options.expands_published else set()
@@ -104,12 +111,12 @@ class RecordImport:
         files = 0
         with closing(self._indexes):
             for read in self._inputs():
-                found = read if isinstance(read, _Refusal) else self._prepared(read)
-                if isinstance(found, _Refusal):
-                    yield self._refused(found)
+                prepared = read if isinstance(read, _Refusal) else self._prepared(read)
+                if isinstance(prepared, _Refusal):
+                    yield self._refused(prepared)
                     continue
-                batch.append(found)
-                files += sum(1 for _ in found.item.files)
+                batch.append(prepared)
+                files += sum(1 for _ in prepared.item.files)
                 if len(batch) >= BATCH_RECORDS or files >= BATCH_FILES:
                     yield from self._write(batch)
                     batch, files = [], 0
@@ -120,6 +127,8 @@ class RecordImport:
     # ---- reading
 
     def _inputs(self) -> Iterator[Union[_Input, _Refusal]]:
+        """Yields each record of the files once, with what an earlier import has made of it. A file
+        or a record that cannot be read gives a refusal."""
         seen: dict[str, tuple[Path, bytes]] = {}
         self.files_read = 0
         for path in self.files:
@@ -140,57 +149,66 @@ class RecordImport:
             is_alone = self._is_one_file and len(records) == 1
             for recids in chunks(by_recid, BATCH_RECORDS):
                 with self._database.quick_read() as tx:
-                    known = earlier.earlier_imports(tx, list(map(self._did, recids)))
+                    earlier_by_did = earlier.earlier_imports(tx, list(map(self._did, recids)))
                 for recid in recids:
-                    yield _Input(path, recid, by_recid[recid], known.get(self._did(recid), EarlierImport()), is_alone)
+                    yield _Input(
+                        path, recid, by_recid[recid], earlier_by_did.get(self._did(recid), EarlierImport()), is_alone
+                    )
             self.files_read += 1
 
     def _did(self, recid: str) -> Did:
         return mapping.did_of(self._options.scope, recid)
 
     def _agree_to_expansions(self) -> set[str]:
-        """Shows what published records would gain, and asks if rules would copy that."""
-        agreed, is_mirrored, all_bytes, candidates = set(), False, 0, 0
+        """Shows what published records would gain from their indexes, and asks the operator, since
+        mirrors would copy that. Returns their recids. Raises ConfigError without consent."""
+        expandable: set[str] = set()
+        has_candidate = is_mirrored = False
+        all_bytes = 0
         for read in self._inputs():
             if isinstance(read, _Refusal) or not _needs_consent(read):
                 continue
-            candidates += 1
-            try:
-                sizes = [read_entry(entry, self._target.places).bytes for entry in self._indexes.entries(read.record)]
-            except (UnreadableIndex, BadRecord) as error:
-                self._dialogue.warn(f"{self._did(read.recid)} is not expanded: {error}")
-                continue
-            with self._database.reading() as tx:
-                mirrors = earlier.mirrors_of(tx, self._did(read.recid))
-            who = f"mirrored by {', '.join(mirrors)}" if mirrors else "no mirror has shared a copy of it"
-            gain = f"{counted(len(sizes), 'file')}, {size(sum(sizes))}"
-            self._dialogue.note(f"{self._did(read.recid)} gains {gain}; {who}")
-            agreed.add(read.recid)
-            all_bytes += sum(sizes)
-            is_mirrored = is_mirrored or bool(mirrors)
-        if not candidates:
+            has_candidate = True
+            if gain := self._show_gain(read):
+                expandable.add(read.recid)
+                all_bytes += gain.bytes
+                is_mirrored = is_mirrored or gain.is_mirrored
+        if not has_candidate:
             self._dialogue.warn("--expand-indexes matches nothing: no published record waits for its indexes")
-        if agreed:
+        if expandable:
             self._dialogue.note(
                 f"In all {size(all_bytes)}. The rules of mirrors copy new files even if that exceeds their budgets."
             )
         if self._options.dry_run:
-            return agreed
+            return expandable
         if is_mirrored:
             self._dialogue.confirm("Have the operators of these mirrors agreed?")
-        elif agreed and self._dialogue.offer("There may be mirrors that have shared no copy. Continue?") is False:
+        elif expandable and self._dialogue.offer("There may be mirrors that have shared no copy. Continue?") is False:
             raise ConfigError("nothing is imported")
-        return agreed
+        return expandable
+
+    def _show_gain(self, read: _Input) -> Optional[_Gain]:
+        """Tells the operator what the indexes of one record list, and who mirrors it. Returns None,
+        after a warning, if they cannot be read."""
+        did = self._did(read.recid)
+        try:
+            sizes = [read_entry(entry, self._target.locations).bytes for entry in self._indexes.entries(read.record)]
+        except (UnreadableIndex, BadRecord) as error:
+            self._dialogue.warn(f"{did} is not expanded: {error}")
+            return None
+        with self._database.reading() as tx:
+            mirrors = earlier.mirrors_of(tx, did)
+        who = f"mirrored by {', '.join(mirrors)}" if mirrors else "no mirror has shared a copy of it"
+        self._dialogue.note(f"{did} gains {counted(len(sizes), 'file')}, {size(sum(sizes))}; {who}")
+        return _Gain(sum(sizes), bool(mirrors))
 
     # ---- mapping
 
     def _prepared(self, read: _Input) -> Union[_Prepared, _Refusal]:
-        state, stays_suspended = self._options.state, False
-        if state == fields.PUBLIC and read.before.state == fields.SUSPENDED:
-            stays_suspended = not (self._options.republishes or read.is_alone)
-            self._has_republished = self._has_republished or not stays_suspended
+        """Turns a record into an item for the writer, or refuses it."""
+        stays_suspended = self._stays_suspended(read)
         try:
-            (item, applied), why_unexpanded = self._mapped(read, None if stays_suspended else state)
+            (item, applied), why_unexpanded = self._mapped(read, None if stays_suspended else self._options.state)
         except BadRecord as error:
             return _Refusal(read.path, read.recid, str(error))
         if item.replaced and not self._options.allows_corrections:
@@ -199,16 +217,27 @@ class RecordImport:
         if stays_suspended:
             applied["suspended"] = []
         sizes = [file.bytes for file in item.files]
-        self._has_files = self._has_files or bool(sizes)
+        if sizes:
+            self._has_files = True
         lacking = shortfall(item.opendata and item.opendata.document, len(sizes), sum(sizes))
-        if lacking is None or state == fields.SUSPENDED:
+        if lacking is None or self._options.state == fields.SUSPENDED:
             return _Prepared(read.path, read.recid, item, applied, ())
         text = "; ".join(filter(None, [f"it is incomplete, with {lacking}", why_unexpanded]))
         return _Prepared(read.path, read.recid, item, applied, (("short", text),))
 
+    def _stays_suspended(self, read: _Input) -> bool:
+        """Tells whether a SUSPENDED record stays so although the import publishes. It becomes
+        PUBLIC again only with --republish, or if it is imported alone; that is noted."""
+        if self._options.state != fields.PUBLIC or read.before.state != fields.SUSPENDED:
+            return False
+        if self._options.republishes or read.is_alone:
+            self._has_republished = True
+            return False
+        return True
+
     def _mapped(self, read: _Input, state: Optional[str]) -> tuple[MappedRecord, str]:
         """Returns the dataset, and why it is without the files of its indexes. Raises BadRecord."""
-        what = (read.record, self._options.scope, self._target.places, state)
+        what = (read.record, self._options.scope, self._target.locations, state)
         why_not = ""
         if _needs_consent(read) and read.recid not in self._agreed:
             why_not = "it is published, so it gains them only with --expand-indexes"
@@ -231,8 +260,10 @@ class RecordImport:
     # ---- writing
 
     def _write(self, batch: Sequence[_Prepared]) -> Iterator[RecordOutcome]:
+        """Writes a batch in one transaction, without the records that would lose published data.
+        Yields the outcome of each record."""
         items = [prepared.item for prepared in batch]
-        outcomes = {} if self._options.allows_removals else self._tried(items)
+        outcomes = {} if self._options.allows_removals else self._refuse_losses(items)
         rest = [item for item in items if item.did not in outcomes]
         outcomes.update((outcome.did, outcome) for outcome in self._importer.write(rest, self._target.rses_for(rest)))
         self._target.note_written([item for item in items if outcomes[item.did].result != REFUSED])
@@ -244,22 +275,26 @@ class RecordImport:
                 advised += notes
             yield RecordOutcome(path, recid, outcome._replace(notes=advised), applied)
 
-    def _tried(self, items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
-        """Refuses the records that would take files, addresses or a DOI from published data. It
-        tries those that may do so; in a dry run it returns the outcomes of all these."""
+    def _refuse_losses(self, items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
+        """Returns a refusal for each record that would take files, addresses or a DOI from
+        published data. It finds them by a dry run of those that may do so.
+
+        If the import is itself a dry run, it returns the outcomes of all that it has tried, so that
+        they are not written twice.
+        """
         with self._database.quick_read() as tx:
             suspects = earlier.shrinking(tx.session, items)
         is_dry = self._options.dry_run
         trial = self._importer if is_dry else Importer(self._database, SOURCE, self._options.account, dry_run=True)
-        found = {}
+        outcomes = {}
         for outcome in trial.write(suspects, self._target.rses_for(suspects)):
             if outcome.losses:
                 lost = " and ".join(outcome.losses)
                 why = f"it is published, and this would mean {lost}; if that is right, add --allow-removals"
-                found[outcome.did] = self._refusal_of(outcome.did, "removal", why)
+                outcomes[outcome.did] = self._refusal_of(outcome.did, "removal", why)
             elif is_dry:
-                found[outcome.did] = outcome
-        return found
+                outcomes[outcome.did] = outcome
+        return outcomes
 
     def _refused(self, refusal: _Refusal) -> RecordOutcome:
         did = self._did(refusal.recid) if refusal.recid else Did(self._options.scope, "")
@@ -273,6 +308,19 @@ class RecordImport:
         return ImportOutcome(did, REFUSED, changes=changes, notes=((code, why),))
 
     def _last_warnings(self) -> Iterator[str]:
+        yield from self._unused_options()
+        if self._replaced and not self._options.dry_run:
+            with self._database.quick_read() as tx:
+                parents_by_file = still_in_use(tx, self._replaced)
+            parents = sorted({str(did) for dids in parents_by_file.values() for did in dids})
+            if parents:
+                yield (
+                    f"a corrected file still has its old size or checksum in {some_of(parents)}; correct it there too."
+                    " Until then it is not withdrawn"
+                )
+
+    def _unused_options(self) -> Iterator[str]:
+        """Yields a warning for each option that has had no effect."""
         options = self._options
         if (options.storage or options.rse) and not self._has_files:
             yield f"{'--storage' if options.storage else '--rse'} matches nothing: no record has a file there"
@@ -282,14 +330,6 @@ class RecordImport:
             yield "--republish matches nothing: none of these records is SUSPENDED"
         if options.allows_corrections and not self._replaced:
             yield "--allow-corrections matches nothing: no shared file was replaced"
-        if self._replaced and not options.dry_run:
-            with self._database.quick_read() as tx:
-                holders = still_in_use(tx, self._replaced).values()
-            if others := sorted({str(did) for dids in holders for did in dids}):
-                yield (
-                    f"a corrected file still has its old size or checksum in {some_of(others)}; correct it there too."
-                    " Until then it is not withdrawn"
-                )
 
 
 def _needs_consent(read: _Input) -> bool:
@@ -298,7 +338,7 @@ def _needs_consent(read: _Input) -> bool:
 
 
 def _with_advice(code: str, text: str) -> str:
-    """Words a note of the writer for records, whose names cannot be chosen."""
+    """Adapts the advice in a note of the writer to records, whose file names cannot be chosen."""
     return f"{text}; {_CORRECT}" if code == "checksum" else text.replace(RENAME, _CORRECT)
 
 

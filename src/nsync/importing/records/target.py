@@ -12,8 +12,8 @@ from sqlalchemy import select
 
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
-from nsync.importing.records import places
-from nsync.importing.records.places import Places
+from nsync.importing.records import locations
+from nsync.importing.records.locations import Locations
 from nsync.importing.writer.importer import used_by
 from nsync.importing.writer.items import ImportedDid, ImportedRse
 from nsync.importing.writer.rses import SOURCE
@@ -46,22 +46,22 @@ class RecordOptions(NamedTuple):
 
 
 class ImportTarget:
-    """Knows where the records of one run go. Raises ConfigError if an option is wrong."""
+    """Knows where the records of one import go. Raises ConfigError if an option is wrong."""
 
     def __init__(self, database: RucioDatabase, options: RecordOptions, dialogue: Dialogue) -> None:
         self._database, self._options, self._dialogue = database, options, dialogue
-        self._told: set[str] = set()
+        self._advised: set[str] = set()
         """The RSEs whose protocols have been looked at."""
         self._check_scope()
-        self._known, self._unshared = self._local_rses()
-        self.places = self._chosen_places()
+        self._read_local_rses()
+        self.locations = self._chosen_locations()
         self._check_account()
 
     def rses_for(self, items: Sequence[ImportedDid]) -> list[ImportedRse]:
         """Returns the RSEs that must be made or changed with these items. Raises ConfigError."""
-        needed = used_by(items, self.places.added)
+        needed = used_by(items, self.locations.added)
         for rse in needed:
-            before = self._known.get(rse.name, [])
+            before = self._protocols.get(rse.name, [])
             if not set(map(_address, before)) <= set(map(_address, rse.protocols)):
                 raise ConfigError(
                     f"the RSE {rse.name} has {_addresses(before)}, and its files would lose that address; give it with"
@@ -72,24 +72,24 @@ class ImportTarget:
     def note_written(self, items: Sequence[ImportedDid]) -> None:
         """Tells the operator of the RSEs of these items, once for each."""
         used = {replica.rse for item in items for file in item.files for replica in file.replicas}
-        for rse in [rse for rse in self.places.added if rse.name in used]:
-            self.places.added.remove(rse)
-            if rse.name not in self._known:
+        for rse in [rse for rse in self.locations.added if rse.name in used]:
+            self.locations.added.remove(rse)
+            if rse.name not in self._protocols:
                 made = "would be made" if self._options.dry_run else "is made"
                 self._dialogue.note(f"The RSE {rse.name} {made} for {_addresses(rse.protocols)}, read-only and shared.")
         for name in sorted(used & self._unshared):
             self._unshared.remove(name)
             self._dialogue.warn(f"the RSE {name} is not shared, so others cannot read its files; see rse_expression")
-        for name in sorted(used - self._told):
-            self._told.add(name)
-            self._note_missing_door(name)
+        for name in sorted(used - self._advised):
+            self._advised.add(name)
+            self._note_missing_https(name)
 
-    def _note_missing_door(self, name: str) -> None:
+    def _note_missing_https(self, name: str) -> None:
         """Says how to give browsers the files of an RSE on disk, if they cannot get them."""
-        protocols = self.places.protocols(name)
-        if name.endswith(places.ON_DEMAND) or any(protocol.scheme in WEB_SCHEMES for protocol in protocols):
+        protocols = self.locations.protocols(name)
+        if name.endswith(locations.ON_DEMAND) or any(protocol.scheme in WEB_SCHEMES for protocol in protocols):
             return
-        if name in self._known and name not in self._imported:
+        if name in self._protocols and name not in self._imported:
             how = f"add it with 'rucio rse protocol add {name}'"
         else:
             options = ["--rse", name]
@@ -102,6 +102,8 @@ class ImportTarget:
         )
 
     def _check_scope(self) -> None:
+        """Raises ConfigError if the scope cannot be shared, or is new and looks like a typing
+        error."""
         scope, charter, me = self._options.scope, self._database.charter, self._database.me
         with self._database.quick_read() as tx:
             own = [name for name in names.scopes(tx.connection, charter) if charter.is_home(me, name)]
@@ -120,39 +122,42 @@ class ImportTarget:
 
     def _check_account(self) -> None:
         with self._database.quick_read() as tx:
-            known = [account.external for account in tx.session.execute(select(models.Account.account)).scalars()]
-        if (account := self._options.account) not in known:
-            raise ConfigError(f"there is no account {account!r} here that could own the data{hint(account, known)}")
+            accounts = [account.external for account in tx.session.execute(select(models.Account.account)).scalars()]
+        if (account := self._options.account) not in accounts:
+            raise ConfigError(f"there is no account {account!r} here that could own the data{hint(account, accounts)}")
 
-    def _local_rses(self) -> tuple[dict[str, list[StorageProtocol]], set[str]]:
-        """Returns the own RSEs that store the paths of their files, and which of them are not
-        shared."""
+    def _read_local_rses(self) -> None:
+        """Sorts this instance's RSEs by what an import can do with them."""
         with self._database.quick_read() as tx:
-            rses = [rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted]
-            self._computing = [rse.name for rse in rses if rse.deterministic]
-            rses = [rse for rse in rses if not rse.deterministic]
-            self._imported = {rse.name for rse in rses if rse.attributes.get(SOURCE) == "import records"}
-            rows = protocol_rows(tx.session, [rse.id for rse in rses])
-            unshared = {rse.name for rse in rses if rse.id not in tx.rows.shared_rse_ids() and _is_private(rse)}
-        return {rse.name: list(map(protocol_of, rows[rse.id])) for rse in rses}, unshared
+            own = [rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted]
+            usable = [rse for rse in own if not rse.deterministic]  # only these store the path of a file
+            rows = protocol_rows(tx.session, [rse.id for rse in usable])
+            self._unshared = {rse.name for rse in usable if rse.id not in tx.rows.shared_rse_ids() and _is_private(rse)}
+        self._deterministic = [rse.name for rse in own if rse.deterministic]
+        self._imported = {rse.name for rse in usable if rse.attributes.get(SOURCE) == "import records"}
+        self._protocols = {rse.name: list(map(protocol_of, rows[rse.id])) for rse in usable}
 
-    def _chosen_places(self) -> Places:
-        name, known = self._options.rse, self._known
+    def _chosen_locations(self) -> Locations:
+        """Returns the RSEs at which files may lie: the one that --storage describes, the one that
+        --rse names, or else any. Raises ConfigError."""
+        name, usable = self._options.rse, self._protocols
         if self._options.storage:
             if name is not None and not is_valid("rse", name):
                 raise ConfigError(f"--rse {name!r} should have capital letters and digits, with '_' or '-' between")
             try:
-                rse = places.rse_at(list(map(addresses.parse, self._options.storage)), name)
+                rse = locations.rse_at(list(map(addresses.parse, self._options.storage)), name)
             except ValueError as error:
                 raise ConfigError(f"--storage {' '.join(self._options.storage)}: {error}") from error
-            chosen = Places({rse.name: rse.protocols}, may_add=False)
+            chosen = Locations({rse.name: rse.protocols}, may_add=False)
             chosen.added.append(rse)
             return chosen
-        if name in self._computing:
+        if name in self._deterministic:
             raise ConfigError(f"the RSE {name} is deterministic, so it cannot have files at any path; leave --rse out")
-        if name is not None and name not in known:
-            raise ConfigError(f"there is no RSE {name!r}; to make it, add --storage. There are: {choices(name, known)}")
-        return Places(known if name is None else {name: known[name]}, may_add=name is None)
+        if name is not None and name not in usable:
+            raise ConfigError(
+                f"there is no RSE {name!r}; to make it, add --storage. There are: {choices(name, usable)}"
+            )
+        return Locations(usable if name is None else {name: usable[name]}, may_add=name is None)
 
 
 def _is_private(rse: LocalRse) -> bool:

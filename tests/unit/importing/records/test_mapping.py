@@ -14,9 +14,9 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import normal_json, written
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert
-from nsync.importing.records import mapping, naming, places
+from nsync.importing.records import locations, mapping
 from nsync.importing.records.entries import BadRecord
-from nsync.importing.records.places import Places
+from nsync.importing.records.locations import Locations
 from nsync.records import addresses
 from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.rucio_bridge.drain import withholding
@@ -28,7 +28,7 @@ FILE = {"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "ad
 
 def mapped(file=None, where=None, **values):
     record = {"recid": "1", "files": [{**FILE, **(file or {})}], **values}
-    return mapping.mapped(record, "ska", where or Places({}, may_add=True), state=None)
+    return mapping.mapped(record, "ska", where or Locations({}, may_add=True), state=None)
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_what_no_document_holds_refuses_its_record(title):
 )
 def test_a_mistyped_key_refuses_its_record(record):
     with pytest.raises(BadRecord, match=messages.MISSPELT_KEY):
-        mapping.mapped({"recid": 1, **record}, "ska", Places({}, may_add=True), state=None)
+        mapping.mapped({"recid": 1, **record}, "ska", Locations({}, may_add=True), state=None)
 
 
 def test_a_text_about_a_null_character_is_text():
@@ -126,7 +126,9 @@ def test_a_file_at_two_servers_has_two_replicas_and_one_content():
 
 def test_a_file_lies_at_the_rse_with_the_longest_prefix_however_its_address_is_spelt():
     folders = {"ALL": "davs://eos.example.org/", "OPEN": "https://eos.example.org:443/open"}
-    where = Places({name: places.rse_at([addresses.parse(url)]).protocols for name, url in folders.items()}, False)
+    where = Locations(
+        {name: locations.rse_at([addresses.parse(url)]).protocols for name, url in folders.items()}, False
+    )
     assert where.replica(addresses.parse("HTTPS://EOS.example.org//open/a%20b"))[:2] == ("OPEN", "a b")
     assert where.replica(addresses.parse("https://eos.example.org/opener/a"))[:2] == ("ALL", "opener/a")
     with pytest.raises(BadRecord, match=messages.NOT_STORED_AT.format("ALL, OPEN")):
@@ -138,7 +140,7 @@ PATHS = st.text("ab/-._~ é", min_size=1, max_size=6).flatmap(lambda end: st.sam
 
 @given(st.sets(PATHS.filter(lambda one: not {"", ".", ".."} & set(one.split("/"))), max_size=20))
 def test_rucio_takes_the_name_of_any_path_and_no_two_paths_share_one(paths):
-    names = {naming.file_name(one) for one in paths}
+    names = {mapping.file_name(one) for one in paths}
     assert len(names) == len(paths)
     for name in names:
         validate_schema("name", name)
@@ -152,7 +154,7 @@ def test_each_file_has_its_true_name_from_the_document_alone(ends, data):
     entries = [{**FILE, "uri": f"root://eos.example.org//{folder}{path}"} for path in paths]
     listed = data.draw(st.integers(0, len(paths)))
     corrected = [folder + path for path in data.draw(st.sets(st.sampled_from(paths)))]
-    what = ({"recid": 1, "files": entries[:listed]}, "ska", Places({}, may_add=True), None, entries[listed:])
+    what = ({"recid": 1, "files": entries[:listed]}, "ska", Locations({}, may_add=True), None, entries[listed:])
     item = mapping.mapped(*what, find_corrected=lambda _: corrected).item
     assert [TrueNames(item.opendata.document).of(file.name) for file in item.files] == paths
     for file in item.files:
@@ -163,9 +165,9 @@ def test_each_file_has_its_true_name_from_the_document_alone(ends, data):
 def test_true_names_stay_when_files_go_and_a_higher_folder_is_told():
     deep = {**FILE, "uri": FILE["uri"].replace("a.root", "1/b.root")}
     both, alone = (mapped(files=files).item.opendata.document for files in ([FILE, deep], [deep]))
-    item = mapping.mapped(alone, "ska", Places({}, True), None, earlier=both).item
+    item = mapping.mapped(alone, "ska", Locations({}, True), None, earlier=both).item
     assert TrueNames(item.opendata.document).of(item.files[0].name) == "1/b.root"
-    assert mapping.mapped(both, "ska", Places({}, True), None, earlier=alone).applied == {
+    assert mapping.mapped(both, "ska", Locations({}, True), None, earlier=alone).applied == {
         "new-folder": ["/open/1/ as /open/"]
     }
 
@@ -197,13 +199,13 @@ def test_a_file_has_the_name_that_its_entry_states(files, names, rules):
 
 def test_the_names_in_an_index_of_the_portal_keep_their_folders():
     indexed = [at_web(f"run/{n}/a{n}.root", filename=f"a{n}.root", key=f"index.json_{n}") for n in (1, 2)]
-    item = mapping.mapped({"recid": 1}, "ska", Places({}, may_add=True), None, indexed).item
+    item = mapping.mapped({"recid": 1}, "ska", Locations({}, may_add=True), None, indexed).item
     assert true_names(item) == ["1/a1.root", "2/a2.root"] and "paths" not in item.opendata.document["_nsync"]
 
 
 def test_a_corrected_file_with_a_stated_name_keeps_both_names_in_later_imports():
     files = [at_web("api/1", key="2"), at_web("api/2", key="b.csv"), at_web("api/~", key="c.csv")]
-    what = ({"recid": 1, "files": files}, "ska", Places({}, may_add=True), None)
+    what = ({"recid": 1, "files": files}, "ska", Locations({}, may_add=True), None)
     item = mapping.mapped(*what, find_corrected=lambda _: ["api/1", "api/~"]).item
     assert true_names(item) == ["2", "b.csv", "c.csv"]
     assert mapping.mapped(*what, earlier=item.opendata.document).item == item._replace(replaced=frozenset())

@@ -27,7 +27,7 @@ def rse_at(folders: Sequence[FileAddress], name: Optional[str] = None) -> Import
     return ImportedRse(name or _name(folders[0]), protocols_at(folders), _ATTRIBUTES)
 
 
-class Places:
+class Locations:
     """Knows the RSEs at which files may lie. With `may_add`, a server that has none gets one."""
 
     def __init__(self, rses: Mapping[str, Sequence[StorageProtocol]], may_add: bool) -> None:
