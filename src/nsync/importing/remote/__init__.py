@@ -7,8 +7,7 @@
     storage.py     the RSEs, and the path of a replica in its address
     plan.py        which DIDs are selected now, and which are gone
     reading.py     reads them whole, several at a time, into temporary files
-    removals.py    counts what a change would take away, and decides whether it may
-    lost_files.py  tells the files that the source has lost from those that were detached
+    removals.py    counts what a change would take away, and tells lost files from detached ones
     rounds.py      plans, reads and writes, once
     remotes.py     runs the rounds; lists, approves and forgets sources
     tables.py      stores the sources, and when each DID was read

@@ -78,12 +78,12 @@ class RucioCalls:
         """Learns the release of the source. Raises SourceUnreachable and ConfigError."""
         url = self.connection.url
         try:
-            found = self.connection.document("/ping")
+            answer = self.connection.document("/ping")
         except SourceError as error:
             raise SourceUnreachable(f"{url} cannot be read: {error}") from error
-        if not isinstance(found, dict) or not re.match(r"\d", str(found.get("version"))):
+        if not isinstance(answer, dict) or not re.match(r"\d", str(answer.get("version"))):
             raise ConfigError(f"{url} is not a Rucio server; give the rucio_host of its clients")
-        self.release = str(found["version"])
+        self.release = str(answer["version"])
 
     # ---- DIDs
 
@@ -93,19 +93,19 @@ class RucioCalls:
 
     def columns(self, dids: Sequence[Did]) -> dict[Did, Any]:
         """Returns the same as `rows`, with all columns as the source sends them."""
-        found: dict[Did, Any] = {}
+        by_did: dict[Did, Any] = {}
 
         def ask() -> None:
             for _ in range(LISTINGS_MAX):
-                lacking = [did for did in dids if did not in found]
+                lacking = [did for did in dids if did not in by_did]
                 if not lacking or not (new := self._metadata(lacking, "DID_COLUMN", _ROW)):
                     break
-                found.update(new)
-            if any(did not in found and not self.is_gone(did) for did in dids):
+                by_did.update(new)
+            if any(did not in by_did and not self.is_gone(did) for did in dids):
                 raise UnsureAnswer("/dids/bulkmeta leaves out a DID that exists")
 
         self.connection.patiently(ask)
-        return found
+        return by_did
 
     def _metadata(self, dids: Sequence[Did], plugin: str, keys: str = "") -> dict[Did, Any]:
         """Asks once for the metadata of DIDs. The caller must prove that none is left out.
@@ -141,16 +141,16 @@ class RucioCalls:
         """Returns the files and bytes in a collection. With the depth DATASET, Rucio adds up what
         the rows of the datasets say."""
         try:
-            found = self.connection.document(f"/dids/{_path(did)}/status", {"dynamic_depth": depth}, "length bytes")
+            status = self.connection.document(f"/dids/{_path(did)}/status", {"dynamic_depth": depth}, "length bytes")
         except SourceRefusal as error:
             if "/" in did.name and f"'{did}'" not in error.message:
                 raise UnfitData(
                     f"the source's server cannot read this name in a URL ({error}); {_NO_DECODE}"
                 ) from error
             raise
-        if did_of(found) != did:
-            raise UnfitData(f"the source's server interprets this name in a URL as {did_of(found)}")
-        return int(found["length"] or 0), int(found["bytes"] or 0)
+        if did_of(status) != did:
+            raise UnfitData(f"the source's server interprets this name in a URL as {did_of(status)}")
+        return int(status["length"] or 0), int(status["bytes"] or 0)
 
     def children(self, did: Did, ever: bool = False) -> set[Did]:
         """Returns the content of a container; with `ever`, what was detached from it."""
@@ -188,10 +188,10 @@ class RucioCalls:
         """Returns the same for several DIDs, in one request where the source can."""
         if not release.lists_json_in_bulk(self.release):
             return {did: self.json_keys(did) for did in dids}
-        found = self.connection.patiently(lambda: _for_each(dids, "/dids/bulkmeta", self._metadata(dids, "JSON")))
+        lines = self.connection.patiently(lambda: _for_each(dids, "/dids/bulkmeta", self._metadata(dids, "JSON")))
         return {
             did: {key: metadata[key] for key in metadata if key not in ("scope", "name")}
-            for did, metadata in found.items()
+            for did, metadata in lines.items()
         }
 
     def replicas(self, files: Sequence[Did], rses: Iterable[str], schemes: Iterable[str]) -> dict[Did, Any]:
@@ -207,15 +207,15 @@ class RucioCalls:
     def open_data(self) -> dict[Did, list[str]]:
         """Returns the states that Rucio lists for each name. The list has those of all VOs, and its
         pages are in no fixed order, so it is asked for at once."""
-        found: dict[Did, list[str]] = {}
+        states: dict[Did, list[str]] = {}
         for line in self.connection.document("/opendata/dids", keys="dids")["dids"]:
-            found.setdefault(did_of(line), []).append(str(line["state"]))
-        return found
+            states.setdefault(did_of(line), []).append(str(line["state"]))
+        return states
 
     def entry(self, did: Did) -> Optional[OpenDataValues]:
         """Returns what makes a DID open data; None if the source says that it is none."""
         try:
-            found = self.connection.document(f"/opendata/dids/{_path(did)}", {"meta": "1", "files": "0"}, "state")
+            answer = self.connection.document(f"/opendata/dids/{_path(did)}", {"meta": "1", "files": "0"}, "state")
         except SourceRefusal as error:
             if error.kind == "OpenDataDataIdentifierNotFound" and f" {did} " in error.message:
                 return None
@@ -226,7 +226,7 @@ class RucioCalls:
                     " has no open-data states, give --no-states"
                 ) from error
             raise
-        return OpenDataValues(found["state"], found.get("meta") or None, found.get("doi"), found.get("record_id"))
+        return OpenDataValues(answer["state"], answer.get("meta") or None, answer.get("doi"), answer.get("record_id"))
 
     def in_scope(self, scope: str) -> set[Did]:
         """Returns the collections of a scope."""
@@ -240,7 +240,8 @@ class RucioCalls:
         return self._until_steady(lambda: map(_lock, self.connection.lines(path, query, keys="rule_id")))
 
     def still_locked(self, dids: Sequence[Did], rses: Collection[str], witness: Did) -> set[Did]:
-        """Returns those datasets that a rule keeps at these RSEs. `witness` is another such one."""
+        """Returns those datasets that a rule keeps at these RSEs. `witness` is another such one. It
+        is asked for last, so an answer that ends with its locks is whole."""
 
         def ask() -> set[Did]:
             body = {"dids": [{**named, "type": "dataset"} for named in _named([*dids, witness])]}
@@ -263,26 +264,32 @@ class RucioCalls:
         return {self._rules[rule_id]}
 
     def _until_steady(self, ask: Callable[[], Iterable[T]]) -> set[T]:
-        found = self.connection.patiently(lambda: set(ask()))
+        """Returns the union of several answers, since any one may be cut. It stops asking when an
+        answer has all that was seen, and nothing else."""
+        seen = self.connection.patiently(lambda: set(ask()))
         for _ in range(LISTINGS_MAX - 1):
-            if (again := self.connection.patiently(lambda: set(ask()))) == found:
+            if (again := self.connection.patiently(lambda: set(ask()))) == seen:
                 break
-            found |= again
-        return found
+            seen |= again
+        return seen
 
     # ---- storage
 
     def rses(self, expression: str) -> list[str]:
-        """Returns the RSEs of an expression. Raises ConfigError if it is wrong, or has none."""
-        found: list[str] = []
+        """Returns the RSEs of an expression. Raises ConfigError if it is wrong, or has none.
+
+        It asks again for the expression without the RSEs that it has, until Rucio says that this is
+        the empty set. That error proves the list whole.
+        """
+        names: list[str] = []
 
         def ask() -> None:
-            while len(found) <= RSES_MAX:
-                rest = "\\".join([f"({expression})", *found])
+            while len(names) <= RSES_MAX:
+                rest = "\\".join([f"({expression})", *names])
                 new = {line["rse"] for line in self.connection.lines("/rses/", {"expression": rest}, keys="rse")}
-                if not new or not new.isdisjoint(found):
+                if not new or not new.isdisjoint(names):
                     raise UnsureAnswer("the answer to /rses/ is empty, or names other RSEs than were asked for")
-                found.extend(sorted(new))
+                names.extend(sorted(new))
             raise ConfigError(f"--rse {expression} selects more than {RSES_MAX} RSEs; choose those that are open")
 
         try:
@@ -290,12 +297,12 @@ class RucioCalls:
         except SourceRefusal as error:
             if error.kind != "InvalidRSEExpression":
                 raise
-            if not found or "empty set" not in error.message:
+            if not names or "empty set" not in error.message:
                 cause = error.message.rpartition("Details: ")[2]
                 raise ConfigError(
                     f"the source finds no RSE for --rse {expression} ({cause}); name the RSEs that anybody may read"
                 ) from error
-        return sorted(found)
+        return sorted(names)
 
     def rse(self, name: str) -> tuple[Any, Any, Any]:
         """Returns the columns, the attributes and the protocols of an RSE."""
@@ -317,11 +324,11 @@ def did_of(line: Any) -> Did:
         raise UnsureAnswer(f"the source has sent {fields.show(line)} in place of a DID") from error
 
 
-def _for_each(dids: Sequence[Did], path: str, found: dict[Did, Any]) -> dict[Did, Any]:
+def _for_each(dids: Sequence[Did], path: str, lines: dict[Did, Any]) -> dict[Did, Any]:
     """Returns an answer that has a line for each DID. Raises UnsureAnswer for any other."""
-    if found.keys() != set(dids):
-        raise UnsureAnswer(f"{path} has answered for {len(found)} of {len(set(dids))} files")
-    return found
+    if lines.keys() != set(dids):
+        raise UnsureAnswer(f"{path} has answered for {len(lines)} of {len(set(dids))} files")
+    return lines
 
 
 def _time(text: str) -> datetime:

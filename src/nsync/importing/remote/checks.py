@@ -32,10 +32,13 @@ def failing(subject: Subject) -> Iterator[Fault]:
 
 
 def stale(subject: Subject) -> Iterator[Fault]:
-    """Finds the sources that should be followed and are not, and the imports that were stopped."""
+    """Finds the sources that should be followed and are not, the imports that were stopped, and the
+    followed sources whose data are too old."""
     for source in subject.cached(sources):
-        if not source.runs(subject.now_ms) and (source.every_s is not None or (source.pass_ms and not source.problem)):
-            what = "its import was stopped" if source.every_s is None else "no running import follows it any more"
+        is_followed = source.every_s is not None
+        is_unfinished = source.pass_ms and not source.problem  # `failing` reports one with a problem
+        if not source.runs(subject.now_ms) and (is_followed or is_unfinished):
+            what = "no running import follows it any more" if is_followed else "its import was stopped"
             way = f"start that import again, with its options, or run 'nsync import source forget {source.name}'"
             yield Fault(f"source {source.name}: {what}, and {source.said_age(subject.now_ms)}; {way}")
         elif source.every_s is not None and (source.age_s(subject.now_ms) or 0) > STALE_S + 2 * source.every_s:

@@ -57,7 +57,7 @@ class LocalScopes:
         """Returns the name that a scope has here. Raises UnfitData."""
         if scope not in self._names:
             self._met.add(scope)
-            name = self.wanted(scope)
+            name = self.proposed(scope)
             if not self._is_ours(name):
                 organisation = self._charter.organisation(self._me.organisation)
                 ours = organisation.scopes if organisation is not None and organisation.scopes else ("PREFIX",)
@@ -70,7 +70,7 @@ class LocalScopes:
             self._names[scope] = name
         return self._names[scope]
 
-    def wanted(self, scope: str) -> str:
+    def proposed(self, scope: str) -> str:
         """Returns the name that the options give to a scope, whether or not it can have it."""
         return dict(self._choice.renames).get(scope) or (scope if self._is_ours(scope) else self._choice.prefix + scope)
 
@@ -80,7 +80,7 @@ class LocalScopes:
         if name in self._sources:
             return {self._sources[name]}
         candidates = {name, name.removeprefix(self._choice.prefix), *dict(self._choice.renames)}
-        return {scope for scope in candidates if scope and self.wanted(scope) == name}
+        return {scope for scope in candidates if scope and self.proposed(scope) == name}
 
     def unused_options(self, rses: Collection[str]) -> Iterator[str]:
         """Says which options have given a name to no scope that was met, and to none of `rses`."""

@@ -89,9 +89,9 @@ class SourceConnection:
         self.requests = 0
         self.stopped = threading.Event()
         """Ends all requests when it is set."""
-        self._all = [requests.Session() for _ in range(limits.parallel)]
+        self._sessions = [requests.Session() for _ in range(limits.parallel)]
         self._free: LifoQueue[requests.Session] = LifoQueue()
-        for session in self._all:
+        for session in self._sessions:
             session.headers["User-Agent"] = net.USER_AGENT
             if login.grid_ca is not None:
                 session.mount("https://", _GridAdapter(login.grid_ca))
@@ -102,7 +102,7 @@ class SourceConnection:
 
     def close(self) -> None:
         """Closes the connections. Later requests open new ones."""
-        for session in self._all:
+        for session in self._sessions:
             session.close()
 
     def patiently(self, call: Callable[[], T]) -> T:
@@ -111,7 +111,7 @@ class SourceConnection:
             try:
                 return call()
             except UnsureAnswer:
-                self._rest(pause_s)
+                self._sleep(pause_s)
         try:
             return call()
         except UnsureAnswer as error:
@@ -137,13 +137,15 @@ class SourceConnection:
                 *whole, rest = (rest + piece).split(b"\n")
                 if len(rest) > LINE_BYTES_MAX:
                     raise SourceError(f"{path} has sent a line of more than {LINE_BYTES_MAX} bytes")
-                self._rest(0)
+                self._sleep(0)
                 yield from (_parsed(line, path, needed) for line in whole if line)
             if rest:
                 raise UnsureAnswer(f"the answer to {path} ends within a line")
 
     @contextmanager
     def _answer(self, path: str, query: Any, body: Any, accept: str) -> Iterator[requests.Response]:
+        """Provides a response with the status 200, on a session that no other thread uses
+        meanwhile. After a 401 it logs in again, once."""
         assert body is None or path in _POSTS, "nothing is written at a source"
         session, refused = self._free.get(), None
         try:
@@ -166,12 +168,13 @@ class SourceConnection:
             self._free.put(session)
 
     def _send(self, session: requests.Session, url: str, headers: dict[str, Any], **more: Any) -> requests.Response:
+        """Sends one request, when the limit of requests per second allows it."""
         with self._turn_lock:
             now_s = time.monotonic()
-            mine_s = max(self._turn_s, now_s)
-            self._turn_s = mine_s + (1 / self.limits.per_s if self.limits.per_s else 0)
+            send_at_s = max(self._turn_s, now_s)
+            self._turn_s = send_at_s + (1 / self.limits.per_s if self.limits.per_s else 0)
             self.requests += 1
-        self._rest(mine_s - now_s)
+        self._sleep(send_at_s - now_s)
         login = self.login
         return session.request(
             "GET" if more.get("json") is None else "POST",
@@ -186,11 +189,14 @@ class SourceConnection:
             **more,
         )
 
-    def _rest(self, seconds: float) -> None:
+    def _sleep(self, seconds: float) -> None:
+        """Waits, and raises SourceUnreachable as soon as the import is stopped."""
         if self.stopped.wait(seconds):
             raise SourceUnreachable("the import was stopped")
 
     def _fresh_token(self, session: requests.Session, refused: Optional[str]) -> str:
+        """Returns the token. It gets a new one only if the current one is the `refused` one, so
+        threads that were refused together log in once."""
         with self._login_lock:
             if self._token is None or self._token == refused:
                 self._token = None
@@ -200,6 +206,8 @@ class SourceConnection:
             return self._token
 
     def _log_in(self, session: requests.Session) -> str:
+        """Returns a new token. Raises UnsureAnswer if another try may help, and otherwise
+        ConfigError."""
         login, headers = self.login, dict[str, Any]({"X-Rucio-AppID": "nsync"})
         if login.user is not None:
             password = secret_in(login.password_file) if login.password_file else str(login.password)
@@ -216,10 +224,12 @@ class SourceConnection:
         raise ConfigError(f"the login has failed: {error}; check the credentials, --account, --vo and --auth-url")
 
     def _error(self, response: requests.Response, path: str) -> NsyncError:
+        """Returns the error for a status other than 200. If the source asks for a pause, all later
+        requests wait for it."""
         status, kind, message = response.status_code, "", response.headers.get("Location", response.reason)
         with suppress(SourceError, ValueError, KeyError, TypeError):
-            said = json.loads(_body(response, net.CHUNK_BYTES))
-            kind, message = str(said["ExceptionClass"]), str(said["ExceptionMessage"])
+            body = json.loads(_body(response, net.CHUNK_BYTES))
+            kind, message = str(body["ExceptionClass"]), str(body["ExceptionMessage"])
         text = " ".join(f"{path} answers {status} {kind} {message}"[:MESSAGE_CHARS_MAX].split())
         if status == 401 and self.login.token_file and kind != "AccessDenied":
             return ConfigError(f"{self.url} refuses the token in {self.login.token_file}; write a new one there")
@@ -251,9 +261,9 @@ def _body(response: requests.Response, bytes_max: int) -> bytearray:
 
 def _parsed(text: bytes | bytearray, path: str, keys: set[str]) -> Any:
     try:
-        found = json.loads(text)
+        value = json.loads(text)
     except (ValueError, RecursionError) as error:
         raise UnsureAnswer(f"the answer to {path} is not complete JSON") from error
-    if keys and not (isinstance(found, dict) and found.keys() >= keys):
+    if keys and not (isinstance(value, dict) and value.keys() >= keys):
         raise UnsureAnswer(f"the answer to {path} is not Rucio's: it should have {', '.join(sorted(keys))}")
-    return found
+    return value

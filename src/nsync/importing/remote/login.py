@@ -43,7 +43,8 @@ def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> So
     """Returns `given` with what it lacks from a client's rucio.cfg. Raises ConfigError unless the
     result is one usable way to log in."""
     login = given if client_config is None else _with_config(given, url, client_config)
-    if sum(way is not None for way in (login.user, login.cert, login.token_file)) != 1:
+    ways = [way for way in (login.user, login.cert, login.token_file) if way is not None]
+    if len(ways) != 1:
         raise ConfigError(f"one way to log in at {url} is needed: {_WAYS}")
     if login.user is not None and login.password is None and login.password_file is None:
         raise ConfigError(f"the password of {login.user} is missing: give --password-file, or set $NSYNC_PASSWORD")
@@ -54,7 +55,7 @@ def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> So
     if given.ca is None:
         login = _with_grid_authorities(login)
     for authorities in filter(None, (login.ca, login.grid_ca)):
-        trusting(authorities)
+        trusting(authorities)  # raises now, and not at the first request
     return login
 
 
@@ -106,6 +107,8 @@ def _check_certificate(cert: Path, key: Optional[Path]) -> None:
 
 
 def _with_config(given: SourceLogin, url: str, path: Path) -> SourceLogin:
+    """Fills the fields that `given` lacks from a client's rucio.cfg. Its way to log in is used only
+    if `given` has none. Raises ConfigError, also if the file is for another server."""
     parser = configparser.ConfigParser(interpolation=None)
     try:
         parser.read_string(path.read_text(encoding="utf-8-sig"))
@@ -115,15 +118,16 @@ def _with_config(given: SourceLogin, url: str, path: Path) -> SourceLogin:
         raise ConfigError(f"{path} cannot be used: {cause}") from None
     if client.get("rucio_host", url).rstrip("/") != url:
         raise ConfigError(f"{path} is for {client['rucio_host']}, and not for {url}; give that address")
-    found = SourceLogin(
+    configured = SourceLogin(
         client.get("auth_host"), client.get("account"), client.get("vo"), ca=_path(client.get("ca_cert"))
     )
     if not (given.user or given.cert or given.token_file):
-        found = _with_way(found, client, path)
-    return SourceLogin._make(other if mine is None else mine for mine, other in zip(given, found))
+        configured = _with_way(configured, client, path)
+    return SourceLogin._make(other if mine is None else mine for mine, other in zip(given, configured))
 
 
 def _with_way(login: SourceLogin, client: dict[str, str], path: Path) -> SourceLogin:
+    """Adds the credentials for the `auth_type` of a section [client]. Raises ConfigError."""
     way = client.get("auth_type")
     if way == "userpass":
         return login._replace(user=client.get("username"), password=client.get("password"))

@@ -1,13 +1,13 @@
 """Finds which DIDs of a source are selected now, and which of the imported ones are gone.
 
-A listing only names candidates. All that was imported before is a candidate too, and it stays
+A listing only names candidates. All that stored imported before is a candidate too, and it stays
 until the source says about this very DID that it is gone, or is not marked any more.
 
 | state at the source | selected by itself                         | in a selected container    |
 |---------------------|--------------------------------------------|----------------------------|
 | PUBLIC              | yes                                        | PUBLIC                     |
-| SUSPENDED           | only if it was imported before             | SUSPENDED                  |
-| DRAFT               | no, and neither is what only it holds      | only if that is open data  |
+| SUSPENDED           | only if it stored imported before             | SUSPENDED                  |
+| DRAFT               | no, and neither is what only it contains   | only if that is open data  |
 | none                | by its scope or its rule, if that is asked | yes                        |
 """
 
@@ -33,7 +33,7 @@ ASKED_MAX = 250
 """Limits the DIDs that one request of a plan names, so that several requests share the work."""
 FAILURES_MAX = 10
 """Limits the DIDs in a row about which the source gives no answer. Then the round ends."""
-MISCOUNTED = "its content does not agree with the source's count: it is changing, or a list was truncated"
+MISCOUNTED = "its content does not agree with the source's count: it is changing, or a list stored truncated"
 
 T = TypeVar("T")
 
@@ -46,31 +46,32 @@ class PlannedDid(NamedTuple):
     state: Optional[str]
     stamp: str
     children: tuple[Did, ...]
-    is_known: bool
+    was_imported: bool
     may_have_state: bool
     is_marked: bool
     """Tells whether its scope or a rule selects it, although it has no state."""
     is_content: bool
+    """Tells whether it is in a selected container."""
     is_finished: bool
-    """Tells whether it holds no open dataset, and is none."""
+    """Tells whether it neither is nor contains an open dataset."""
 
 
 class Planner:
-    """Plans one round. `known` has what was imported, by the names at the source. What was read
-    before `pass_ms` is due."""
+    """Plans one round. `imported` has the DIDs that are here, by their names at the source. What
+    was read before `pass_ms` is due to be read again."""
 
     def __init__(
-        self, calls: RucioCalls, pool: Executor, choice: SourceChoice, known: Mapping[Did, SourceDid], pass_ms: int
+        self, calls: RucioCalls, pool: Executor, choice: SourceChoice, imported: Mapping[Did, SourceDid], pass_ms: int
     ) -> None:
-        self._calls, self._pool, self._choice, self._known, self._pass_ms = calls, pool, choice, known, pass_ms
+        self._calls, self._pool, self._choice, self._imported, self._pass_ms = calls, pool, choice, imported, pass_ms
         self.failed: dict[Did, str] = {}
-        """Which DIDs are in doubt. They stay as they are, with all that is in them."""
+        """Which DIDs could not be read, and why. They stay as they are, with all that is in them."""
         self.skipped: dict[Did, str] = {}
         """Which marked DIDs are not selected, and why."""
         self.is_unproven = False
         """Tells whether something counts as gone only because a list is empty."""
         self._has_states = not choice.ignores_states and release.has_open_data(calls.release)
-        self._listed: dict[Did, list[str]] = {}
+        self._listed_states: dict[Did, list[str]] = {}
         self._rows: dict[Did, SourceRow] = {}
         self._denied: set[Did] = set()
         self._states: dict[Did, Optional[str]] = {}
@@ -80,45 +81,63 @@ class Planner:
 
     def suspended(self) -> list[Did]:
         """Reads the list of open data, and returns the imported DIDs that are newly SUSPENDED."""
-        self._listed = self._open_data()
-        newly = [did for did, was in self._known.items() if was.state != SUSPENDED]
-        entries = self._each([did for did in newly if SUSPENDED in self._listed.get(did, ())], self._calls.entry)
+        self._listed_states = self._open_data()
+        newly = [did for did, stored in self._imported.items() if stored.state != SUSPENDED]
+        entries = self._each([did for did in newly if SUSPENDED in self._listed_states.get(did, ())], self._calls.entry)
         return [did for did, entry in entries.items() if entry is not None and entry.state == SUSPENDED]
 
     def selected(self, rses: Collection[str]) -> dict[Did, PlannedDid]:
-        """Returns what is selected, each container after its content. Call `suspended` before."""
-        choice = self._choice
-        candidates = marked = self._marked(rses)
-        if choice.select == OPEN_DATA:
-            wanted = {did for did, states in self._listed.items() if PUBLIC in states} | self._known.keys()
-            self._describe(wanted := set(filter(self._has_scope, wanted)))
-            self._walk(wanted := set(filter(self._is_open_data, wanted)))
-            marked = set()
+        """Returns what is selected, each container after its content. Call `suspended` before,
+        which reads the list of open data."""
+        candidates = self._marked(rses)
+        if self._choice.select == OPEN_DATA:
+            open_data, marked = self._select_open_data(), set[Did]()
         else:
-            self._walk(marked.union(self._unpublished))
-            marked = self._with_all_locked(marked) if choice.select == BY_RSE else marked
-            wanted = set(filter(self._is_open_data, marked))
-            wanted |= (marked := self._without_drafts(marked))
+            open_data, marked = self._select_among(candidates)
+        # Before the order is made, which leaves out the containers that this finds miscounted.
         self._prove()
-        order = self._below((did for did in wanted if did in self._rows), self.failed)
+        order = self._below((did for did in open_data | marked if did in self._rows), without=self.failed)
         for did in candidates - order.keys() - self.failed.keys() - self.skipped.keys() - self._denied:
             self.skipped[did] = "it is SUSPENDED at the source, or is part of open data that are not selected"
         content = {child for did in order for child in self._children.get(did, ())}
         return {did: self._planned(did, did in marked, did in content) for did in order}
 
+    def _select_open_data(self) -> set[Did]:
+        """Returns the DIDs that their state selects, after reading the collections in them."""
+        public = {did for did, states in self._listed_states.items() if PUBLIC in states}
+        candidates = set(filter(self._has_scope, public | self._imported.keys()))
+        self._describe(candidates)
+        open_data = set(filter(self._is_open_data, candidates))
+        self._walk(open_data)
+        return open_data
+
+    def _select_among(self, candidates: set[Did]) -> tuple[set[Did], set[Did]]:
+        """Divides what a scope or a rule marks. Returns the DIDs that their state selects, and
+        those without a state that the mark alone selects."""
+        # Drafts and suspended data are read too, to learn what lies in them.
+        self._walk(candidates.union(self._unpublished))
+        if self._choice.select == BY_RSE:
+            candidates = self._with_all_locked(candidates)
+        return set(filter(self._is_open_data, candidates)), self._without_drafts(candidates)
+
     def gone(self, selected: Collection[Did]) -> set[Did]:
-        """Returns the imported DIDs that are neither selected nor in doubt."""
-        kept, waiting = set(selected), list(self.failed)
-        doubted: set[Did] = set()
+        """Returns the imported DIDs that are not selected any more. What could not be read is not
+        gone, and neither is anything that it contained."""
+        uncertain: set[Did] = set()
+        waiting = list(self.failed)
         while waiting:
-            if (did := waiting.pop()) not in doubted:
-                doubted.add(did)
-                waiting += self._known[did].children if did in self._known else ()
-        return self._known.keys() - kept - doubted
+            did = waiting.pop()
+            if did not in uncertain:
+                uncertain.add(did)
+                if did in self._imported:
+                    waiting += self._imported[did].children
+        return self._imported.keys() - set(selected) - uncertain
 
     # ---- what marks data
 
     def _open_data(self) -> dict[Did, list[str]]:
+        """Returns the source's list of open data, with the states of each name. Raises ConfigError
+        if the options need such a list and there is none."""
         choice, calls = self._choice, self._calls
         if not self._has_states:
             if choice.select == OPEN_DATA:
@@ -136,80 +155,116 @@ class Planner:
             ) from error
 
     def _marked(self, rses: Collection[str]) -> set[Did]:
-        known = {did: was.did_type for did, was in self._known.items() if self._has_scope(did)}
+        """Returns the collections that --select scope or --select rse marks as open."""
+        imported_types = {did: stored.did_type for did, stored in self._imported.items() if self._has_scope(did)}
         if self._choice.select == BY_SCOPE:
-            return set(known).union(*self._pool.map(self._calls.in_scope, self._choice.scopes))
+            return set(imported_types).union(*self._pool.map(self._calls.in_scope, self._choice.scopes))
         if self._choice.select != BY_RSE:
             return set()
-        locks = {lock for locked in self._pool.map(self._calls.locked_at, rses) for lock in locked}
+        locks = set[tuple[Did, str]]().union(*self._pool.map(self._calls.locked_at, rses))
+        datasets = self._locked_datasets(locks, rses, imported_types)
+        containers = self._ruled_containers(locks, imported_types)
+        return set(filter(self._has_scope, datasets | containers))
+
+    def _locked_datasets(
+        self, locks: set[tuple[Did, str]], rses: Collection[str], imported_types: Mapping[Did, str]
+    ) -> set[Did]:
+        """Returns the datasets that rules keep at the chosen RSEs. The list of `locks` may be cut,
+        so it asks about each imported dataset that the list lacks."""
         locked = {did for did, _ in locks}
-        lacking = [did for did, did_type in known.items() if did_type == DATASET and did not in locked]
-        self.is_unproven = bool(lacking) and not locked
-        for some in _parts(lacking if locked else []):
-            locked |= self._calls.still_locked(some, rses, min(locks)[0])
-        ruled = self._pool.map(self._calls.ruled, {rule for did, rule in locks if self._has_scope(did)})
-        containers = {did for did, did_type in known.items() if did_type == CONTAINER}.union(*ruled)
-        self._describe(containers)
-        containers = {did for did in containers if did in self.failed or self._type(did) == CONTAINER}
-        return set(filter(self._has_scope, locked | containers))
+        lacking = [did for did, did_type in imported_types.items() if did_type == DATASET and did not in locked]
+        if not locked:  # no dataset can be the witness that proves an answer whole
+            self.is_unproven = bool(lacking)
+            return locked
+        witness = min(locked)
+        for chunk in _chunks(lacking):
+            locked |= self._calls.still_locked(chunk, rses, witness)
+        return locked
+
+    def _ruled_containers(self, locks: set[tuple[Did, str]], imported_types: Mapping[Did, str]) -> set[Did]:
+        """Returns the containers on which the rules of these locks are, and the imported ones. A
+        DID that cannot be read is among them, since it may be a container."""
+        rules = {rule for did, rule in locks if self._has_scope(did)}
+        candidates = {did for did, did_type in imported_types.items() if did_type == CONTAINER}
+        candidates.update(*self._pool.map(self._calls.ruled, rules))
+        self._describe(candidates)
+        return {did for did in candidates if did in self.failed or self._type(did) == CONTAINER}
 
     def _with_all_locked(self, marked: set[Did]) -> set[Did]:
         """Leaves out each container that has a dataset which no rule keeps at the chosen RSEs."""
         for did in sorted(marked):
-            datasets = [child for child in self._below([did]) if self._type(child) == DATASET]
-            if other := next((did for did in datasets if did not in marked), None):
-                self.skipped[did] = f"it holds {other}, which has no rule at the chosen RSEs"
+            for child in self._below([did]):
+                if self._type(child) == DATASET and child not in marked:
+                    self.skipped[did] = f"it holds {child}, which has no rule at the chosen RSEs"
+                    break
         return marked - self.skipped.keys()
 
     def _without_drafts(self, marked: set[Did]) -> set[Did]:
-        """Returns those of `marked` that have no state, lie in nothing that has one, and hold no
-        draft."""
-        self._prove()
-        stated = [did for did in self._listed if self._states.get(did) is not None]
-        if unsure := next(
-            (did for did in self._unpublished if did in self.failed and self._type(did) != DATASET), None
-        ):
-            raise SourceError(f"{unsure} may hold drafts, and cannot be read: {self.failed[unsure]}")
-        drafts = {did for did in stated if self._states[did] == DRAFT}
-        decided = {*stated, *self._below(set(stated) - drafts)}
-        for did in marked & self._below(drafts).keys():
-            if did in drafts or (did not in self._known and did not in decided):
-                self.skipped[did] = "it is a draft at the source, or is part of one"
-        hidden = drafts | {did for did in stated if self._states[did] == SUSPENDED and did not in self._known}
-        for did in marked - decided:
-            if other := next((child for child in self._below([did]) if child in hidden), None):
-                self.skipped[did] = f"it holds {other}, which is {self._states[other]} at the source"
+        """Returns those of `marked` that have no state, lie in nothing that has one, and contain no
+        draft. Raises SourceError if it cannot be told what the drafts contain."""
+        self._prove()  # a cut list of a draft's content would let a part of it pass as unrelated
+        for did in self._unpublished:
+            if did in self.failed and self._type(did) != DATASET:
+                raise SourceError(f"{did} may hold drafts, and cannot be read: {self.failed[did]}")
+
+        with_state = {did for did in self._listed_states if self._states.get(did) is not None}
+        drafts = {did for did in with_state if self._states[did] == DRAFT}
+        # A state decides for its own DID, and except for a draft's, for all that is in it.
+        decided = with_state.union(self._below(with_state - drafts))
+        self._skip_parts_of_drafts(marked, drafts, decided)
+        never_imported = with_state - self._imported.keys()
+        hidden = drafts | {did for did in never_imported if self._states[did] == SUSPENDED}
+        self._skip_parents_of(hidden, marked - decided)
         return marked - decided - self.skipped.keys()
+
+    def _skip_parts_of_drafts(self, marked: set[Did], drafts: set[Did], decided: set[Did]) -> None:
+        """Skips the marked drafts, and what is in one, unless that was imported before or is also
+        in other open data."""
+        for did in marked & self._below(drafts).keys():
+            if did in drafts or (did not in self._imported and did not in decided):
+                self.skipped[did] = "it is a draft at the source, or is part of one"
+
+    def _skip_parents_of(self, hidden: set[Did], candidates: set[Did]) -> None:
+        """Skips the candidates that contain a `hidden` DID, which they would publish."""
+        for did in candidates:
+            for child in self._below([did]):
+                if child in hidden:
+                    self.skipped[did] = f"it holds {child}, which is {self._states[child]} at the source"
+                    break
 
     @property
     def _unpublished(self) -> list[Did]:
-        return [did for did, states in self._listed.items() if set(states) != {PUBLIC}]
+        return [did for did, states in self._listed_states.items() if set(states) != {PUBLIC}]
 
     def _has_scope(self, did: Did) -> bool:
         return self._choice.has_scope(did.scope)
 
     def _is_open_data(self, did: Did) -> bool:
-        return self._states.get(did) == PUBLIC or (self._states.get(did) == SUSPENDED and did in self._known)
+        return self._states.get(did) == PUBLIC or (self._states.get(did) == SUSPENDED and did in self._imported)
 
     # ---- the hierarchy
 
     def _walk(self, start: Iterable[Did]) -> None:
-        """Reads these DIDs, and all collections in them."""
+        """Reads these DIDs, and all collections in them, level by level. The content of a container
+        that is unchanged and was read in this pass is taken from the stored row."""
         level = set(start)
         while level:
             self._describe(level)
-            new = [did for did in level - self._children.keys() - self.failed.keys() if self._type(did) == CONTAINER]
-            found = {did: self._known[did].children for did in new if self._is_fresh(did)}
-            self._unproven.update(due := [did for did in new if did not in found])
-            self._children |= (found := found | self._each(due, self._content))
-            level = {child for children in found.values() for child in children}
+            unread = level - self._children.keys() - self.failed.keys()
+            containers = [did for did in unread if self._type(did) == CONTAINER]
+            content = {did: self._imported[did].children for did in containers if self._is_fresh(did)}
+            due = [did for did in containers if did not in content]
+            self._unproven.update(due)
+            content |= self._each(due, self._content)
+            self._children |= content
+            level = {child for children in content.values() for child in children}
 
     def _describe(self, dids: set[Did]) -> None:
         """Reads the rows and the states of those DIDs that were not read yet."""
         new = sorted(dids - self._rows.keys() - self._denied - self.failed.keys())
-        for some, rows in zip(_parts(new), self._pool.map(self._rows_of, _parts(new))):
+        for chunk, rows in zip(_chunks(new), self._pool.map(self._rows_of, _chunks(new))):
             self._rows |= rows
-            self._denied.update(did for did in some if did not in rows and did not in self.failed)
+            self._denied.update(did for did in chunk if did not in rows and did not in self.failed)
         self._states |= self._each([did for did in new if did in self._rows], self._state)
 
     def _rows_of(self, dids: list[Did]) -> dict[Did, SourceRow]:
@@ -224,104 +279,144 @@ class Planner:
         return self._rows_of(dids[::2]) | self._rows_of(dids[1::2])
 
     def _state(self, did: Did) -> Optional[str]:
-        listed, was = self._listed.get(did), self._known.get(did)
-        if not self._has_states or (listed is None and (was is None or was.state is None)):
+        """Returns the open-data state of a DID. It asks the source only if neither the list of open
+        data nor the stored row settles it."""
+        listed_states, stored = self._listed_states.get(did), self._imported.get(did)
+        had_state = stored is not None and stored.state is not None
+        if not self._has_states or (listed_states is None and not had_state):
             return None
-        if was is not None and was.stamp == self._stamp(did) and not was.problem:
-            return was.state
-        if was is None and listed == [PUBLIC] and self._type(did) != CONTAINER and self._choice.select == OPEN_DATA:
+        if stored is not None:
+            if stored.stamp == self._stamp(did) and not stored.problem:
+                return stored.state
+        elif listed_states == [PUBLIC] and self._type(did) != CONTAINER and self._choice.select == OPEN_DATA:
             return PUBLIC  # it may be that of another VO: the entry decides when the dataset is read
         entry = self._calls.entry(did)
         return None if entry is None else entry.state
 
     def _content(self, did: Did) -> tuple[Did, ...]:
+        """Returns the children of a container, sorted. Raises SourceError if the list stays unsure."""
+
         def ask() -> tuple[Did, ...]:
-            found = self._calls.children(did)
-            if found != self._calls.children(did):  # the sums of `_prove` do not show a child without files
+            children = self._calls.children(did)
+            if children != self._calls.children(did):  # the sums of `_prove` do not show a child without files
                 raise UnsureAnswer("two lists of its content differ: it is changing, or a list was truncated")
-            lacking = set(self._known[did].children if did in self._known else ()) - found
-            if lacking and (lacking := lacking - self._calls.children(did, ever=True)):
-                for some in _parts(sorted(lacking)):
-                    if rows := self._calls.rows(some):
-                        raise UnsureAnswer(f"its content lacks {min(rows)}, which is neither detached nor erased")
-            return tuple(sorted(found))
+            if did in self._imported:
+                self._require_removed(did, set(self._imported[did].children) - children)
+            return tuple(sorted(children))
 
         return self._calls.connection.patiently(ask)
 
+    def _require_removed(self, container: Did, lacking: set[Did]) -> None:
+        """Raises UnsureAnswer unless each former child was detached or erased at the source."""
+        if not lacking:
+            return
+        never_detached = lacking - self._calls.children(container, ever=True)
+        for chunk in _chunks(sorted(never_detached)):
+            if rows := self._calls.rows(chunk):
+                raise UnsureAnswer(f"its content lacks {min(rows)}, which is neither detached nor erased")
+
     def _prove(self) -> None:
-        """Compares what was listed in each container with the sums of the source."""
-        listed = sorted(self._unproven - self.failed.keys())  # one that has failed keeps its cause
-        doubted = [did for did, agrees in self._each(listed, self._agrees).items() if not agrees]
+        """Compares what stored listed in each container with the sums of the source."""
+        containers = sorted(self._unproven - self.failed.keys())  # one that has failed keeps its cause
+        miscounted = [did for did, agrees in self._each(containers, self._agrees).items() if not agrees]
         self._unproven.clear()
-        for did in doubted:
+        for did in miscounted:
             self.failed[did] = MISCOUNTED
 
-    def _agrees(self, did: Did) -> bool:
-        below = self._below([did])
-        if other := next((did for did in below if did in self.failed), None):
-            raise UnfitData(f"it holds {other}, which cannot be read")
+    def _agrees(self, container: Did) -> bool:
+        """Tells whether the datasets that were listed in a container add up to the files and bytes
+        that the source counts for it. Raises UnfitData if a part of it cannot be read."""
+        below = self._below([container])
+        for did in below:
+            if did in self.failed:
+                raise UnfitData(f"it holds {did}, which cannot be read")
         if not self._denied.isdisjoint(below):
             return False
         datasets = {did: self._rows[did] for did in below if self._type(did) == DATASET}
+        # Only the row of a closed dataset has its length. Otherwise the source must count files.
         if any(row.is_open or row.length is None for row in datasets.values()):
             sums, depth = [self._calls.count(did) for did in datasets], "FILE"
         else:
             sums, depth = [(row.length or 0, row.bytes or 0) for row in datasets.values()], "DATASET"
-        return self._calls.count(did, depth) == (sum(total[0] for total in sums), sum(total[1] for total in sums))
+        return self._calls.count(container, depth) == _added_up(sums)
 
     def _below(self, start: Iterable[Did], without: Collection[Did] = ()) -> dict[Did, None]:
-        """Returns these DIDs and all collections in them, each container after its content."""
-        found: dict[Did, None] = {}
+        """Returns these DIDs and all collections in them as an ordered set, each container after
+        its content. It does not enter the DIDs in `without`."""
+        order: dict[Did, None] = {}
         entered: set[Did] = set()
-        waiting = sorted(start, reverse=True)
-        while waiting:
-            if waiting[-1] in without:
-                waiting.pop()
-            elif waiting[-1] in entered:
-                found[waiting.pop()] = None
+        stack = sorted(start, reverse=True)
+        while stack:
+            did = stack[-1]
+            if did in without:
+                stack.pop()
+            elif did in entered:  # it is on top again, so its content is done
+                order[stack.pop()] = None
             else:
-                entered.add(waiting[-1])
-                waiting += [did for did in reversed(self._children.get(waiting[-1], ())) if did not in entered]
-        return found
+                entered.add(did)
+                stack += [child for child in reversed(self._children.get(did, ())) if child not in entered]
+        return order
 
     def _planned(self, did: Did, is_marked: bool, is_content: bool) -> PlannedDid:
-        rows = (self._rows.get(child) for child in self._below([did]))
-        is_finished = all(row is not None and not (row.is_open and row.did_type == DATASET) for row in rows)
-        read = (self._rows[did], self._states[did], self._stamp(did), self._children.get(did, ()))
-        may_have_state = self._has_states and (did in self._listed or is_marked or self._states[did] is not None)
-        return PlannedDid(did, *read, did in self._known, may_have_state, is_marked, is_content, is_finished)
+        rows_below = (self._rows.get(child) for child in self._below([did]))
+        state = self._states[did]
+        return PlannedDid(
+            did,
+            self._rows[did],
+            state,
+            self._stamp(did),
+            self._children.get(did, ()),
+            was_imported=did in self._imported,
+            may_have_state=self._has_states and (did in self._listed_states or is_marked or state is not None),
+            is_marked=is_marked,
+            is_content=is_content,
+            is_finished=all(row is not None and not (row.is_open and row.did_type == DATASET) for row in rows_below),
+        )
 
     def _type(self, did: Did) -> Optional[str]:
         return self._rows[did].did_type if did in self._rows else None
 
     def _stamp(self, did: Did) -> str:
-        said = json.dumps([self._rows[did], sorted(self._listed.get(did, ()))], sort_keys=True)
+        """Returns a digest of what the source's listings say about a DID. It changes when they
+        do."""
+        said = json.dumps([self._rows[did], sorted(self._listed_states.get(did, ()))], sort_keys=True)
         return sha256(said.encode()).hexdigest()[:32]
 
     def _is_fresh(self, did: Did) -> bool:
-        was = self._known.get(did)
-        return was is not None and was.stamp == self._stamp(did) and was.read_ms >= self._pass_ms and not was.problem
+        stored = self._imported.get(did)
+        return (
+            stored is not None
+            and stored.stamp == self._stamp(did)
+            and stored.read_ms >= self._pass_ms
+            and not stored.problem
+        )
 
     def _each(self, dids: list[Did], ask: Callable[[Did], T]) -> dict[Did, T]:
-        """Asks about several DIDs at once. Those without an answer have failed."""
+        """Asks about several DIDs at once. Those without an answer are entered in `failed`."""
+        answers: dict[Did, T] = {}
 
-        def tried(did: Did) -> list[T]:
+        def ask_or_fail(did: Did) -> None:
             try:
-                found = [ask(did)]
+                answers[did] = ask(did)
                 self._failures = 0
             except (SourceError, UnfitData) as error:
                 self._fail(did, error)
-                found = []
-            return found
 
-        return {did: result for did, found in zip(dids, self._pool.map(tried, dids)) for result in found}
+        list(self._pool.map(ask_or_fail, dids))
+        return {did: answers[did] for did in dids if did in answers}  # not in the order of their arrival
 
     def _fail(self, did: Did, error: Exception) -> None:
         self.failed[did] = str(error)
-        self._failures += type(error) is SourceError
+        if type(error) is SourceError:  # no answer at all; a refusal, its subclass, is one
+            self._failures += 1
         if self._failures > FAILURES_MAX:
             raise error
 
 
-def _parts(dids: list[Did]) -> Iterator[list[Did]]:
+def _added_up(sums: Collection[tuple[int, int]]) -> tuple[int, int]:
+    """Adds up pairs of files and bytes."""
+    return sum(files for files, _ in sums), sum(size for _, size in sums)
+
+
+def _chunks(dids: list[Did]) -> Iterator[list[Did]]:
     return (dids[start : start + ASKED_MAX] for start in range(0, len(dids), ASKED_MAX))

@@ -30,9 +30,11 @@ BATCH_FILES, BATCH_DIDS = 1000, 50
 OPEN_FILES = 200
 """How many files a dataset is taken to have whose row does not tell."""
 
-_Part = tuple[int, int]
+_Span = tuple[int, int]
+"""The offset and the length of a list in a spool."""
 _Listed = tuple[int, str, str, Optional[str], Optional[int]]
-"""The number of a dataset in its batch, and the scope, name, GUID and events of a file."""
+"""The index of a dataset in its batch, and the scope, name, GUID and events of a file. It is a
+plain tuple, since `marshal` stores no other."""
 
 
 class _FileSums(NamedTuple):
@@ -48,7 +50,7 @@ U = TypeVar("U")
 
 
 class Spool:
-    """Keeps lists of plain values in a file without a name, for several threads."""
+    """Stores lists of plain values in a file without a name, for several threads."""
 
     def __init__(self) -> None:
         self._file, self._lock = tempfile.TemporaryFile(), threading.Lock()  # noqa: SIM115 - closed by `close`
@@ -57,17 +59,18 @@ class Spool:
         """Frees the disk."""
         self._file.close()
 
-    def put(self, values: list[Any]) -> _Part:
+    def put(self, values: list[Any]) -> _Span:
         """Stores a list, and returns where it is."""
         raw = marshal.dumps(values)
         with self._lock:
             return self._file.seek(0, 2), self._file.write(raw)
 
-    def get(self, part: _Part) -> Any:
+    def get(self, part: _Span) -> Any:
         """Returns a stored list."""
+        offset, length = part
         with self._lock:
-            self._file.seek(part[0])
-            return marshal.loads(self._file.read(part[1]))  # noqa: S302 - this process has written it
+            self._file.seek(offset)
+            return marshal.loads(self._file.read(length))  # noqa: S302 - this process has written it
 
 
 class SpooledFiles:
@@ -75,7 +78,7 @@ class SpooledFiles:
 
     def __init__(self, spool: Spool) -> None:
         self._spool = spool
-        self.parts: list[_Part] = []
+        self.parts: list[_Span] = []
         self.counts: Counter[str] = Counter()
         """Counts the "files", their "replicas", and the files that are "nowhere"."""
         self.misfits: Counter[str] = Counter()
@@ -103,7 +106,7 @@ class ReadDid(NamedTuple):
 
     planned: PlannedDid
     item: Optional[ImportedDid]
-    """Holds None if it waits, or is not selected after all."""
+    """None if it waits, or is not selected after all."""
     files: SpooledFiles
     state: Optional[str]
     waits: str = ""
@@ -113,25 +116,25 @@ class ReadDid(NamedTuple):
 Reading = Union[ReadDid, Exception]
 
 
-def batches(planned: Iterable[PlannedDid]) -> Iterator[list[PlannedDid]]:
+def batches(due: Iterable[PlannedDid]) -> Iterator[list[PlannedDid]]:
     """Groups DIDs that are read together."""
     batch: list[PlannedDid] = []
     files = 0
-    for planned_did in planned:
-        size = (
-            1
-            if planned_did.row.did_type in (CONTAINER, FILE)
-            else OPEN_FILES
-            if planned_did.row.length is None
-            else planned_did.row.length
-        )
+    for planned in due:
+        size = _expected_files(planned.row)
         if batch and (files + size > BATCH_FILES or len(batch) == BATCH_DIDS):
             yield batch
             batch, files = [], 0
-        batch.append(planned_did)
+        batch.append(planned)
         files += size
     if batch:
         yield batch
+
+
+def _expected_files(row: SourceRow) -> int:
+    if row.did_type in (CONTAINER, FILE):
+        return 1
+    return OPEN_FILES if row.length is None else row.length
 
 
 class SourceReader:
@@ -150,7 +153,8 @@ class SourceReader:
         self._newer: dict[Did, Optional[SourceRow]] = {}
 
     def read(self, batch: Sequence[PlannedDid], spool: Spool) -> list[Reading]:
-        """Returns each DID whole, or the error for which it cannot be read."""
+        """Returns each DID whole, or the error for which it cannot be read. A batch that fails is
+        halved, until the DID that causes it is alone; only then is it tried again."""
         if self.given_up is not None:
             return [self.given_up] * len(batch)
         if len(batch) > 1:
@@ -161,32 +165,36 @@ class SourceReader:
         try:
             return list(self._calls.connection.patiently(lambda: self._whole(batch, spool)))
         except (SourceError, UnfitData) as error:
-            if type(error) is SourceError:
-                self._calls.ping()
+            if type(error) is SourceError:  # no answer at all; a refusal, its subclass, is one
+                self._calls.ping()  # ends the round if the whole source is down
                 self._failures += 1
                 self.given_up = error if self._failures > FAILURES_MAX else None
             return [error]
 
-    def _whole(self, planned: Sequence[PlannedDid], spool: Spool) -> list[ReadDid]:
-        if any(self._newer.get(planned_did.did, planned_did.row) is None for planned_did in planned):
-            raise UnfitData("it was erased at the source while it was read")
-        batch = [
-            planned_did._replace(row=self._newer.get(planned_did.did) or planned_did.row) for planned_did in planned
-        ]
-        for planned_did in batch:
-            self._scopes.did(planned_did.did)
-        holders = [planned for planned in batch if planned.row.did_type != CONTAINER]
-        due = [planned for planned in holders if not _why_it_waits(planned)]
+    def _whole(self, as_planned: Sequence[PlannedDid], spool: Spool) -> list[ReadDid]:
+        """Reads a batch once. Raises UnsureAnswer if a DID has changed meanwhile; the next try then
+        starts from its new row."""
+        batch = list(map(self._with_newest_row, as_planned))
+        for planned in batch:
+            self._scopes.did(planned.did)  # raises UnfitData before anything is asked
+        with_files = [planned for planned in batch if planned.row.did_type != CONTAINER]
+        due = [planned for planned in with_files if not _why_it_waits(planned)]
         try:
             files = dict(zip((planned.did for planned in due), self._files(due, spool)))
-            values = self._all(self._values, batch)
+            values = self._in_parallel(self._values, batch)
         finally:  # a change also explains an error
-            self._require_unchanged(holders)
+            self._require_unchanged(with_files)
         self._failures = 0
         return [
-            self._item(planned, files.get(planned.did, SpooledFiles(spool)), *own_values)
-            for planned, own_values in zip(batch, values)
+            self._item(planned, files.get(planned.did, SpooledFiles(spool)), metadata, entry)
+            for planned, (metadata, entry) in zip(batch, values)
         ]
+
+    def _with_newest_row(self, planned: PlannedDid) -> PlannedDid:
+        row = self._newer.get(planned.did, planned.row)
+        if row is None:
+            raise UnfitData("it was erased at the source while it was read")
+        return planned._replace(row=row)
 
     def _require_unchanged(self, batch: Sequence[PlannedDid]) -> None:
         rows = self._calls.rows([planned.did for planned in batch])
@@ -197,88 +205,107 @@ class SourceReader:
     # ---- files
 
     def _files(self, batch: Sequence[PlannedDid], spool: Spool) -> list[SpooledFiles]:
-        parts: list[_Part] = []
-        sums = self._listed(batch, lambda some: parts.append(spool.put(some)))
-        found = [SpooledFiles(spool) for _ in batch]
-        for described in self._all(lambda part: self._described(spool, part), parts):
+        """Returns the files of each DID, with their replicas. Raises UnsureAnswer if a list may be
+        incomplete."""
+        # The list is spooled whole first: no request may be sent while a stream is being read.
+        name_lists: list[_Span] = []
+        sums = self._list_files(batch, lambda chunk: name_lists.append(spool.put(chunk)))
+        files = [SpooledFiles(spool) for _ in batch]
+        for described in self._in_parallel(lambda names: self._described(spool, names), name_lists):
             for index, part, counts, misfits in described:
-                found[index].parts.append(part)
-                found[index].counts += counts
-                found[index].misfits += misfits
-        # Nothing can be attached to a closed dataset, so its row counts at least all that it has.
-        loose = {index: total for index, total in enumerate(sums) if not _is_sealed(batch[index].row, total)}
-        if loose:
-            those = [batch[index] for index in loose]
-            counted = self._all(lambda planned: self._calls.count(planned.did), those)
-            if counted != [(total.files, total.bytes) for total in loose.values()] or self._listed(those, len) != [
-                *loose.values()
-            ]:
-                raise UnsureAnswer(
-                    "its files do not agree with the source's count: it is changing, or a list was truncated"
-                )
-        return found
+                files[index].parts.append(part)
+                files[index].counts += counts
+                files[index].misfits += misfits
+        self._require_complete(batch, sums)
+        return files
 
-    def _listed(self, batch: Sequence[PlannedDid], keep: Callable[[list[_Listed]], object]) -> list[_FileSums]:
-        """Hands the files to `keep`, in parts. Returns their sums for each DID."""
-        places = {(planned.did.scope, planned.did.name): index for index, planned in enumerate(batch)}
-        sums, some = [_FileSums()] * len(batch), list[_Listed]()
+    def _require_complete(self, batch: Sequence[PlannedDid], sums: Sequence[_FileSums]) -> None:
+        """Raises UnsureAnswer unless the listed files of each DID agree with its row, or else with
+        both the source's count and a second listing."""
+        # Nothing can be attached to a closed dataset, so its row counts at least all that it has.
+        unproven, their_sums = [], []
+        for planned, total in zip(batch, sums):
+            if not _is_sealed(planned.row, total):
+                unproven.append(planned)
+                their_sums.append(total)
+        if not unproven:
+            return
+        counts = self._in_parallel(lambda planned: self._calls.count(planned.did), unproven)
+        counts_agree = counts == [(total.files, total.bytes) for total in their_sums]
+        if not counts_agree or self._list_files(unproven, lambda chunk: None) != their_sums:
+            raise UnsureAnswer(
+                "its files do not agree with the source's count: it is changing, or a list was truncated"
+            )
+
+    def _list_files(self, batch: Sequence[PlannedDid], take: Callable[[list[_Listed]], object]) -> list[_FileSums]:
+        """Lists the files of a batch, and hands them to `take` in chunks. Returns their sums for
+        each DID."""
+        indexes = {(planned.did.scope, planned.did.name): index for index, planned in enumerate(batch)}
+        sums, chunk = [_FileSums()] * len(batch), list[_Listed]()
         for line in self._calls.files([planned.did for planned in batch]) if batch else ():
-            index, guid = places[line["parent_scope"], line["parent_name"]], line["guid"] and line["guid"].lower()
-            some.append((index, line["scope"], line["name"], guid, line["events"]))
+            index, guid = indexes[line["parent_scope"], line["parent_name"]], line["guid"] and line["guid"].lower()
+            chunk.append((index, line["scope"], line["name"], guid, line["events"]))
             count, size, digest = sums[index]
             sums[index] = _FileSums(
                 count + 1, size + (line["bytes"] or 0), digest + hash((line["scope"], line["name"]))
             )
-            if len(some) == DIDS_MAX:
-                keep(some)
-                some = []
-        if some:
-            keep(some)
+            if len(chunk) == DIDS_MAX:
+                take(chunk)
+                chunk = []
+        if chunk:
+            take(chunk)
         return sums
 
-    def _described(self, spool: Spool, part: _Part) -> list[tuple[int, _Part, Counter[str], Counter[str]]]:
-        """Asks for the replicas of listed files, and stores the files of each dataset."""
-        listed: list[_Listed] = spool.get(part)
-        dids, storage = list(dict.fromkeys(Did(scope, name) for _, scope, name, _, _ in listed)), self._storage
+    def _described(self, spool: Spool, part: _Span) -> list[tuple[int, _Span, Counter[str], Counter[str]]]:
+        """Asks for the replicas of a spooled list of files, and spools the described files of each
+        dataset. Returns for each its index in the batch, where its files are, their counts, and the
+        replicas whose address is not understood."""
+        names: list[_Listed] = spool.get(part)
+        dids, storage = list(dict.fromkeys(Did(scope, name) for _, scope, name, _, _ in names)), self._storage
         lines = self._replicas(dids, storage.best_schemes)
-        more = self._metadata(dids) if self._choice.metadata == ALL else {}
-        found = []
-        for index, group in groupby(listed, key=lambda file: file[0]):
+        all_metadata = self._metadata(dids) if self._choice.metadata == ALL else {}
+        by_dataset = []
+        for index, group in groupby(names, key=lambda file: file[0]):
             files, counts, misfits = [], Counter[str](), Counter[str]()
             for _, scope, name, guid, events in group:
                 did = Did(scope, name)
                 line = lines[did]
-                replicas, unplaced = storage.replicas(line)
-                misfits.update(unplaced or None)
+                replicas, misfit_rses = storage.replicas(line)
+                misfits.update(misfit_rses or None)
                 metadata = {key: value for key, value in (("guid", guid), ("events", events)) if value is not None}
                 sums = (line["bytes"], _checksum(line["adler32"], 8), _checksum(line["md5"], 32))
-                files.append((self._scopes.scope(scope), name, *sums, [*map(tuple, replicas)], more.get(did, metadata)))
+                files.append(
+                    (self._scopes.scope(scope), name, *sums, [*map(tuple, replicas)], all_metadata.get(did, metadata))
+                )
                 counts["files"] += 1
                 counts["replicas"] += len(replicas)
                 if not replicas:
                     counts["nowhere"] += 1
-            found.append((index, spool.put(files), counts, misfits))
+            by_dataset.append((index, spool.put(files), counts, misfits))
         self._require_one_path(lines)
-        self.files_read, self.sample = self.files_read + len(listed), dids[0]
-        return found
+        self.files_read, self.sample = self.files_read + len(names), dids[0]
+        return by_dataset
 
     def _replicas(self, dids: Sequence[Did], schemes: set[str]) -> dict[Did, Any]:
         return self._calls.connection.patiently(lambda: self._calls.replicas(dids, self._storage.rses, schemes))
 
     def _require_one_path(self, lines: Mapping[Did, Any]) -> None:
         """Asks for the addresses of all protocols, for one file of each RSE. A policy package can
-        give each protocol another path, and a replica has only one here."""
+        give each protocol another path, and a replica has only one here. Raises UnfitData then."""
         storage = self._storage
-        if storage.all_schemes != storage.best_schemes:
-            samples = {rse: did for did, line in lines.items() for rse in line["rses"]}
-            for did, line in (
-                self._replicas(sorted(set(samples.values())), storage.all_schemes).items() if samples else ()
-            ):
-                if rses := set(storage.replicas(line)[1]) - set(storage.replicas(lines[did])[1]):
-                    raise UnfitData(
-                        f"{did} has another path for each protocol of {min(rses)}; choose one with --scheme, of"
-                        f" {', '.join(sorted(storage.all_schemes))}"
-                    )
+        if storage.all_schemes == storage.best_schemes:
+            return
+        samples = {rse: did for did, line in lines.items() for rse in line["rses"]}
+        if not samples:
+            return
+        for did, line in self._replicas(sorted(set(samples.values())), storage.all_schemes).items():
+            _, misfits_with_all = storage.replicas(line)
+            _, misfits_with_best = storage.replicas(lines[did])
+            if rses := set(misfits_with_all) - set(misfits_with_best):
+                raise UnfitData(
+                    f"{did} has another path for each protocol of {min(rses)}; choose one with --scheme, of"
+                    f" {', '.join(sorted(storage.all_schemes))}"
+                )
 
     def _metadata(self, dids: Sequence[Did]) -> dict[Did, dict[str, Any]]:
         rows = self._calls.rows(dids)
@@ -296,26 +323,29 @@ class SourceReader:
     def _item(
         self, planned: PlannedDid, files: SpooledFiles, metadata: Mapping[str, Any], entry: Optional[OpenDataValues]
     ) -> ReadDid:
+        """Makes the item for the writer, by the table in `plan`. The state in `entry` decides,
+        since it is newer than the planned one."""
         state = None if entry is None else entry.state
         if reason := _why_it_waits(planned) or _why_it_waits(planned._replace(state=state)):
             return ReadDid(planned, None, files, state, reason)
         is_open = planned.row.is_open
+        keeps_suspension = state == SUSPENDED and (planned.is_content or planned.was_imported)
         if state is None and planned.is_marked:
             entry, is_open = OpenDataValues(PUBLIC if self._choice.publish else None), False
-        elif state != PUBLIC and not (state == SUSPENDED and (planned.is_content or planned.is_known)):
-            if not planned.is_content:
+        elif state != PUBLIC and not keeps_suspension:
+            if not planned.is_content:  # it is not selected after all
                 return ReadDid(planned, None, files, state)
             entry = None  # nothing of a draft's record is taken
         children = [self._scopes.did(child) for child in planned.children]
-        held: Iterable[ImportedFile] = files
+        content: Iterable[ImportedFile] = files
         if planned.row.did_type == FILE:
-            held = [file._replace(metadata=metadata) for file in files]
+            content = [file._replace(metadata=metadata) for file in files]
         item = ImportedDid(
-            self._scopes.did(planned.did), planned.row.did_type, held, children, is_open, metadata, entry
+            self._scopes.did(planned.did), planned.row.did_type, content, children, is_open, metadata, entry
         )
         return ReadDid(planned, item, files, state)
 
-    def _all(self, work: Callable[[T], U], things: Sequence[T]) -> list[U]:
+    def _in_parallel(self, work: Callable[[T], U], things: Sequence[T]) -> list[U]:
         """Works on things side by side. After an error, nothing of it goes on."""
         futures = [self._pool.submit(work, thing) for thing in things]
         try:

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 from urllib.parse import urlsplit
@@ -81,7 +82,7 @@ class RemoteImport:
         self.options, self._dialogue = options, dialogue
         self.calls = RucioCalls(SourceConnection(options.url, options.login, options.limits))
         self._engine, self._name = own_database().engine, options.source
-        self._tried: Optional[SourceRecord] = None
+        self._dry_run_record: Optional[SourceRecord] = None
 
     def rounds(self, report_of: Callable[[], RoundReport]) -> Generator[RoundReport, None, None]:
         """Yields the report of each round. Raises ConfigError if another process imports this
@@ -110,48 +111,65 @@ class RemoteImport:
                 self._change(problem=report.error)
 
     def _work(self, report: RoundReport) -> None:
+        """Does one round, and stores its result in the row of the source."""
         options, now_ms = self.options, wall_ms()
         self.calls.ping()
         record = self._record()
-        is_recent = options.every_s is not None or now_ms - (record.pass_ms or 0) < RESUMED_MS_MAX
-        pass_ms = record.pass_ms if record.pass_ms and is_recent else now_ms
-        self._change(pass_ms=pass_ms)
-        is_timed = options.every_s is not None and not any(record.approved)
-        reading_s = max(READING_S_MIN, options.every_s or 0) if is_timed else math.inf
-        terms = RoundTerms(
-            options.choice, now_ms, pass_ms, reading_s, lambda *arguments: self._may_remove(report, *arguments)
-        )
+        pass_ms = self._start_of_pass(record, now_ms)
+        self._change(pass_ms=pass_ms)  # before the round, so that a stopped one is resumed
+        may_remove = partial(self._may_remove, report)
+        terms = RoundTerms(options.choice, now_ms, pass_ms, self._reading_s_max(record), may_remove)
         importer = Importer(own_database(), self._name, options.owner, options.dry_run)
         import_round = ImportRound(self.calls, importer, terms, report)
         import_round.run()
+        self._store_result(record, import_round, report)
+
+    def _start_of_pass(self, record: SourceRecord, now_ms: int) -> int:
+        """Returns when the unfinished pass began, or the present if a new one begins."""
+        is_followed = self.options.every_s is not None
+        if record.pass_ms and (is_followed or now_ms - record.pass_ms < RESUMED_MS_MAX):
+            return record.pass_ms
+        return now_ms
+
+    def _reading_s_max(self, record: SourceRecord) -> float:
+        """Returns how long a round may read. Only that of a followed source is limited, and not
+        while approved removals wait to be carried out."""
+        if self.options.every_s is None or any(record.approved):
+            return math.inf
+        return max(READING_S_MIN, self.options.every_s)
+
+    def _store_result(self, before: SourceRecord, import_round: ImportRound, report: RoundReport) -> None:
+        """Stores what a round has left behind. `before` is the source's row from its start."""
+        amount_here = import_round.amount_here
         failed = report.results[FAILED] + report.results[REFUSED]
         problem = f"{counted(failed, 'DID')} cannot be imported, such as {report.problem}" if failed else ""
-        report.is_empty = not (report.selected or failed or any(import_round.holds) or report.results[REMOVED])
+        report.is_empty = not (report.selected or failed or any(amount_here) or report.results[REMOVED])
         if report.is_empty:
             problem = report.problem = "nothing is selected there; check --select, --scope, --rse and --vo"
         if report.is_cut:
-            self._change(holds=import_round.holds, waiting=Amount(*map(max, record.waiting, report.waiting)))
-            self._change(problem=problem or record.problem)
-        else:
-            self._change(
-                holds=import_round.holds,
-                waiting=report.waiting,
-                problem=problem,
-                pass_ms=None,
-                as_of_ms=import_round.as_of_ms,
-            )
-            if not any(report.waiting):
-                self._change(approved=Amount(), is_rechosen=record.is_rechosen and bool(failed))
+            # The round has seen only a part, so earlier problems and waiting removals still count.
+            self._change(holds=amount_here, waiting=Amount(*map(max, before.waiting, report.waiting)))
+            self._change(problem=problem or before.problem)
+            return
+        self._change(
+            holds=amount_here, waiting=report.waiting, problem=problem, pass_ms=None, as_of_ms=import_round.as_of_ms
+        )
+        if not any(report.waiting):
+            # A DID that has failed may still lose something by the new choice.
+            self._change(approved=Amount(), is_rechosen=before.is_rechosen and bool(failed))
 
-    def _may_remove(self, report: RoundReport, holds: Amount, going: Amount, is_unproven: bool) -> bool:
-        record, now_ms, options = self._record()._replace(holds=holds), wall_ms(), self.options
-        is_plain = not (is_unproven or record.is_rechosen or (record.waits and report.is_cut))
-        if is_plain and removals.is_small(record, going, options.percent_max, now_ms):
+    def _may_remove(self, report: RoundReport, amount_here: Amount, going: Amount, is_unproven: bool) -> bool:
+        """Decides whether `going` is removed now. A small share needs no consent, unless it is
+        unproven, the options have changed, or a cut round has seen only a part of what waits.
+        Anything else must be approved, before or on the terminal."""
+        record, now_ms, options = self._record()._replace(holds=amount_here), wall_ms(), self.options
+        may_skip_consent = not (is_unproven or record.is_rechosen or (record.waits and report.is_cut))
+        if may_skip_consent and removals.is_small(record, going, options.percent_max, now_ms):
             lately = removals.lately_removed(record, now_ms)
             self._change(removed=total([lately, going]), removed_ms=record.removed_ms if any(lately) else now_ms)
             return True
         if not going.is_within(record.approved):
-            question = f"Remove {going} here, of {holds}?"
+            question = f"Remove {going} here, of {amount_here}?"
             if options.every_s is not None or options.dry_run or not self._dialogue.offer(question):
                 return False
         self._change(removed=Amount())
@@ -171,21 +189,19 @@ class RemoteImport:
 
     @contextmanager
     def _alone(self) -> Iterator[None]:
-        """Notes that this process imports the source. A source of which nothing could be read is
-        not kept: its address is probably mistyped."""
-        options, me = self.options, this_process()
-        chosen = options.choice.stored(options.url, options.login.vo or "")
+        """Notes that this process imports the source, and renews that note until the block ends.
+        Raises ConfigError if another process does.
+
+        A new source of which nothing could be read is forgotten at the end: its address is probably
+        mistyped.
+        """
+        options = self.options
         with writing_unlocked(self._engine) as connection:
             old = tables.find(connection, self._name, locks=True)
-            record = old or SourceRecord(self._name, options.url, chosen)
-            if record.choice != chosen:
-                record = record._replace(url=options.url, choice=chosen, pass_ms=None, approved=Amount())
-            is_rechosen = record.is_rechosen or (
-                old.choice != chosen if old else bool(tables.dids_of(connection, self._name))
-            )
-            record = record._replace(is_rechosen=is_rechosen, every_s=options.every_s, process=me, seen_ms=wall_ms())
+            record = self._with_choice(connection, old)
+            record = record._replace(every_s=options.every_s, process=this_process(), seen_ms=wall_ms())
             if options.dry_run:
-                self._tried = record._replace(pass_ms=None)
+                self._dry_run_record = record._replace(pass_ms=None)
             else:
                 _require_idle(old)
                 tables.put(connection, record)
@@ -204,6 +220,19 @@ class RemoteImport:
                     with writing_unlocked(self._engine) as connection:
                         tables.forget(connection, self._name)
 
+    def _with_choice(self, connection: Connection, old: Optional[SourceRecord]) -> SourceRecord:
+        """Returns the row of the source with today's options. Other options end its pass and its
+        approval."""
+        options = self.options
+        chosen = options.choice.stored(options.url, options.login.vo or "")
+        if old is None:
+            # The DIDs of a forgotten source stay, and their options are not known any more.
+            has_dids = bool(tables.dids_of(connection, self._name))
+            return SourceRecord(self._name, options.url, chosen, is_rechosen=has_dids)
+        if old.choice == chosen:
+            return old
+        return old._replace(url=options.url, choice=chosen, pass_ms=None, approved=Amount(), is_rechosen=True)
+
     def _is_new(self) -> bool:
         if self._was_known:
             return False
@@ -218,10 +247,10 @@ class RemoteImport:
 
     def _record(self) -> SourceRecord:
         with self._engine.connect() as connection:
-            return self._tried or _named(connection, self._name)
+            return self._dry_run_record or _named(connection, self._name)
 
     def _change(self, **values: Any) -> None:
-        if self._tried is None:
+        if self._dry_run_record is None:
             with writing_unlocked(self._engine) as connection:
                 tables.change(connection, self._name, **values)
 
@@ -270,8 +299,8 @@ def forget(database: RucioDatabase, name: str, removes: bool, dialogue: Dialogue
 
 def _named(connection: Connection, name: str) -> SourceRecord:
     if (record := tables.find(connection, name)) is None:
-        known = [source.name for source in tables.listing(connection)]
-        raise ConfigError(f"there is no source {name!r}; the sources are: {choices(name, known)}")
+        names = [source.name for source in tables.listing(connection)]
+        raise ConfigError(f"there is no source {name!r}; the sources are: {choices(name, names)}")
     return record
 
 

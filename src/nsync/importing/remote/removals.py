@@ -1,25 +1,42 @@
 """Counts what a change would take away here, and decides whether that needs the operator's consent.
 
-The source's word is needed for each removal (`plan`). This guards against a source that is wrong:
+The source must confirm each removal (`plan`). The consent guards against a source that is wrong:
 one that has lost its database, or whose reaper runs wild.
+
+A file that the source has lost is not removed. Rucio takes it out of its datasets. If the import
+followed that, the dataset would look complete, and mirrors would stop serving the file. So here it
+stays attached, without a replica.
+
+| daemon      | its trace at the source                                           |
+|-------------|-------------------------------------------------------------------|
+| necromancer | The file is marked LOST.                                          |
+| reaper      | The file is erased, and the length of its closed dataset stays.   |
+
+A curator accepts the loss by closing the dataset again, as beside a Rucio (`completeness.losses`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import NamedTuple
 
 from sqlalchemy import select
 
+from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did
+from nsync.importing.remote.calls import DIDS_MAX, RucioCalls
+from nsync.importing.remote.choice import LocalScopes
+from nsync.importing.remote.reading import ReadDid
 from nsync.importing.remote.tables import Amount, SourceRecord, total
 from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.items import ImportedFile
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.tables.lookup import external, internal
 from nsync.store import schema
+from nsync.store.records.rows import metadata_of
+from nsync.store.sql.queries import using_indexes
 
 WINDOW_MS = 24 * 3600 * 1000
 """For how long removals add up. Without it, many small rounds could remove everything."""
@@ -37,6 +54,7 @@ class Unlisted(NamedTuple):
 
 def unlisted(database: RucioDatabase, did: Did, files: Iterable[ImportedFile]) -> Unlisted:
     """Finds the files and replicas that were imported with `did`, and that `files` lack."""
+    # Hashes take less memory than names. The RSE None stands for the file itself.
     staying = {
         hash((file.scope, file.name, rse))
         for file in files
@@ -64,7 +82,53 @@ def lately_removed(record: SourceRecord, now_ms: int) -> Amount:
 
 
 def is_small(record: SourceRecord, going: Amount, percent_max: float, now_ms: int) -> bool:
-    """Tells whether `going`, with what went lately, is within the share of each kind."""
+    """Tells whether `going`, with what went lately, is at most `percent_max` of what there was.
+    Collections, files and replicas are judged apart, and only if chunk of them would go now."""
     lately = lately_removed(record, now_ms)
-    pairs = zip(total([lately, going]), total([lately, record.holds]), going)
-    return all(not now or 100 * gone <= percent_max * max(had, gone) for gone, had, now in pairs)
+    for going_now, all_gone, had in zip(going, total([lately, going]), total([lately, record.holds])):
+        if going_now and 100 * all_gone > percent_max * max(had, all_gone):
+            return False
+    return True
+
+
+# ---- lost files
+
+
+def lost_files(calls: RucioCalls, scopes: LocalScopes, dataset: ReadDid, unlisted: Sequence[Did]) -> list[Did]:
+    """Returns the lost ones of the files that a dataset lists no more, by their names here. Raises
+    SourceError and UnfitData."""
+    row = dataset.planned.row
+    is_short = not row.is_open and (row.length or 0) > dataset.files.counts["files"]
+    marked_lost, erased = set(), set(unlisted)
+    for chunk in _chunks([Did(scope, did.name) for did in unlisted for scope in scopes.at_source(did.scope)]):
+        for at_source, columns in calls.columns(chunk).items():
+            erased.discard(scopes.did(at_source))
+            if columns.get("availability") == "LOST":
+                marked_lost.add(at_source)
+    if marked_lost:
+        marked_lost -= calls.detached_before_closing(dataset.planned.did)
+    lost = set(map(scopes.did, marked_lost))
+    if is_short:
+        lost |= erased
+    return sorted(lost)
+
+
+def without_replicas(database: RucioDatabase, stated: dict[Did, bytes]) -> Iterator[list[ImportedFile]]:
+    """Yields files as they were imported, in parts. `stated` has the values that the import has
+    written for each. A file that somebody has erased here cannot be described, and is left out."""
+    for chunk in _chunks(list(stated)):
+        with database.reading() as tx, using_indexes(tx.connection):
+            entries = tx.rows.read(chunk)
+        yield [_file(did, entry, stated[did]) for did in chunk if isinstance(entry := entries.get(did), DidEntry)]
+
+
+def _file(did: Did, entry: DidEntry, stated: bytes) -> ImportedFile:
+    identity = entry.identity
+    adler32 = identity.adler32.hex() if identity.adler32 else None
+    md5 = identity.md5.hex() if identity.md5 else None
+    metadata = metadata_of(entry._replace(meta=tuple(codec.load(stated))))
+    return ImportedFile(did.scope, did.name, identity.size or 0, adler32, md5, (), metadata)
+
+
+def _chunks(dids: list[Did]) -> Iterator[list[Did]]:
+    return (dids[start : start + DIDS_MAX] for start in range(0, len(dids), DIDS_MAX))

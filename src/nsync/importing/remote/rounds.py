@@ -2,7 +2,7 @@
 
 A round follows suspensions first. Then it reads what is new or has changed, and then what was read
 longest ago: no listing tells of a lost replica, a new DOI or a changed document. A *pass* is over
-when all was read once. All that takes something away is held back until the end of the round, and
+when all was read once. All that takes something away is postponed until the end of the round, and
 is read a second time before it is written.
 """
 
@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace.fields import CONTAINER, SUSPENDED
 from nsync.core.namespace.keys import Did
-from nsync.importing.remote import lost_files, removals, tables
+from nsync.importing.remote import removals, tables
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import COLLECTIONS, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError
@@ -26,7 +26,7 @@ from nsync.importing.remote.reading import ReadDid, Reading, SourceReader, Spool
 from nsync.importing.remote.storage import SourceStorage
 from nsync.importing.remote.tables import Amount, SourceDid, total
 from nsync.importing.writer.importer import Importer
-from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, ImportOutcome
+from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, ImportedDid, ImportOutcome
 from nsync.store.sql.transactions import writing_unlocked
 from nsync.wording import counted
 
@@ -65,8 +65,8 @@ class RoundReport:
         self.results[outcome.result] += 1
         if outcome.result in (FAILED, REFUSED):
             self.problem = self.problem or f"{outcome.did}: {'; '.join(text for _, text in outcome.notes)}"
-        elif outcome.result not in (SKIPPED, WAITING):
-            self.lacking += bool(outcome.notes)
+        elif outcome.result not in (SKIPPED, WAITING) and outcome.notes:
+            self.lacking += 1
         self._tell(outcome)
 
 
@@ -91,12 +91,16 @@ class ImportRound:
         with self._database.engine.connect() as connection:
             self._rows = {source_did.did: source_did for source_did in tables.dids_of(connection, importer.source)}
         self._here = importer.known().keys() & self._rows.keys()
+        """The DIDs of this source that are imported, by their names here."""
         self._would_be: set[Did] = set()
+        """Those that a dry run would have added."""
         self._going: set[Did] = set()
-        self._held: dict[Did, tuple[PlannedDid, Amount]] = {}
+        """Those that are to be removed whole."""
+        self._postponed: dict[Did, tuple[PlannedDid, Amount]] = {}
+        """Those that would lose something, each with how much."""
 
     @property
-    def holds(self) -> Amount:
+    def amount_here(self) -> Amount:
         """Counts what is here of this source."""
         return total(Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._here)
 
@@ -116,78 +120,113 @@ class ImportRound:
                 raise
 
     def _run(self, asking: Executor, began_s: float) -> None:
-        holds, report = self.holds, self._report
+        """Writes all that takes nothing away. Then it removes the rest, if that is allowed."""
+        report = self._report
+        amount_before = self.amount_here  # removals are compared with this, not with what the round adds
         planner, storage, selected = self._plan(asking)
         self._reader = SourceReader(self._calls, asking, storage, self._terms.choice, self._scopes)
         report.selected, report.files_read = len(selected), lambda: self._reader.files_read
         for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in (*selected, *planner.failed)}):
             report.warnings.append(f"nothing is selected in --scope {scope}; is that its name at the source?")
+
         due = self._due(selected.values())
-        report.due, report.read_before, now_s = len(due), len(selected) - len(due), time.monotonic()
+        report.due, report.read_before = len(due), len(selected) - len(due)
+        now_s = time.monotonic()
         self._until_s = now_s + max(self._terms.reading_s_max, READING_PER_PLANNING * (now_s - began_s))
-        self._import(due, {})
+        self._import(due, allowed={})
         if self._reader.given_up is not None:
             raise self._reader.given_up
         self._warn_of_file_metadata()
         self._warn_of_unused_names(storage)
-        going = [Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._going]
-        amount = total([*going, *(amount for _, amount in self._held.values())])
-        if not any(amount) or self._terms.may_remove(holds, amount, planner.is_unproven):
+
+        whole_dids = [Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._going]
+        losses = [loss for _, loss in self._postponed.values()]
+        going = total([*whole_dids, *losses])
+        if not any(going) or self._terms.may_remove(amount_before, going, planner.is_unproven):
             self._remove()
         else:
-            self._wait(amount)
+            self._wait(going)
 
     # ---- planning
 
     def _plan(self, asking: Executor) -> tuple[Planner, SourceStorage, dict[Did, PlannedDid]]:
-        calls, report = self._calls, self._report
-        known = {row.at_source: row for did in self._here if self._local((row := self._rows[did]).at_source) == did}
-        planner = Planner(calls, asking, self._terms.choice, known, self._terms.pass_ms)
-        suspended = [known[did]._replace(state=SUSPENDED) for did in planner.suspended()]
-        for outcome in self._importer.suspend([row.did for row in suspended]):
-            if outcome.result != UNCHANGED:
-                report.add(outcome)
-        self._store(suspended)
-        storage = SourceStorage(calls, self._terms.choice)
-        report.warnings += storage.left_out + storage.unused_options
+        """Finds what is selected and what is gone, and writes the suspensions and the RSEs."""
+        imported = self._imported_by_source_name()
+        planner = Planner(self._calls, asking, self._terms.choice, imported, self._terms.pass_ms)
+        # Suspensions come first, so that no later failure of the round delays them.
+        self._suspend([imported[did] for did in planner.suspended()])
+        storage = SourceStorage(self._calls, self._terms.choice)
+        self._report.warnings += storage.left_out + storage.unused_options
         self._importer.storage(list(storage.rses.values()))
+
         selected = planner.selected(storage.names)
         for _ in range(PLANS_MAX - 1):
             if MISCOUNTED in planner.failed.values():
-                planner = Planner(calls, asking, self._terms.choice, known, self._terms.now_ms)  # all is due
+                # With the present as the start of the pass, no stored list of children is trusted.
+                planner = Planner(self._calls, asking, self._terms.choice, imported, self._terms.now_ms)
                 planner.suspended()
                 selected = planner.selected(storage.names)
         for result, reasons in ((FAILED, planner.failed), (SKIPPED, planner.skipped)):
             for did, reason in sorted(reasons.items()):
-                report.add(ImportOutcome(self._local(did), result, notes=((result, reason),)))
-        renamed = self._here - {row.did for row in known.values()}
-        self._going = renamed | {known[did].did for did in planner.gone(selected)}
+                self._report.add(ImportOutcome(self._local(did), result, notes=((result, reason),)))
+
+        renamed = self._here - {row.did for row in imported.values()}
+        self._going = renamed | {imported[did].did for did in planner.gone(selected)}
         self._drop(self._rows.keys() - self._here - set(map(self._local, selected)))
         return planner, storage, selected
 
-    def _due(self, selected: Iterable[PlannedDid]) -> list[PlannedDid]:
-        """Returns what is to be read: the news first, what has failed last, and then containers."""
-        ranks = {}
-        for place, planned in enumerate(selected):
-            row = self._rows.get(self._local(planned.did))
-            rank = (0, 0) if row is None or row.stamp != planned.stamp else (2 if row.problem else 1, row.read_ms)
-            if rank[0] != 1 or rank[1] < self._terms.pass_ms or self._lets_go(planned):
-                ranks[(3, 0, place) if planned.row.did_type == CONTAINER else (*rank, place)] = planned
-        return [ranks[rank] for rank in sorted(ranks)]
+    def _imported_by_source_name(self) -> dict[Did, SourceDid]:
+        """Returns the imported DIDs, except those to which the options now give another name."""
+        rows = (self._rows[did] for did in self._here)
+        return {row.at_source: row for row in rows if self._local(row.at_source) == row.did}
 
-    def _lets_go(self, planned: PlannedDid) -> bool:
+    def _suspend(self, rows: Sequence[SourceDid]) -> None:
+        for outcome in self._importer.suspend([row.did for row in rows]):
+            if outcome.result != UNCHANGED:
+                self._report.add(outcome)
+        self._store([row._replace(state=SUSPENDED) for row in rows])
+
+    def _due(self, selected: Iterable[PlannedDid]) -> list[PlannedDid]:
+        """Returns what is to be read: first what is new or has changed, then what was not read in
+        this pass, then what has failed, and last the containers, which need their content."""
+        changed: list[PlannedDid] = []
+        old: list[PlannedDid] = []
+        failed: list[PlannedDid] = []
+        containers: list[PlannedDid] = []
+        for planned in selected:
+            row = self._rows.get(self._local(planned.did))
+            if row is None or row.stamp != planned.stamp:
+                queue = changed
+            elif row.problem:
+                queue = failed
+            elif row.read_ms < self._terms.pass_ms or self._drops_removed_child(planned):
+                queue = old
+            else:
+                continue
+            if planned.row.did_type == CONTAINER:
+                queue = containers
+            queue.append(planned)
+
+        def read_ms(planned: PlannedDid) -> int:
+            return self._row(planned).read_ms
+
+        return [*changed, *sorted(old, key=read_ms), *sorted(failed, key=read_ms), *containers]
+
+    def _drops_removed_child(self, planned: PlannedDid) -> bool:
+        """Tells whether a container has lost a child that is to be removed here."""
         row = self._rows.get(self._local(planned.did))
         return row is not None and any(
             self._local(child) in self._going for child in set(row.children) - set(planned.children)
         )
 
     def _local(self, did: Did) -> Did:
-        return Did(self._scopes.wanted(did.scope), did.name)
+        return Did(self._scopes.proposed(did.scope), did.name)
 
     # ---- reading and writing
 
     def _import(self, due: Sequence[PlannedDid], allowed: dict[Did, Amount]) -> None:
-        """Writes each batch while the next ones are read."""
+        """Writes each batch while the next ones are read. `allowed` says how much a DID may lose;
+        any other that would lose something is postponed."""
         ahead: deque[tuple[list[PlannedDid], Spool, Future[list[Reading]]]] = deque()
 
         def write_first() -> None:
@@ -209,6 +248,8 @@ class ImportRound:
                 spool.close()
 
     def _in_time(self, due: Sequence[PlannedDid]) -> Iterator[list[PlannedDid]]:
+        """Yields batches until the time for reading is over. The first batch, retries and
+        containers are read in any case."""
         for number, batch in enumerate(batches(planned for planned in due if planned.row.did_type != CONTAINER)):
             if self._reader.given_up is not None:
                 return
@@ -221,7 +262,19 @@ class ImportRound:
         yield from batches(planned for planned in due if planned.row.did_type == CONTAINER)
 
     def _write(self, batch: Sequence[PlannedDid], readings: Sequence[Reading], allowed: dict[Did, Amount]) -> None:
+        """Writes those DIDs of a batch that are ready, in one transaction, and stores their rows."""
         self._report.done += len(batch)
+        ready = self._ready(batch, readings, allowed)
+        # A row is stored before its DID is written, so that a later round knows of the DID even if
+        # this process ends in between.
+        self._store([self._row(read.planned) for read in ready if self._local(read.planned.did) not in self._rows])
+        outcomes = self._write_items([read.item for read in ready if read.item is not None])
+        self._store([self._written(read, outcome) for read, outcome in zip(ready, outcomes)])
+
+    def _ready(
+        self, batch: Sequence[PlannedDid], readings: Sequence[Reading], allowed: dict[Did, Amount]
+    ) -> list[ReadDid]:
+        """Returns the DIDs that can be written now. The others are reported or postponed."""
         ready: list[ReadDid] = []
         coming: set[Did] = set()
         for planned, read in zip(batch, readings):
@@ -232,19 +285,24 @@ class ImportRound:
             elif self._is_elsewhere(read):
                 self._leave(planned, SKIPPED, f"it has no state, and no file at --rse {self._terms.choice.rse}")
             elif lacking := set(read.item.children) - self._here - self._would_be - coming:
-                if not self._report.is_cut:
+                if not self._report.is_cut:  # otherwise the child may only be waiting for the next round
                     self._leave(planned, SKIPPED, f"it waits for {min(lacking)}, which is not imported", is_read=False)
-            elif not self._is_held(read, allowed):
+            elif not self._must_wait(read, allowed):
                 ready.append(read)
                 coming.add(read.item.did)
-        self._store([self._row(read.planned) for read in ready if self._local(read.planned.did) not in self._rows])
-        items = [read.item for read in ready if read.item is not None]
-        tried = [item._replace(children=[did for did in item.children if did not in self._would_be]) for item in items]
-        outcomes = self._importer.write(tried)
-        for index, (item, written) in enumerate(zip(items, tried)):
+        return ready
+
+    def _write_items(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
+        """Writes items. In a dry run, a container is written without the children that earlier
+        batches would have added, and its outcome says that it would gain them."""
+        reduced = []
+        for item in items:
+            reduced.append(item._replace(children=[did for did in item.children if did not in self._would_be]))
+        outcomes = self._importer.write(reduced)
+        for index, (item, written) in enumerate(zip(items, reduced)):
             if outcomes[index].result == UNCHANGED and len(written.children) < len(item.children):
                 outcomes[index] = outcomes[index]._replace(result=CHANGED, changes=("collections added",))
-        self._store([self._written(read, outcome) for read, outcome in zip(ready, outcomes)])
+        return outcomes
 
     def _is_elsewhere(self, read: ReadDid) -> bool:
         """Tells whether only its scope speaks for a new dataset, and it lies at other RSEs. It may
@@ -253,13 +311,15 @@ class ImportRound:
         is_new = planned.is_marked and not (planned.is_content or read.state or self._local(planned.did) in self._here)
         return is_new and 0 < counts["files"] == counts["nowhere"]
 
-    def _is_held(self, read: ReadDid, allowed: dict[Did, Amount]) -> bool:
-        """Holds back a DID that would lose something, unless that is allowed."""
+    def _must_wait(self, read: ReadDid, allowed: dict[Did, Amount]) -> bool:
+        """Tells whether a DID is not written now because it would lose something. It is then
+        postponed to the end of the round, or fails if the loss is uncertain or more than
+        `allowed`."""
         planned, did = read.planned, self._local(read.planned.did)
         if did not in self._here:
             return False
         try:
-            going = Amount() if planned.row.did_type == CONTAINER else self._keep_lost_files(read)
+            going = Amount() if planned.row.did_type == CONTAINER else self._retain_lost_files(read)
         except (SourceError, UnfitData) as error:
             self._leave(planned, FAILED, f"it lacks files, and it is not known whether they are lost: {error}")
             return True
@@ -267,22 +327,23 @@ class ImportRound:
             self._leave(planned, FAILED, f"{_misfits(read)}, so it is not known which are lost")
         elif did in allowed and not going.is_within(allowed[did]):
             self._leave(planned, FAILED, "it has lost more at the source while it was read")
-        elif did not in allowed and (any(going) or self._lets_go(planned)):
-            self._held[did] = (planned, going)
+        elif did not in allowed and (any(going) or self._drops_removed_child(planned)):
+            self._postponed[did] = (planned, going)
         else:
             return False
         return True
 
-    def _keep_lost_files(self, read: ReadDid) -> Amount:
+    def _retain_lost_files(self, read: ReadDid) -> Amount:
         """Adds the files that the source has lost to those that were read. Returns what would still
         go here, which includes their replicas. Raises SourceError and UnfitData."""
         unlisted = removals.unlisted(self._database, self._local(read.planned.did), read.files)
-        lost = lost_files.find(self._calls, self._scopes, read, list(unlisted.files))
-        for files in lost_files.without_replicas(self._database, {did: unlisted.files[did] for did in lost}):
+        lost = removals.lost_files(self._calls, self._scopes, read, list(unlisted.files))
+        for files in removals.without_replicas(self._database, {did: unlisted.files[did] for did in lost}):
             read.files.add_lost(files)
         return Amount(0, len(unlisted.files) - len(read.files.lost), unlisted.replicas)
 
     def _written(self, read: ReadDid, outcome: ImportOutcome) -> SourceDid:
+        """Reports the outcome of a DID that was given to the writer. Returns its row to store."""
         planned, counts, report = read.planned, read.files.counts, self._report
         if read.files.misfits:
             outcome = outcome._replace(notes=(*outcome.notes, ("address", f"{_misfits(read)}; they are left out")))
@@ -290,19 +351,29 @@ class ImportRound:
             outcome = outcome._replace(notes=(*outcome.notes, ("lost", _lost(read.files.lost))))
         report.add(outcome)
         if outcome.result == REFUSED:
-            return self._row(planned)._replace(
-                stamp=planned.stamp, problem="; ".join(text for _, text in outcome.notes)
-            )
-        if outcome.did not in self._here:
-            (self._would_be if self._importer.dry_run else self._here).add(outcome.did)
-        files, replicas = counts["files"], counts["replicas"]
-        report.files, report.replicas = report.files + files, report.replicas + replicas
+            problem = "; ".join(text for _, text in outcome.notes)
+            return self._row(planned)._replace(stamp=planned.stamp, problem=problem)
+
+        if not self._importer.dry_run:
+            self._here.add(outcome.did)
+        elif outcome.did not in self._here:
+            self._would_be.add(outcome.did)
+        report.files += counts["files"]
+        report.replicas += counts["replicas"]
         report.nowhere += counts["nowhere"]
-        report.drafts += (
-            outcome.result == CREATED and planned.is_marked and not (read.state or self._terms.choice.publish)
+        if outcome.result == CREATED and planned.is_marked and not (read.state or self._terms.choice.publish):
+            report.drafts += 1
+        return SourceDid(
+            outcome.did,
+            planned.did.scope,
+            planned.row.did_type,
+            read.state,
+            planned.stamp,
+            planned.children,
+            files=counts["files"],
+            replicas=counts["replicas"],
+            read_ms=self._terms.now_ms,
         )
-        said = (read.state, planned.stamp, planned.children, files, replicas, self._terms.now_ms)
-        return SourceDid(outcome.did, planned.did.scope, planned.row.did_type, *said)
 
     def _leave(self, planned: PlannedDid, result: str, reason: str, is_read: bool = True) -> None:
         """Leaves a DID as it is. Without a reason it is nothing of this source, such as open data
@@ -335,9 +406,13 @@ class ImportRound:
     # ---- removing
 
     def _remove(self) -> None:
-        held, self._held, self._until_s = self._held, {}, float("inf")
-        self._report.due += len(held)
-        self._import([planned for planned, _ in held.values()], {did: amount for did, (_, amount) in held.items()})
+        """Reads the postponed DIDs again and writes them, each with at most the loss that was
+        counted. Then it removes the DIDs that are gone, containers before their content."""
+        postponed, self._postponed, self._until_s = self._postponed, {}, float("inf")
+        self._report.due += len(postponed)
+        self._import(
+            [planned for planned, _ in postponed.values()], {did: amount for did, (_, amount) in postponed.items()}
+        )
         going = sorted(self._going, key=lambda did: (self._rows[did].did_type != CONTAINER, did))
         for start in range(0, len(going), REMOVED_MAX):
             outcomes = self._importer.remove(going[start : start + REMOVED_MAX])
@@ -346,8 +421,9 @@ class ImportRound:
             self._drop({outcome.did for outcome in outcomes if outcome.result != REFUSED})
 
     def _wait(self, amount: Amount) -> None:
+        """Reports all that would go as waiting for the operator's consent."""
         self._report.waiting = amount
-        for planned, lost in self._held.values():
+        for planned, lost in self._postponed.values():
             what = f"{counted(lost.files, 'file')} and {counted(lost.replicas, 'replica')}"
             self._leave(planned, WAITING, f"it would lose {what if any(lost) else 'a collection'}")
         for did in sorted(self._going):
@@ -359,13 +435,13 @@ class ImportRound:
 
     def _store(self, rows: Sequence[SourceDid]) -> None:
         self._rows.update((row.did, row) for row in rows)
-        self._keep(tables.put_dids, rows)
+        self._persist(tables.put_dids, rows)
 
     def _drop(self, dids: set[Did]) -> None:
         self._here -= dids
-        self._keep(tables.drop_dids, dids)
+        self._persist(tables.drop_dids, dids)
 
-    def _keep(self, write: Callable[..., None], values: Any) -> None:
+    def _persist(self, write: Callable[..., None], values: Any) -> None:
         if values and not self._importer.dry_run:
             with writing_unlocked(self._database.engine) as connection:
                 write(connection, self._importer.source, values)

@@ -34,36 +34,42 @@ class SourceStorage:
         self.names = calls.rses(choice.rse)
         self.left_out: list[str] = []
         """Which RSEs and protocols are not taken, and why."""
-        found = {name: self._described(name, *calls.rse(name), calls.release, choice.schemes) for name in self.names}
-        self.rses = {
-            name: rse._replace(name=dict(choice.renames).get(name, name)) for name, rse in found.items() if rse
-        }
+        self.rses = self._usable_rses(calls, choice)
         """The RSEs with their names here, by their names at the source."""
         if not self.rses:
             raise ConfigError(f"no RSE of --rse {choice.rse} can be used: {'; '.join(self.left_out)}")
         self._require_valid_names()
-        readable = [[protocol for protocol in rse.protocols if protocol.wan is not None] for rse in self.rses.values()]
-        self.best_schemes = {min(protocols, key=lambda protocol: protocol.wan or 0).scheme for protocols in readable}
-        self.all_schemes = {protocol.scheme for protocols in readable for protocol in protocols}
+        self.all_schemes: set[str] = set()
+        self.best_schemes: set[str] = set()
+        """The scheme that each RSE prefers for reading over the WAN."""
+        for rse in self.rses.values():
+            readable = [protocol for protocol in rse.protocols if protocol.wan is not None]
+            self.all_schemes.update(protocol.scheme for protocol in readable)
+            self.best_schemes.add(min(readable, key=lambda protocol: protocol.wan or 0).scheme)
         self.unused_options = list(self._unused_options(calls, choice))
         """Which values of --rse and --scheme match nothing."""
-        self._heads = {
-            name: sorted({head for protocol in rse.protocols for head in _heads(protocol)}, key=len, reverse=True)
-            for name, rse in self.rses.items()
-        }
+        self._heads = {name: _longest_heads_first(rse) for name, rse in self.rses.items()}
+
+    def _usable_rses(self, calls: RucioCalls, choice: SourceChoice) -> dict[str, ImportedRse]:
+        renames, usable = dict(choice.renames), {}
+        for name in self.names:
+            columns, attributes, protocols = calls.rse(name)
+            if rse := self._described(name, columns, attributes, protocols, calls.release, choice.schemes):
+                usable[name] = rse._replace(name=renames.get(name, name))
+        return usable
 
     def replicas(self, line: Any) -> tuple[tuple[ImportedReplica, ...], list[str]]:
         """Returns the replicas in a line of /replicas/list, and the RSEs at which the file has no
         single path. A copy that is still written, or already deleted, is no replica."""
-        found, misfits = [], []
+        replicas, misfits = [], []
         for rse, state in sorted(line.get("states", {}).items()):
             if rse in self.rses and state in fields.STATES:
                 paths = {self._path(rse, pfn) for pfn in line["rses"].get(rse, ())}
                 if len(paths) == 1 and (path := paths.pop()):
-                    found.append(ImportedReplica(self.rses[rse].name, path, state))
+                    replicas.append(ImportedReplica(self.rses[rse].name, path, state))
                 else:
                     misfits.append(rse)
-        return tuple(found), misfits
+        return tuple(replicas), misfits
 
     def _require_valid_names(self) -> None:
         """Raises ConfigError for names such as T3_CH_CERN_OpenData: most schemas allow only
@@ -91,6 +97,8 @@ class SourceStorage:
                     yield f"{part} in --rse matches no RSE at the source"
 
     def _path(self, rse: str, pfn: str) -> Optional[str]:
+        """Returns the path in an address of an RSE; None if a peer could not build that address
+        again."""
         head = next((prefix for prefix in self._heads[rse] if pfn.startswith(prefix)), None)
         if head is None or _SIGNATURE.search(pfn):
             return None
@@ -100,13 +108,15 @@ class SourceStorage:
         return path.lstrip("/")
 
     def _described(
-        self, name: str, columns: Any, attributes: Any, listed: Any, version: str, schemes: Sequence[str]
+        self, name: str, columns: Any, attributes: Any, source_protocols: Any, version: str, schemes: Sequence[str]
     ) -> Optional[ImportedRse]:
+        """Returns an RSE with the protocols that can be used from outside; None if no reader could
+        use it. What is left out is noted in `left_out`."""
         if attributes.get("sign_url"):
             self.left_out.append(f"the RSE {name} is left out: only the source can sign its URLs")
             return None
         protocols = []
-        for protocol in storage.from_outside(_protocol(protocol, version) for protocol in listed):
+        for protocol in storage.from_outside(_protocol(protocol, version) for protocol in source_protocols):
             problem = protocol_problem(protocol) or ("uses rclone" if ".rclone." in protocol.impl else None)
             if schemes and protocol.scheme not in schemes:
                 continue
@@ -115,26 +125,32 @@ class SourceStorage:
             else:
                 self.left_out.append(f"a protocol of the RSE {name} is left out: it {problem}")
         if all(protocol.wan is None for protocol in protocols):
-            wanted = " or ".join(schemes) or "usable"
-            self.left_out.append(f"the RSE {name} is left out: it has no {wanted} protocol for reading over the WAN")
+            kind = " or ".join(schemes) or "usable"
+            self.left_out.append(f"the RSE {name} is left out: it has no {kind} protocol for reading over the WAN")
             return None
         shared = {key: attributes.get(key) for key in rse_rows.SHARED_ATTRIBUTES}
         shared |= {key: columns.get(key) for key, _ in rse_rows.SHARED_COLUMNS}
         return ImportedRse(name, tuple(protocols), rse_rows.shared_attributes({**shared, "OpenData": True}))
 
 
-def _protocol(listed: Mapping[str, Any], version: str) -> StorageProtocol:
+def _protocol(row: Mapping[str, Any], version: str) -> StorageProtocol:
     """Returns a protocol without what only writers need, and without secrets."""
-    wan = listed["domains"]["wan"]
+    wan = row["domains"]["wan"]
     stored = (wan.get("read"), wan.get("third_party_copy_read"))
     read, copy = (None if value == 0 and release.zero_is_off(version) else value for value in stored)
-    extended = listed["extended_attributes"] if isinstance(listed.get("extended_attributes"), dict) else {}
+    extended = row["extended_attributes"] if isinstance(row.get("extended_attributes"), dict) else {}
     texts = {key: value for key, value in extended.items() if isinstance(value, str)}
-    scheme, impl = listed["scheme"], listed["impl"]
+    scheme, impl = row["scheme"], row["impl"]
     path = texts.get("web_service_path", "" if scheme == "srm" else None)
     user = texts.get("user") if impl.startswith("rucio.rse.protocols.ssh.") else None
-    place = (listed["hostname"] or "", listed["port"] or 0, listed["prefix"] or "")
-    return StorageProtocol(scheme, *place, impl, None, read, copy, path, user)
+    address = (row["hostname"] or "", row["port"] or 0, row["prefix"] or "")
+    return StorageProtocol(scheme, *address, impl, None, read, copy, path, user)
+
+
+def _longest_heads_first(rse: ImportedRse) -> list[str]:
+    """Returns how an address at an RSE can begin. One head may be the beginning of another."""
+    heads = {head for protocol in rse.protocols for head in _heads(protocol)}
+    return sorted(heads, key=len, reverse=True)
 
 
 def _heads(protocol: StorageProtocol) -> Iterator[str]:

@@ -18,7 +18,7 @@ _AMOUNTS = ("holds", "waiting", "approved", "removed")
 
 
 class Amount(NamedTuple):
-    """Counts imported things. A file counts once for each dataset that holds it."""
+    """Counts imported things. A file counts once for each dataset that contains it."""
 
     collections: int = 0
     files: int = 0
@@ -60,6 +60,7 @@ class SourceRecord(NamedTuple):
     removed_ms: int = 0
     """Since when `removed` is counted."""
     holds: Amount = Amount()
+    """Counts what is here of this source. The name is that of the stored column."""
     waiting: Amount = Amount()
     """Counts the removals that wait for consent."""
     approved: Amount = Amount()
@@ -169,15 +170,13 @@ _VALUES = [name for name in SourceDid._fields if name != "did"]
 
 def dids_of(connection: Connection, source: str) -> list[SourceDid]:
     """Returns the DIDs of a source."""
-    query = select(_DID.scope, _DID.name, *(_DID[name] for name in _VALUES))
-    found = (
-        SourceDid(Did(scope, name), *values)
-        for scope, name, *values in connection.execute(query.where(_DID.source == source))
-    )
-    return [
-        source_did._replace(children=tuple(Did(*child) for child in json.loads(str(source_did.children))))
-        for source_did in found
-    ]
+    query = select(_DID.scope, _DID.name, *(_DID[name] for name in _VALUES)).where(_DID.source == source)
+    dids = []
+    for scope, name, *values in connection.execute(query):
+        stored = SourceDid(Did(scope, name), *values)  # its children are still JSON
+        children = tuple(Did(*child) for child in json.loads(str(stored.children)))
+        dids.append(stored._replace(children=children))
+    return dids
 
 
 def put_dids(connection: Connection, source: str, dids: Collection[SourceDid]) -> None:
