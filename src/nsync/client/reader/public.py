@@ -117,8 +117,8 @@ class PublicSource:
         except DataRetracted:
             raise
         except DataNotFound:
-            if found := self._members.ask_home("record", query, lambda record: [record]):
-                return found
+            if from_home := self._members.ask_home("record", query, lambda record: [record]):
+                return from_home
         raise DataNotFound(
             f"{did} is not among the public data: it does not exist, is private, or was suspended or withdrawn"
         )

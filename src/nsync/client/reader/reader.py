@@ -263,10 +263,10 @@ def why_unreadable(file: Json) -> str:
     return PROBLEMS.get(file["problem"]) or printable(f"it has no replica ({file['problem']})")
 
 
-def _miscounted(record: Json, number_listed: str) -> TransportError:
+def _miscounted(record: Json, number: str) -> TransportError:
     return TransportError(
         printable(
-            f"{did_of(record)} has {record['length']} files, but {number_listed} were listed: it has just changed, a member"
+            f"{did_of(record)} has {record['length']} files, but {number} were listed: it has just changed, a member"
             " is behind, or the list was truncated; try again"
         )
     )

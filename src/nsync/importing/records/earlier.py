@@ -102,10 +102,11 @@ def shrinking(session: Session, items: Sequence[ImportedDid]) -> list[ImportedDi
         did = Did(external(scope), name)
         file = files[did].get((file_scope, file_name))
         if file is None:
-            is_lacking = file_name is not None  # an empty dataset has one row without a file
-        else:
-            is_lacking = path is not None and not _has_address(file, rse, path)
-        if is_lacking or doi not in (None, dois[did]):
+            if file_name is not None:  # an empty dataset has one row without a file
+                candidates.add(did)
+        elif path is not None and not _has_address(file, rse, path):
+            candidates.add(did)
+        if doi not in (None, dois[did]):
             candidates.add(did)
     return [item for item in items if item.did in candidates]
 

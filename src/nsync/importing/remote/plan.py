@@ -65,7 +65,7 @@ class Planner:
     ) -> None:
         self._calls, self._pool, self._choice, self._imported, self._pass_ms = calls, pool, choice, imported, pass_ms
         self.failed: dict[Did, str] = {}
-        """Which DIDs could not be read, and why. They stay as they are, with all that is in them."""
+        """Which DIDs could not be read, and why. They stay as they are, with their content."""
         self.skipped: dict[Did, str] = {}
         """Which marked DIDs are not selected, and why."""
         self.is_unproven = False
@@ -294,7 +294,8 @@ class Planner:
         return None if entry is None else entry.state
 
     def _content(self, did: Did) -> tuple[Did, ...]:
-        """Returns the children of a container, sorted. Raises SourceError if the list stays unsure."""
+        """Returns the sorted children of a container. Raises SourceError if the list stays
+        unsure."""
 
         def ask() -> tuple[Did, ...]:
             children = self._calls.children(did)

@@ -262,7 +262,7 @@ class ImportRound:
         yield from batches(planned for planned in due if planned.row.did_type == CONTAINER)
 
     def _write(self, batch: Sequence[PlannedDid], readings: Sequence[Reading], allowed: dict[Did, Amount]) -> None:
-        """Writes those DIDs of a batch that are ready, in one transaction, and stores their rows."""
+        """Writes the DIDs of a batch that are ready, in one transaction, and stores their rows."""
         self._report.done += len(batch)
         ready = self._ready(batch, readings, allowed)
         # A row is stored before its DID is written, so that a later round knows of the DID even if
