@@ -144,6 +144,7 @@ class Applier:
         return [author for author, until in self._skipped_until.items() if now_ms < until]
 
     def _apply_next(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
+        """Merges one changeset into the catalogue, and then writes its rows."""
         skipped = self._skipped(now_ms)
         applied = None
         # What has failed comes first: only for the first changeset is a transaction repeated.

@@ -137,10 +137,12 @@ class Bridge:
             passing = publish_limit.passing_scopes(tx, shared_scopes, self.publisher.publish_max)
             triggers.share(tx.connection, passing | granted_scopes.shared(tx))
             self.publisher.keep_private(tx)
-            if is_known := self.database.is_known(tx):
+            is_known = self.database.is_known(tx)
+            if is_known:
                 publish_limit.follow_option(tx, self.publisher.publish_max)
                 released_rows.note_if_new(tx.connection)
                 self.publisher.renew_shared_rses(tx)
+            # The rest needs a transaction that may write Rucio's rows, so the node's step does it.
             if not is_known or OwnStorage(tx.rows).reaching():
                 shared_rses.request_renewal(tx.connection)
 

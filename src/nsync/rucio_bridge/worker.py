@@ -191,6 +191,7 @@ class Worker:
     # ---- what is due
 
     def _read_due(self, now_ms: int) -> _Due:
+        """Finds out, without the write lock, what this step has to do."""
         soon_ms = now_ms + REST_MS_MAX
         with self.database.quick_read() as tx:
             query_cache.allow(tx.connection)
@@ -348,6 +349,8 @@ class Worker:
         return self.publisher.merge(partial(self._adopt, now_ms=now_ms), now_ms, [], changes_charter=True)
 
     def _adopt(self, tx: RucioTransaction, now_ms: int) -> bool:
+        """Puts the newest documents in effect, and writes the rows of the entries that change by
+        that. Returns False while Rucio's schema is unknown."""
         previous = documents.in_effect(tx.connection)
         if previous is not None and not self.database.is_known(tx):
             return False

@@ -71,6 +71,8 @@ def number(value: Decimal) -> ColumnElement[Any]:
 
 
 def _meets(text: ColumnElement[str], condition: Condition) -> ColumnElement[bool]:
+    """Returns the SQL that compares one stored text with a condition. The first form that the
+    condition's value has decides how: a pattern, a quoted text, a date, a number, or a flag."""
     compare = COMPARE[condition.operator]
     if condition.pattern is not None:
         return matches(text, condition.pattern)

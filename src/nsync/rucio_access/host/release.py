@@ -93,9 +93,9 @@ def mixed() -> Optional[str]:
     releases = _recorded()
     if len(set(releases.values())) < 2:
         return None
-    server = releases[_SERVER]
+    server, client = releases[_SERVER], releases[_CLIENT]
     return (
-        f"rucio {server} and rucio-clients {releases[_CLIENT]} are installed together, and have files of the same names;"
+        f"rucio {server} and rucio-clients {client} are installed together, and have files of the same names;"
         f" run 'pip install --force-reinstall --no-deps rucio=={server} rucio-clients=={server}', and restart Rucio"
     )
 

@@ -96,10 +96,11 @@ def unknown_schema(connection: Connection) -> Optional[str]:
                 raise
             return _other_tables(str(error.orig))
         return None
-    for table, exists, wanted, present in direct.tuples(connection, _FIRST_MISFIT):
+    # The query returns no row if all is well, and else the first table that is not.
+    for table, exists, needed, present in direct.tuples(connection, _FIRST_MISFIT):
         if not exists:
             return _other_tables(f'relation "{table}" does not exist')
-        if missing := [column for column in wanted if column not in present]:
+        if missing := [column for column in needed if column not in present]:
             return _other_tables(f'column "{missing[0]}" of {table} does not exist')
         return (
             f"the database role lacks a right on Rucio's own tables (permission denied for table {table}); their owner"

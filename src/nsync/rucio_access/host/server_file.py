@@ -32,12 +32,12 @@ def use_server_file() -> None:
     and that cannot be read is not replaced: Rucio reports it.
     """
     if _named() is None:
-        found, sidecar = _of_server(), _usual_sidecar()
-        if _names_database(sidecar) and not (found and _has(found, _NODE)):
-            found = sidecar
-        if found is not None:
-            os.environ["RUCIO_CONFIG"] = str(found)
-            _CHOSEN.add(str(found))
+        chosen, sidecar = _of_server(), _usual_sidecar()
+        if _names_database(sidecar) and not (chosen and _has(chosen, _NODE)):
+            chosen = sidecar
+        if chosen is not None:
+            os.environ["RUCIO_CONFIG"] = str(chosen)
+            _CHOSEN.add(str(chosen))
 
 
 def for_sidecar() -> Path:

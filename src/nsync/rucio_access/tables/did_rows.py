@@ -106,7 +106,8 @@ class DidRows:
         if keys:
             meta = tuple(sorted((*meta, *metadata.of_json(self._session, keys))))
         document = None if document in (None, "null") else normal_json(document)
-        closed, flags = None if is_file else not is_open, (bool(monotonic), bool(hidden), bool(obsolete))
+        closed = None if is_file else not is_open
+        flags = (bool(monotonic), bool(hidden), bool(obsolete))
         make = DidEntry if self._has_json else NoJsonEntry
         return Did(external(scope), name), make(
             identity, "", closed, STATES.get(state), doi, record, document, *flags, meta

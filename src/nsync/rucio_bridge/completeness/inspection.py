@@ -247,7 +247,8 @@ class _Inspection:
             self.causes.add(codes.UNREADABLE, text, fix, self.spoilt[did])
 
     def _without_private_collections(self, below: dict[Did, list[RangeSums]]) -> dict[Did, list[RangeSums]]:
-        """Leaves out the own holders that are not shared, with their content (R5.9)."""
+        """Leaves out the own collections and archives that are not shared, with their content
+        (R5.9)."""
         own = {did for did in below if self.digester.is_own(did)}
         private = own - shared_types(self.tx, own).keys()
         if not private:

@@ -24,7 +24,7 @@ _UNDONE = Reason(ReasonCode.LOCAL, "its withdrawal is undone, but it is not back
 
 def follow_logs(tx: RucioTransaction) -> None:
     """Updates the local list of withdrawn DIDs, and suspends the open data that are new on it."""
-    _end_undone(tx)
+    _end_undone(tx)  # first, since it reads `changed_withdrawals` too
     changed = {did for did in tx.catalogue.changed_withdrawals if tx.charter.is_home(tx.me, did.scope)}
     tx.catalogue.changed_withdrawals.clear()
     if not changed:

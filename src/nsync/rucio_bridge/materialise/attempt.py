@@ -99,6 +99,7 @@ class Attempt:
         self._added: dict[Fact, DidEntry] = {}
         """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
+        # An earlier try was rolled back, with the accounts, scopes and RSEs that it had made.
         self.checks.forget_seen()
         self.rows.forget_rses()
         self.catalogue.changes.forget(*_Later)

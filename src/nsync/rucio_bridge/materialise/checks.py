@@ -167,10 +167,12 @@ class EntryChecks:
     def _did_reason(self, did: Did, entry: DidEntry, row: Optional[Entry]) -> Optional[Reason]:
         """Returns the first reason why a DID cannot be written over its `row`, or as a new one."""
         of_scope, of_name = _scope_problem(did.scope), _did_name_problem(did.name)
+        # If both are wrong, the name decides the code, since that tells its home to act too.
         if of_name is not None:
             return Reason(ReasonCode.BAD_NAME, of_name if of_scope is None else f"{of_scope}; {of_name}")
         if of_scope is not None:
             return Reason(ReasonCode.LOCAL, of_scope)
+        # Only a new row needs the accounts that will own it and its scope.
         if row is None and (problem := self._account_problem(entry.origin) or self._owner_problem(did.scope)):
             return Reason(ReasonCode.LOCAL, problem)
         if isinstance(row, DidEntry) and not row.identity.agrees(entry.identity):
@@ -212,18 +214,18 @@ class EntryChecks:
         protocol is unsafe or reaches the own storage, or its name is taken."""
         if fact.instance == self.instance:
             return None
-        local = self.rows.rse_of(fact)
-        wrong = _rse_name_misfit(rse_name(fact)) if local is None else None
-        if wrong is not None:
-            return Reason(ReasonCode.LOCAL, f"{wrong}; {_NAME_RSE.format(fact.instance, fact.rse)}")
-        wrong = next(filter(None, map(protocol_problem, entry.protocols)), None)
-        if wrong is not None:
-            return Reason(ReasonCode.BAD_VALUE, f"{fact} {wrong}; {fact.instance} must change it")
-        wrong = next(filter(None, map(self._own_storage.problem, entry.protocols)), None)
-        if wrong is not None:
-            return Reason(ReasonCode.OWN_STORAGE, f"{fact} {wrong}; else {fact.instance} must change it")
-        taken = self.session.execute(select(models.RSE.id).where(models.RSE.rse == rse_name(fact))).first()
-        if taken is not None and local is None:
+        is_new = self.rows.rse_of(fact) is None
+        if is_new and (bad_name := _rse_name_misfit(rse_name(fact))):
+            return Reason(ReasonCode.LOCAL, f"{bad_name}; {_NAME_RSE.format(fact.instance, fact.rse)}")
+        for protocol in entry.protocols:
+            if unsafe := protocol_problem(protocol):
+                return Reason(ReasonCode.BAD_VALUE, f"{fact} {unsafe}; {fact.instance} must change it")
+        own_storage = self._own_storage
+        for protocol in entry.protocols:
+            if overlap := own_storage.problem(protocol):
+                return Reason(ReasonCode.OWN_STORAGE, f"{fact} {overlap}; else {fact.instance} must change it")
+        same_name = self.session.execute(select(models.RSE.id).where(models.RSE.rse == rse_name(fact))).first()
+        if is_new and same_name is not None:
             return Reason(
                 ReasonCode.LOCAL,
                 f"an RSE called {rse_name(fact)!r} exists here and is not {fact.instance}'s; rename it",

@@ -39,6 +39,7 @@ def list_again(tx: RucioTransaction, is_polled: bool) -> bool:
     caller must write. Tells whether the release is another one."""
     if not rows_release.is_another(tx.connection):
         return False
+    # First, since each row counts as having the shared record id as long as the mark is set.
     rows_release.note_adapted(tx.connection)
     tx.catalogue.changes.add(
         rse.fact for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name and not rse.deleted

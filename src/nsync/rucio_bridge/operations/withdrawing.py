@@ -61,6 +61,8 @@ def withdraw(
         raise ConfigError(f"a reason must be one line of at most {withdrawals.REASON_CHARS_MAX} printable characters")
 
     def begin(tx: RucioTransaction) -> None:
+        """Lists the DID as withdrawn, so that the drain retracts it, and publishes the first
+        part."""
         was_shared = withdrawals.was_shared(tx.catalogue, did)
         if not withdrawn.among(tx.connection, [did]):
             if not was_shared:
@@ -81,6 +83,8 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
     """Lets `did` be shared like any other DID again. Raises ConfigError."""
 
     def begin(tx: RucioTransaction) -> None:
+        """Takes the DID off the list of withdrawn ones, and publishes it again: a large one in
+        parts with its state last, and any other at once."""
         statements = []
         if withdrawals.of(tx.catalogue, [did]):
             statements.append(Retract(withdrawals.key(did)))

@@ -63,6 +63,7 @@ def connect(session: Session) -> None:
     now = _NONE if options.fts is None else _Connected(options.fts, options.distance, *_rses(session))
     if now == before:
         return
+    # Existing rows follow the options. Only new RSEs get rows, so none deleted by hand returns.
     _follow(session, _ATTRIBUTES, "value", before.fts, now.fts, _ATTRIBUTES.c.key == RseAttr.FTS)
     _follow(session, _DISTANCES, "distance", before.distance, now.distance, true())
     _remove_distances(session, set(before.local) - set(now.local))

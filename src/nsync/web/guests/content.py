@@ -119,7 +119,7 @@ def sample(call: Call, rse_expression: str) -> list[DidName]:
         raise call.refused(f"ask for more than {SAMPLE_FILES_MAX} random files")
     to_draw = count
     while True:
-        listed = core_replica.list_replicas(
+        drawn = core_replica.list_replicas(
             [{"scope": InternalScope(did.scope), "name": did.name} for did in dids_in(call.body["dids"])],
             ignore_availability=is_on(call.body.get("ignore_availability")),
             all_states=is_on(call.body.get("all_states")),
@@ -130,7 +130,7 @@ def sample(call: Call, rse_expression: str) -> list[DidName]:
             nrandom=to_draw,
             session=call.rights.session,
         )
-        files = [DidName(file["scope"].external, file["name"]) for file in listed]
+        files = [DidName(file["scope"].external, file["name"]) for file in drawn]
         seen = list(call.rights.seen(files))
         if len(seen) >= count or len(files) < to_draw:
             return random.sample(seen, min(count, len(seen)))

@@ -103,7 +103,7 @@ def _exchanged(own_token: str, instance: str, account: str, answer: flask.Respon
         why = why_jwt(other)
     except OverLimit as error:
         return try_again(error)
-    if why is not None:
+    if why is not None:  # a header takes only ASCII
         answer.headers[WHY_JWT] = why.encode("unicode_escape").decode()
     answer.headers[TOKEN] = tokens.opaque(token) if why is None else token
     answer.headers[EXPIRES] = date_to_str(until)

@@ -132,7 +132,7 @@ def _made_or_copied(view: Callable[[], flask.Response], recent: RecentPages) -> 
         turns.begin_copy()
         return copy
     check_values()
-    page = None
+    page = None  # if the view raises, this replaces the copy: the record may have been suspended
     with recent.in_work(url):
         try:
             page = view()

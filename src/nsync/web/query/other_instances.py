@@ -208,6 +208,7 @@ async def _ask(http: aiohttp.ClientSession, question: Question) -> tuple[Receive
 
 
 async def _get(http: aiohttp.ClientSession, url: str, token: str) -> Received:
+    """Sends one GET, and reads at most ANSWER_BYTES_MAX of its answer."""
     headers = {"Accept-Encoding": "identity", WANTS_MARKS: "true", **({"X-Rucio-Auth-Token": token} if token else {})}
     proxy = net.proxy_for(_POLICY, url, net.read_proxy(server_limits.text_of))
     async with http.get(

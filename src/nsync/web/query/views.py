@@ -151,6 +151,8 @@ def _show(asker: Asker, given: DidName, part: str) -> flask.Response:
     common = DidName(_common_name(asker, given.scope), given.name)
 
     def own() -> Reply:
+        """Asks this Rucio by the local name of the scope, and returns its lines with the common
+        one."""
         answer = ask_here(DidName(asker.swaps.get(common.scope, common.scope), common.name), part)
         if answer.status_code not in (200, 404):
             flask.abort(answer)
@@ -263,6 +265,7 @@ def _ask(asker: Asker, own: Callable[[], Reply], asking: Callable[[Get], Awaitab
 
 
 def _did_search(asker: Asker) -> DidSearch:
+    """Reads the parameters of a search. Raises InvalidObject or DIDFilterSyntaxError."""
     args = flask.request.args
     type_, limit = args.get("type", "all").lower(), args.get("limit", str(DIDS_MAX))
     if type_ not in sql.TYPES:

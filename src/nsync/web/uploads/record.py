@@ -20,6 +20,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
+from nsync.core.charter.charter import Charter, Organisation
 from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.canonical_json import normal_json, written
 from nsync.core.namespace.keys import Did
@@ -233,6 +234,13 @@ class RecordWriter:
         if not _is_guest():
             files = [(DidName(upload.scope, name), "publish") for name in self._record.paths]
             require_grants(self._session, [(self._did, "close"), (self._did, "publish"), *files])
+        return self._warnings(charter, home, document, doi)
+
+    def _warnings(
+        self, charter: Charter, home: Organisation, document: Mapping[str, Any], doi: Optional[str]
+    ) -> list[str]:
+        """Says what readers would not get of a published record, or may lose later."""
+        connection, upload = self._session.connection(), self._upload
         warnings = []
         if not self._is_rse_shared():
             warnings.append(f"{upload.rse} is not shared, so readers cannot fetch the files until they are copied")

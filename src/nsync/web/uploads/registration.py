@@ -74,7 +74,8 @@ class UploadRegistration:
         """Writes what is missing.
 
         Rucio's policies need some queries for each name that is made. So of a large upload, whose
-        names were all asked for when they were reserved, only one of each scope is asked again.
+        names were all asked for when they were reserved, only one of each scope is asked again. A
+        refusal after rows were written is no harm: it ends the whole transaction.
         """
         upload, rse = self._upload, {"rse": self._upload.rse, "rse_id": lacking.rse_id}
         if lacking.to_store:

@@ -108,6 +108,7 @@ def _check() -> dict[str, Any]:
 
 
 def _reserve() -> tuple[dict[str, Any], int]:
+    """Tries the upload, and then reserves its names in another transaction, which commits."""
     upload = request.upload(request.files(request.DESCRIBED))
     missing = _try(upload)
     if not missing.to_store and not missing.to_attach:
