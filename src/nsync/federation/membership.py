@@ -89,9 +89,11 @@ def found(
 
 def invite() -> Invitation:
     """Returns a new invitation, with which other organisations can ask this node to join."""
-    me = config.read().me
-    newest = stored.known(get_engine()).charter_chain()[-1]
-    invitation = Invitation(me.url, newest, secrets.token_bytes(SECRET_BYTES), me.tls)
+    settings = config.read()
+    known = stored.known(get_engine())
+    # The settings have an old address and old pins until the node has put the manifest in effect.
+    me = known.charter().by_name(settings.me.name) or settings.me
+    invitation = Invitation(me.url, known.charter_chain()[-1], secrets.token_bytes(SECRET_BYTES), me.tls)
     with writing(get_engine()) as connection:
         join_requests.invite(connection, invitation.secret, wall_ms())
     return invitation

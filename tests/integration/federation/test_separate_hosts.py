@@ -13,6 +13,7 @@ from typing import Any, Callable
 
 import pytest
 
+from nsync.core.charter.invitation import Invitation
 from nsync.signing import SigningKey
 from nsync.testbed.layout import free_ports
 from nsync.transport.http import tls
@@ -259,6 +260,16 @@ def test_a_stopped_node_starts_with_a_renewed_certificate_and_no_served_pin_goes
     shutil.move(tmp_path / "third", tmp_path / "host")
     serve(ska)
     assert served_pin(ska) == pins["third"]
+
+
+def test_an_invitation_has_the_new_address_and_pins_before_the_node_has_run(member: Members) -> None:
+    ska = member("ska")
+    ska.says("init", *ska.described)
+    serve(ska).stop()
+    url = f"https://{LOOPBACK}:{ska.port}/node"
+    ska.says("init", "--yes", "--proxy", "--url", url)
+    invitation = Invitation.read(ska.invitation())
+    assert (invitation.url, invitation.pins) == (url, ())
 
 
 def test_a_node_moves_behind_a_proxy_whose_certificate_a_ca_has_signed(member: Members) -> None:
