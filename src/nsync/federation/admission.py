@@ -62,21 +62,22 @@ class Admission:
 
     def request(self, theirs: KnownDocuments, entry: dict[str, Any], url: str) -> None:
         """Asks to admit the organisation `entry`, unless it is a member already."""
-        if member_of(theirs, entry) is None:
-            _require_one_line(self._invited, theirs, theirs, entry)
-            applicant = JoinRequest(entry, url)
-            check_applicant(theirs, applicant)  # a node of an older release would store it unchecked
-            try:
-                self._post("join", encode(self._invited.secret, applicant))
-            except ConfigError:
-                # An earlier request may have got its last vote since `theirs` was fetched.
-                if member_of(self.fetch(), entry) is None:
-                    raise
-                return
-            self._dialogue.note(
-                f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and"
-                f" should compare your root key through another channel: {', '.join(entry['roots'])}"
-            )
+        if member_of(theirs, entry) is not None:
+            return
+        _require_one_line(self._invited, theirs, theirs, entry)
+        applicant = JoinRequest(entry, url)
+        check_applicant(theirs, applicant)  # a node of an older release would store it unchecked
+        try:
+            self._post("join", encode(self._invited.secret, applicant))
+        except ConfigError:
+            # An earlier request may have got its last vote since `theirs` was fetched.
+            if member_of(self.fetch(), entry) is None:
+                raise
+            return
+        self._dialogue.note(
+            f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and"
+            f" should compare your root key through another channel: {', '.join(entry['roots'])}"
+        )
 
     def wait(self, theirs: KnownDocuments, entry: dict[str, Any], wait_s: float = math.inf) -> KnownDocuments:
         """Waits until enough members have approved. Returns the documents by which the organisation

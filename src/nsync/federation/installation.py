@@ -142,12 +142,12 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
     elif tables:
         _warn_of_public_data(engine, dialogue)
     dialogue.confirm(question)
-    dropped = triggers.remove_live(engine)
+    dropped = triggers.remove_live(engine)  # first, so that the deletions below are not captured
     removed = BroughtData(bridge_of(config.read()).database).remove() if data else None
     if data:
         _warn_of_public_data(engine, dialogue)
         dialogue.note("The scopes of other organisations stay, since Rucio cannot delete a scope.")
-    if tables:
+    if tables:  # last: the steps above read them
         migrations.drop(engine)
     return Uninstalled(dropped, removed)
 

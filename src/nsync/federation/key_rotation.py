@@ -213,6 +213,8 @@ class _Keys:
         self._fresh_file = self._key_file.with_name(f"{self._key_file.name}.new")
         self.signed: list[DocumentState] = []
         self.lapsed = lapsed_revocations(stored.known(self._engine), settings.me.organisation)
+        """The keys that were revoked once, and are valid again because a later manifest lacks
+        that."""
 
     def valid_beside(self, key: SigningKey) -> list[bytes]:
         """Returns the other public keys of this instance that are not revoked."""
@@ -226,6 +228,7 @@ class _Keys:
         """Tells whether the first step is still to do."""
         if self._given is not None:
             return self._given.public not in self._valid()
+        # Two valid keys show that an earlier command has listed the new one, and replaced the file.
         has_begun = self.settings.key.public in self._valid() and bool(self.valid_beside(self.settings.key))
         return self._fresh_file.exists() or not has_begun
 

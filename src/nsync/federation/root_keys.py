@@ -154,14 +154,17 @@ def _default_root(settings: Settings) -> Optional[bytes]:
 def _open_proposal(known: KnownDocuments, entry: ListedEntry, needs_heir: bool) -> Optional[Document]:
     """Returns the stored proposal that makes just this change, whatever it says of a theft. Unless
     it `needs_heir`, it may also name any heir."""
-    open_fields = (roots.STOLEN,) if needs_heir else (roots.HEIR, roots.STOLEN)
+    may_differ = (roots.STOLEN,) if needs_heir else (roots.HEIR, roots.STOLEN)
+    must_match = {field: value for field, value in entry.items() if field not in may_differ}
     for proposal in known.proposals:
-        if proposal.document.kind == CHARTER:
-            proposed = entries_of(proposal.document).get(entry["name"], {})
-            remarks = {field: proposed[field] for field in open_fields if field in proposed}
-            change = {field: value for field, value in entry.items() if field not in open_fields}
-            if amendments.charter_with(known, [{**change, **remarks}]).hash == proposal.document.hash:
-                return proposal.document
+        if proposal.document.kind != CHARTER:
+            continue
+        # The version is built again with the proposal's own remarks. An equal hash then shows that
+        # the proposal changes nothing else.
+        proposed = entries_of(proposal.document).get(entry["name"], {})
+        remarks = {field: proposed[field] for field in may_differ if field in proposed}
+        if amendments.charter_with(known, [{**must_match, **remarks}]).hash == proposal.document.hash:
+            return proposal.document
     return None
 
 

@@ -144,6 +144,7 @@ def read(charter: Optional[Charter] = None) -> Settings:
     name, key_path = options.text("instance"), Path(options.text("key"))
     key = SigningKey.load(key_path)
     charter, newest = (charter, charter) if charter is not None else _charters(key_path)
+    # A new key may be listed only in a manifest that the node has not put in effect yet.
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
     # A node that was stopped puts the manifest with the pin of its new certificate in effect only
     # after it has started.

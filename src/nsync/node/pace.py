@@ -80,7 +80,9 @@ class Pace:
     def charge(self, took_s: float, now_s: float) -> None:
         """Notes a step that has just published. Under steady writes the interval grows with the
         number of members that write, and with the time that the changesets take here."""
-        if self.is_waiting or now_s - took_s < self._until_s:
+        began_s = now_s - took_s
+        are_writes_steady = self.is_waiting or began_s < self._until_s
+        if are_writes_steady:
             by_writers_s = INTERVAL_S_MIN * (1 + len(self._writers))
             by_work_s = min(took_s * STEP_TIMES, CREDIT_S) + self._applying_s * APPLYING_TIMES
             self._interval_s = min(max(by_writers_s, by_work_s), INTERVAL_S_MAX)

@@ -256,7 +256,7 @@ class CloneCheck:
                 sees = await asyncio.to_thread(shared_marks.is_marked, self._engine, challenge)
             except _FAILURES:
                 return {}
-        if not sees:
+        if not sees:  # the challenge is from another database, so the URL leads here for that one
             self._reached_s = time.monotonic()
         signature = key.sign(_PURPOSE, self._message(challenge, sees))
         return {"sees": sees, "key": key.public.hex(), "signature": signature.hex()}

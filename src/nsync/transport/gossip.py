@@ -447,7 +447,7 @@ class PeerLink:
         name, now_ms, before = self.peer.name, monotonic_ms(), self.state
         if exchange.peer_heads is not None:
             self.meter.note_heads(exchange.peer_heads, now_ms)
-            self.announced = self.told
+            self.announced = self.told  # only what it has announced since this exchange began
         state = before.answered(now_ms) if exchange.answered else before
         if error:
             state = state.failed(now_ms, error, rng, silent=not exchange.answered)
