@@ -16,10 +16,12 @@ from nsync.client.reader.shapes import printable
 from nsync.preservation.copies import holders
 from nsync.preservation.copies.holders import CopyHolder
 from nsync.preservation.copies.reasons import NO_GRANT, REASONS
-from nsync.preservation.copies.tables import MIXED, RseHolding
+from nsync.preservation.copies.tables import MIXED, DamageReport, Holding, RseHolding
 from nsync.wording import age, copies_of, counted, size
 
 if TYPE_CHECKING:
+    from nsync.core.namespace.checks import SignedCheck
+    from nsync.instance.config import PublicSettings
     from nsync.preservation.copies.report import ContainerCopies, CopyList, ListedCopies
     from nsync.preservation.copies.staleness import StaleReason
 
@@ -67,22 +69,27 @@ def copies(
     """
     if own and home is not None:
         raise click.UsageError("--own and --home both name the home; give one of them")
-    wanted = library.copy_list.CopyFilter(dids, home, scope, own, fewer_than, held_by)
-    with library.copy_list.opened(wanted) as found:
-        totals = CopyTotals(found.settings, found.may_lack())
-        (_print_json if json_ else _print)(found, totals, summary)
-        for text in found.remarks():
+    copy_filter = library.copy_list.CopyFilter(dids, home, scope, own, fewer_than, held_by)
+    with library.copy_list.opened(copy_filter) as counts:
+        totals = CopyTotals(counts.settings, counts.may_lack())
+        if json_:
+            _print_json(counts, totals, summary)
+        else:
+            _print(counts, totals, summary)
+        for text in counts.remarks():
             warn(text)
     if not totals.is_settled:
         raise SystemExit(exit_codes.UNFINISHED)
 
 
-def _print(found: CopyList, totals: CopyTotals, only_sums: bool) -> None:
-    texts = CopyLines(found.settings, found.now_ms, found.staleness.of_all)
-    for listed in found.datasets():
+def _print(counts: CopyList, totals: CopyTotals, only_sums: bool) -> None:
+    """Prints the datasets as they are read, then the containers, and the totals last."""
+    texts = CopyLines(counts.settings, counts.now_ms, counts.staleness.of_all)
+    for listed in counts.datasets():
         totals.add(listed)
-        _write([] if only_sums else texts.of_dataset(listed))
-    for container in found.containers():
+        if not only_sums:
+            _write(texts.of_dataset(listed))
+    for container in counts.containers():
         totals.add_container(container)
         _write(texts.of_container(container))
     _write(totals.lines())
@@ -94,90 +101,106 @@ def _write(lines: list[str]) -> None:
         click.echo("\n".join(map(printable, lines)))
 
 
-def _print_json(found: CopyList, totals: CopyTotals, only_sums: bool) -> None:
-    rest: dict[str, Any] = {}
+def _print_json(counts: CopyList, totals: CopyTotals, only_sums: bool) -> None:
+    """Streams the datasets as JSON. The other keys follow them, since the totals are known only
+    when all datasets are read."""
+    other_keys: dict[str, Any] = {}
 
-    def rows() -> Iterator[dict[str, Any]]:
-        for listed in found.datasets():
+    def datasets() -> Iterator[dict[str, Any]]:
+        for listed in counts.datasets():
             totals.add(listed)
-            yield from [] if only_sums else [_dataset_json(listed)]
-        containers = list(found.containers())
+            if not only_sums:
+                yield _dataset_json(listed)
+        containers = list(counts.containers())
         for container in containers:
             totals.add_container(container)
-        rest.update(
-            instance=found.settings.me.name,
+        other_keys.update(
+            instance=counts.settings.me.name,
             containers=list(map(_container_json, containers)),
             summary=totals.as_json(),
-            remarks=[*filter(None, [totals.may_lack]), *found.remarks()],
+            remarks=[*filter(None, [totals.may_lack]), *counts.remarks()],
         )
 
-    stream_json(rest, "datasets", rows())
+    stream_json(other_keys, "datasets", datasets())
 
 
 def _dataset_json(listed: ListedCopies) -> dict[str, Any]:
     dataset = listed.dataset
+    numbers = {"files": dataset.files, "bytes": dataset.bytes, "copies": dataset.copies}
     return {
-        **{"scope": dataset.did.scope, "name": dataset.did.name, "home": dataset.home},
-        **{name: getattr(dataset, name) if dataset.counted_ms else None for name in ("files", "bytes", "copies")},
-        **_doubt_json(listed.stale_reason),
+        "scope": dataset.did.scope,
+        "name": dataset.did.name,
+        "home": dataset.home,
+        **(numbers if dataset.counted_ms else dict.fromkeys(numbers, None)),
+        **_staleness_json(listed.stale_reason),
         "holders": [
             {**holders.holder_of(holding, dataset.files).as_json(), "rses": list(map(_rse_json, holding.rses))}
             for holding in dataset.holdings
         ],
-        "reports": [
-            {
-                "by": report.by,
-                "checked": holders.iso_time(report.checked_ms),
-                "rse": report.rse,
-                "scope": report.scope,
-                "name": report.name,
-            }
-            for report in dataset.reports
-        ],
+        "reports": list(map(_report_json, dataset.reports)),
     }
 
 
-def _rse_json(at: RseHolding) -> dict[str, Any]:
-    check = at.check and {
-        "checked": holders.iso_time(at.check.checked_ms),
-        "method": at.check.method,
-        "opened": at.check.is_opened,
-        "files": at.check.files,
-        "bad_files": at.check.bad_files,
-        "bad": [
-            {name: getattr(file, name) for name in ("scope", "name", "finding", "declared")} for file in at.check.bad
-        ],
-    }
-    said = {"instance": at.instance, "rse": at.rse, "tape": at.is_tape, "files": at.files, "ungranted": at.ungranted}
+def _report_json(report: DamageReport) -> dict[str, Any]:
     return {
-        **said,
-        "uncounted": at.uncounted,
-        "not_counted": at.reason or None,
-        "assumed": at.is_assumed,
-        "check": check,
+        "by": report.by,
+        "checked": holders.iso_time(report.checked_ms),
+        "rse": report.rse,
+        "scope": report.scope,
+        "name": report.name,
+    }
+
+
+def _rse_json(rse: RseHolding) -> dict[str, Any]:
+    return {
+        "instance": rse.instance,
+        "rse": rse.rse,
+        "tape": rse.is_tape,
+        "files": rse.files,
+        "ungranted": rse.ungranted,
+        "uncounted": rse.uncounted,
+        "not_counted": rse.reason or None,
+        "assumed": rse.is_assumed,
+        "check": None if rse.check is None else _check_json(rse.check),
+    }
+
+
+def _check_json(check: SignedCheck) -> dict[str, Any]:
+    return {
+        "checked": holders.iso_time(check.checked_ms),
+        "method": check.method,
+        "opened": check.is_opened,
+        "files": check.files,
+        "bad_files": check.bad_files,
+        "bad": [
+            {"scope": file.scope, "name": file.name, "finding": file.finding, "declared": file.declared}
+            for file in check.bad
+        ],
     }
 
 
 def _container_json(container: ContainerCopies) -> dict[str, Any]:
+    combined = container.combined
     return {
-        **{"scope": container.did.scope, "name": container.did.name},
-        **{name: getattr(container.combined, name) for name in ("datasets", "files", "bytes", "copies")},
-        **_doubt_json(container.stale_reason),
-        "holders": [holder.as_json() for holder in container.combined.holders],
+        "scope": container.did.scope,
+        "name": container.did.name,
+        "datasets": combined.datasets,
+        "files": combined.files,
+        "bytes": combined.bytes,
+        "copies": combined.copies,
+        **_staleness_json(container.stale_reason),
+        "holders": [holder.as_json() for holder in combined.holders],
     }
 
 
-def _doubt_json(doubt: Optional[StaleReason]) -> dict[str, Any]:
-    return {"counted": doubt is None, "doubt": doubt and doubt.code, "why": doubt and doubt.text}
+def _staleness_json(reason: Optional[StaleReason]) -> dict[str, Any]:
+    """Returns the keys for a stale reason. Its code has the public name `doubt`."""
+    if reason is None:
+        return {"counted": True, "doubt": None, "why": None}
+    return {"counted": False, "doubt": reason.code, "why": reason.text}
 
 
-# ---- Words the lines of `nsync copies`, and sums them up.
-
-
-if TYPE_CHECKING:
-    from nsync.instance.config import PublicSettings
-    from nsync.preservation.copies.report import ContainerCopies, ListedCopies
-    from nsync.preservation.copies.staleness import StaleReason
+# ---- the lines of text, and the totals
 
 NAMED_MAX = 3
 """Limits the bad files that are named for one RSE. `--json` has more."""
@@ -190,49 +213,62 @@ BAR_CHARS = 24
 
 
 class CopyLines:
-    """Words datasets and containers. No width depends on other lines, so that a list can stream."""
+    """Describes datasets and containers in lines of text. No width depends on other lines, so that
+    a list can be printed while it is read."""
 
     def __init__(self, settings: PublicSettings, now_ms: int, of_all: Optional[StaleReason]) -> None:
-        self._me, self._now_ms, self._of_all = settings.me.name, now_ms, of_all
-        self._width = max(len(organisation.name) for organisation in settings.charter.organisations)
+        """`of_all` is the stale reason that concerns every count. It is not repeated for each."""
+        self._me = settings.me.name
+        self._now_ms = now_ms
+        self._of_all = of_all
+        self._name_chars = max(len(organisation.name) for organisation in settings.charter.organisations)
 
     def of_dataset(self, listed: ListedCopies) -> list[str]:
-        """Returns a line for the dataset, and those of its holders."""
-        dataset, doubt = listed
-        if doubt is not None and not dataset.counted_ms:
-            return [f"{dataset.did}  not settled: {doubt.text}", ""]
-        lines = self._head(
-            f"{dataset.did}", dataset.copies if dataset.files else None, _amount(dataset.files, dataset.bytes), doubt
-        )
-        whole = "all listed files" if doubt is not None and doubt.code == "incomplete" else "all files"
+        """Returns a line for the dataset, those of its holders, and the reports of bad files."""
+        dataset, stale_reason = listed
+        if stale_reason is not None and not dataset.counted_ms:
+            return [f"{dataset.did}  not settled: {stale_reason.text}", ""]
+        if dataset.files:
+            count = f"{copies_of(dataset.copies)}  {counted(dataset.files, 'file')}, {size(dataset.bytes)}"
+        else:
+            count = "no files"
+        lines = self._heading(str(dataset.did), count, stale_reason)
+        is_incomplete = stale_reason is not None and stale_reason.code == "incomplete"
         for holding in dataset.holdings:
-            holder = holders.holder_of(holding, dataset.files)
-            part = whole if holder.is_whole else f"{holder.files} of {counted(dataset.files, 'file')}"
-            rses = ", ".join(_name(at, holder.organisation) for at in holding.rses)
-            lines.append(f"{self._holder(holder, part, dataset.files, 'file')}  {rses}")
-            lines += [
-                f"    {_name(at, holder.organisation)}: {text}"
-                for at in holding.rses
-                for text in self._at(at, dataset.files)
-            ]
-        lines += [
-            f"  {report.by} found {report.scope}:{report.name} bad at {report.rse} here; run 'nsync verify'"
-            for report in dataset.reports[:NAMED_MAX]
-        ]
-        more = len(dataset.reports) - NAMED_MAX
-        if more > 0:
-            lines.append(f"  and {more} more such reports")
+            lines += self._of_holding(holding, dataset.files, is_incomplete)
+        for report in dataset.reports[:NAMED_MAX]:
+            lines.append(
+                f"  {report.by} found {report.scope}:{report.name} bad at {report.rse} here; run 'nsync verify'"
+            )
+        if len(dataset.reports) > NAMED_MAX:
+            lines.append(f"  and {len(dataset.reports) - NAMED_MAX} more such reports")
         return [*lines, ""]
+
+    def _of_holding(self, holding: Holding, dataset_files: int, is_incomplete: bool) -> list[str]:
+        """Returns the line of one organisation, and below it what is wrong at each of its RSEs."""
+        holder = holders.holder_of(holding, dataset_files)
+        if holder.is_whole:
+            part = "all listed files" if is_incomplete else "all files"
+        else:
+            part = f"{holder.files} of {counted(dataset_files, 'file')}"
+        rses = ", ".join(_rse_name(rse, holder.organisation) for rse in holding.rses)
+        lines = [f"{self._holder_columns(holder, part, dataset_files, 'file')}  {rses}"]
+        for rse in holding.rses:
+            for problem in self._problems_at(rse, dataset_files):
+                lines.append(f"    {_rse_name(rse, holder.organisation)}: {problem}")
+        return lines
 
     def of_container(self, container: ContainerCopies) -> list[str]:
         """Returns a line for all datasets of a container together, and one for each holder."""
-        held = container.combined
-        amount = f"{counted(held.datasets, 'dataset')}, {size(held.bytes)}" if held.datasets else "no counted files"
-        lines = self._head(
-            f"all of the container {container.did}", held.copies if held.files else None, amount, container.stale_reason
-        )
-        for holder in held.holders:
-            part = "all datasets" if holder.is_whole else f"{holder.datasets} of {counted(held.datasets, 'dataset')}"
+        combined = container.combined
+        datasets = counted(combined.datasets, "dataset")
+        if combined.datasets:  # it counts only datasets with files
+            count = f"{copies_of(combined.copies)}  {datasets}, {size(combined.bytes)}"
+        else:
+            count = "no counted files"
+        lines = self._heading(f"all of the container {container.did}", count, container.stale_reason)
+        for holder in combined.holders:
+            part = "all datasets" if holder.is_whole else f"{holder.datasets} of {datasets}"
             notes = []
             if holder.bad_files:
                 notes.append(counted(holder.bad_files, "bad file"))
@@ -240,48 +276,59 @@ class CopyLines:
                 notes.append(f"{counted(holder.ungranted, 'replica')} without a grant")
             if holder.reason not in ("", NO_GRANT):
                 notes.append(f"replicas not counted: {REASONS[holder.reason]}")
-            lines.append(f"{self._holder(holder, part, held.datasets, 'dataset')}  {', '.join(notes)}".rstrip())
+            columns = self._holder_columns(holder, part, combined.datasets, "dataset")
+            lines.append(f"{columns}  {', '.join(notes)}".rstrip())
         return [*lines, ""]
 
-    def _head(self, name: str, copies: Optional[int], amount: str, doubt: Optional[StaleReason]) -> list[str]:
-        said = amount if copies is None else f"{copies_of(copies)}  {amount}"
-        if doubt is None:
-            return [f"{name}  {said}"]
-        first = f"{name}  not settled, last count: {said}"
-        return [first] if doubt == self._of_all else [first, f"  {doubt.text}"]
+    def _heading(self, name: str, count: str, stale_reason: Optional[StaleReason]) -> list[str]:
+        if stale_reason is None:
+            return [f"{name}  {count}"]
+        lines = [f"{name}  not settled, last count: {count}"]
+        if stale_reason != self._of_all:
+            lines.append(f"  {stale_reason.text}")
+        return lines
 
-    def _holder(self, holder: CopyHolder, part: str, count: int, unit: str) -> str:
-        """Returns the columns of a holder that has a `part` of `count` files or datasets."""
-        width = max(PART_CHARS_MIN, len(f"{count} of {counted(count, unit)}"))
-        medium = "-" if not holder.files else "disk+tape" if holder.medium == MIXED else holder.medium
-        checked = "-" if not holder.files else "never verified"
+    def _holder_columns(self, holder: CopyHolder, part: str, total: int, unit: str) -> str:
+        """Returns the columns of a holder that has a `part` of `total` files or datasets."""
+        part_chars = max(PART_CHARS_MIN, len(f"{total} of {counted(total, unit)}"))
+        medium = checked = "-"
+        if holder.files:
+            medium = "disk+tape" if holder.medium == MIXED else holder.medium
+            checked = "never verified"
         if holder.checked_ms is not None:
             checked = f"verified {age((self._now_ms - holder.checked_ms) // 1000)} ago"
             if holder.method is not None:
                 checked += f", {holders.METHODS[holder.method]}"
-        return f"  {holder.organisation:{self._width}}  {part:{width}}  {medium:9}  {checked:{CHECK_CHARS}}"
+        return f"  {holder.organisation:{self._name_chars}}  {part:{part_chars}}  {medium:9}  {checked:{CHECK_CHARS}}"
 
-    def _at(self, at: RseHolding, files: int) -> Iterator[str]:
+    def _problems_at(self, rse: RseHolding, dataset_files: int) -> Iterator[str]:
         """Yields what is wrong at one RSE."""
-        if at.check is not None and (count := holders.bad_files(at, files)):
-            named = [f"{file.scope}:{file.name} ({file.finding})" for file in at.check.bad[:NAMED_MAX]]
-            more = f" and {rest} more" if (rest := at.check.bad_files - len(named)) > 0 else ""
-            declared = at.check.bad_files - at.check.undeclared
-            yield f"{counted(count, 'bad file')}; its last verification found {', '.join(named)}{more}"
-            if declared:
-                yield f"{declared} declared bad, for Rucio to replace"
-            if at.check.undeclared:
-                yield f"{at.check.undeclared} not being repaired; 'nsync verify' at the holder says why"
-        if at.reason not in ("", NO_GRANT):
-            yield f"{counted(at.uncounted, 'file')} not counted: {REASONS[at.reason]}"
-        if at.is_assumed:
-            yield f"assumed to be held, since {at.instance} has not reported on it (nsync 0.3.0 never does)"
-        if at.ungranted:
-            effect = "others do not see" if at.instance == self._me else "this list does not count"
+        bad_files = holders.bad_files(rse, dataset_files)
+        if rse.check is not None and bad_files:
+            yield from _describe_bad_files(rse.check, bad_files)
+        if rse.reason not in ("", NO_GRANT):  # a missing grant has its own line below
+            yield f"{counted(rse.uncounted, 'file')} not counted: {REASONS[rse.reason]}"
+        if rse.is_assumed:
+            yield f"assumed to be held, since {rse.instance} has not reported on it (nsync 0.3.0 never does)"
+        if rse.ungranted:
+            effect = "others do not see" if rse.instance == self._me else "this list does not count"
             yield (
-                f"{effect} {counted(at.ungranted, 'file')} there, as {at.instance} has no replica grant; the home"
+                f"{effect} {counted(rse.ungranted, 'file')} there, as {rse.instance} has no replica grant; the home"
                 " gives it with [nsync] mirrors, or after a revocation with 'nsync grant add'"
             )
+
+
+def _describe_bad_files(check: SignedCheck, still_bad: int) -> Iterator[str]:
+    """Yields which files a verification has found bad, and how many are being repaired."""
+    named = [f"{file.scope}:{file.name} ({file.finding})" for file in check.bad[:NAMED_MAX]]
+    text = f"{counted(still_bad, 'bad file')}; its last verification found {', '.join(named)}"
+    if check.bad_files > len(named):
+        text += f" and {check.bad_files - len(named)} more"
+    yield text
+    if declared := check.bad_files - check.undeclared:
+        yield f"{declared} declared bad, for Rucio to replace"
+    if check.undeclared:
+        yield f"{check.undeclared} not being repaired; 'nsync verify' at the holder says why"
 
 
 class CopyTotals:
@@ -291,73 +338,79 @@ class CopyTotals:
         self.may_lack = may_lack
         """Why the list may lack datasets."""
         self._settings = settings
-        self._datasets, self._bytes = Counter[int](), Counter[int]()
-        self._empty = self._too_few = self._open_containers = 0
-        self._doubts = Counter[str]()
-        self._old = ""
+        self._datasets_by_copies = Counter[int]()
+        self._bytes_by_copies = Counter[int]()
+        self._unsettled_by_code = Counter[str]()
+        self._empty = 0
+        self._too_few = 0
+        """How many own datasets have fewer copies than `copies_min`."""
+        self._has_unsettled_container = False
+        self._why_all_are_old = ""
 
     @property
     def is_settled(self) -> bool:
         """Tells whether all that was shown is true now, as far as this instance knows."""
-        return not (self._doubts or self._open_containers or self.may_lack)
+        return not (self._unsettled_by_code or self._has_unsettled_container or self.may_lack)
 
     def add(self, listed: ListedCopies) -> None:
         """Adds a dataset."""
-        dataset, doubt = listed
-        if doubt is not None:
-            self._doubts[doubt.code] += 1
-            self._old = doubt.text if doubt.code == "old" else self._old
+        dataset, stale_reason = listed
+        if stale_reason is not None:
+            self._unsettled_by_code[stale_reason.code] += 1
+            if stale_reason.code == "old":
+                self._why_all_are_old = stale_reason.text
         elif not dataset.files:
             self._empty += 1
         else:
-            self._datasets[dataset.copies] += 1
-            self._bytes[dataset.copies] += dataset.bytes
-            self._too_few += (
-                dataset.home == self._settings.me.organisation and dataset.copies < self._settings.copies_min
-            )
+            self._datasets_by_copies[dataset.copies] += 1
+            self._bytes_by_copies[dataset.copies] += dataset.bytes
+            if dataset.home == self._settings.me.organisation and dataset.copies < self._settings.copies_min:
+                self._too_few += 1
 
     def add_container(self, container: ContainerCopies) -> None:
-        """Notes whether a container is settled. Its datasets are added by themselves."""
-        self._open_containers += container.stale_reason is not None
+        """Notes whether a container is settled. The caller adds its datasets one by one."""
+        if container.stale_reason is not None:
+            self._has_unsettled_container = True
 
     def lines(self) -> list[str]:
         """Returns the sums, with a bar for each number of copies."""
-        unsettled = sum(self._doubts.values())
-        total = sum(self._datasets.values()) + self._empty + unsettled
-        rows = [
-            (copies_of(dataset), self._datasets[dataset], size(self._bytes[dataset]))
-            for dataset in sorted(self._datasets)
-        ]
-        rows += [("no files", self._empty, ""), ("not settled", unsettled, "")]
+        unsettled = sum(self._unsettled_by_code.values())
+        total = sum(self._datasets_by_copies.values()) + self._empty + unsettled
         lines = [counted(total, "public dataset") if total else "no public dataset is listed"]
-        for name, count, amount in (row for row in rows if row[1]):
-            bar = "#" * max(1, count * BAR_CHARS // total)
-            lines.append(f"  {name:11}  {count:{len(str(total))}}  {bar:{BAR_CHARS}}  {amount}".rstrip())
+        for number, datasets in sorted(self._datasets_by_copies.items()):
+            lines.append(_bar_line(copies_of(number), datasets, total, size(self._bytes_by_copies[number])))
+        if self._empty:
+            lines.append(_bar_line("no files", self._empty, total))
+        if unsettled:
+            lines.append(_bar_line("not settled", unsettled, total))
         if self._too_few:
-            wanted = self._settings.copies_min
-            lines.append(f"{self._too_few} of your own with fewer than {wanted}: 'nsync status' says what to do")
-        if reason := self._old or self.may_lack:
+            copies_min = self._settings.copies_min
+            lines.append(f"{self._too_few} of your own with fewer than {copies_min}: 'nsync status' says what to do")
+        if reason := self._why_all_are_old or self.may_lack:
             lines.append(f"not settled: {reason}")
         return lines
 
     def as_json(self) -> dict[str, Any]:
-        """Returns the same for programs."""
+        """Returns the sums as JSON."""
         return {
             "settled": self.is_settled,
             "by_copies": [
-                {"copies": dataset, "datasets": self._datasets[dataset], "bytes": self._bytes[dataset]}
-                for dataset in sorted(self._datasets)
+                {"copies": number, "datasets": datasets, "bytes": self._bytes_by_copies[number]}
+                for number, datasets in sorted(self._datasets_by_copies.items())
             ],
             "empty": self._empty,
-            "unsettled": dict(self._doubts),
+            "unsettled": dict(self._unsettled_by_code),
             "copies_min": self._settings.copies_min or None,
             "too_few": self._too_few,
         }
 
 
-def _amount(files: int, count: int) -> str:
-    return f"{counted(files, 'file')}, {size(count)}" if files else "no files"
+def _bar_line(label: str, datasets: int, total: int, amount: str = "") -> str:
+    """Returns a line whose bar shows which share of all datasets these are."""
+    bar = "#" * max(1, datasets * BAR_CHARS // total)
+    return f"  {label:11}  {datasets:{len(str(total))}}  {bar:{BAR_CHARS}}  {amount}".rstrip()
 
 
-def _name(at: RseHolding, organisation: str) -> str:
-    return at.rse if at.instance == organisation else f"{at.rse} at {at.instance}"
+def _rse_name(rse: RseHolding, organisation: str) -> str:
+    """Names an RSE, with its instance unless that has the name of the organisation."""
+    return rse.rse if rse.instance == organisation else f"{rse.rse} at {rse.instance}"

@@ -1,14 +1,15 @@
-"""Tells who holds copies of public data.
+"""Counts which organisations hold a copy of each public dataset.
 
-definition  decides what is a copy
-reasons     names why a replica is none
-own_holds   tells the others which datasets the own RSEs hold
+definition  decides which replicas count as copies
+reasons     lists why a replica does not count
+own_holds   publishes the hold states of this instance's RSEs
 count       counts the copies in Rucio's rows
 job         counts the datasets that are due
-tables      stores the counts, and reads them
-checks      tells `status` of too few copies
+tables      stores and reads the counts
+holders     sums up what each organisation has of one or several datasets
+checks      reports datasets with too few copies to `nsync status`
 selection   turns what operators type into public datasets
-report      lists them with their copies, and sums them up
-staleness   tells why a count may not be true now
-stranded    warns of the data that a departure leaves without a copy
+report      lists public datasets with their copies
+staleness   tells why a stored count may be out of date
+stranded    warns of the data that a departure would leave without a copy
 """

@@ -1,7 +1,7 @@
 """Checks that enough organisations hold each own public dataset: `[nsync] copies_min`.
 
 A dataset is *orphaned* if its home has left, or has been silent for too long. Then each
-organisation that holds some of it checks it in place of the home.
+organisation that holds some of it checks it instead of the home.
 
 The node has counted before. This check reads the results, and names the first few datasets.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from shlex import quote
+from typing import Optional
 
 from nsync.core.namespace import holds
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
@@ -18,7 +19,7 @@ from nsync.instance.config import PublicSettings
 from nsync.preservation.copies import holders
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.reasons import CACHE, REASONS, SAME_ADDRESS
-from nsync.preservation.copies.tables import PublicDataset
+from nsync.preservation.copies.tables import Holding, PublicDataset
 from nsync.rucio_bridge.storage import settings as storage_settings
 from nsync.store import comparisons
 from nsync.store.logs.branches import Branches
@@ -33,6 +34,7 @@ _STEPS = {
     holds.UNLOCKED: "a rule or a mirror there protects them",
     holds.UNCONFIRMED: "'nsync did confirm' there looks for them",
 }
+"""The remedies for the reasons that have one."""
 
 
 def too_few(subject: Subject) -> Iterator[Fault]:
@@ -51,6 +53,7 @@ def orphaned(subject: Subject) -> Iterator[Fault]:
 
 
 def _beyond_repair(subject: Subject) -> Iterator[Fault]:
+    """Finds the collections that lack bytes, and whose home has left."""
     if subject.has_left or not subject.summary.tally.faulty:
         return
     is_lost = comparisons.is_beyond_repair(subject.settings.charter)
@@ -59,34 +62,39 @@ def _beyond_repair(subject: Subject) -> Iterator[Fault]:
         yield Fault.advising(
             f"{did} ({verdict.cause}): {verdict.text}", f"To do: {verdict.fix}", f"nsync did status {quote(str(did))}"
         )
-    if (more := comparisons.count_incomplete(subject.connection, is_lost) - len(named)) > 0:
+    more = comparisons.count_incomplete(subject.connection, is_lost) - len(named)
+    if more > 0:
         yield Fault(f"{more} more lack files", "nsync did list --here incomplete", more, is_rest=True)
 
 
 def _without_lost(subject: Subject, datasets: Iterable[PublicDataset], causes: Collection[str]) -> list[PublicDataset]:
-    """Leaves out the datasets that nobody has whole, if a line about their loss says so already."""
+    """Leaves out the datasets without any copy that are incomplete for one of these causes. Another
+    check reports their loss."""
     datasets = list(datasets)
-    found = comparisons.last_causes(subject.connection, [dataset.did for dataset in datasets if not dataset.copies])
-    return [dataset for dataset in datasets if found.get(dataset.did) not in causes]
+    without_copy = [dataset.did for dataset in datasets if not dataset.copies]
+    cause_of = comparisons.last_causes(subject.connection, without_copy)
+    return [dataset for dataset in datasets if cause_of.get(dataset.did) not in causes]
 
 
-def _too_few_orphaned(subject: Subject, wanted: int) -> Iterator[Fault]:
+def _too_few_orphaned(subject: Subject, copies_min: int) -> Iterator[Fault]:
+    """Finds the orphaned datasets with too few copies of which this organisation has replicas."""
     if subject.has_left:
         return
     me = subject.settings.me.organisation
     for home, absence in _absent_homes(subject).items():
-        rare = copies.each(subject.connection, home=home, holder=me, fewer_than=wanted, rare_first=True)
+        rare = copies.each(subject.connection, home=home, holder=me, fewer_than=copies_min, rare_first=True)
         for dataset in _without_lost(subject, islice(rare, NAMED_MAX), comparisons.WITHOUT_BYTES):
             did = quote(str(dataset.did))
             yield Fault(
-                f"{dataset.did} has {copies_of(dataset.copies)}{_where(dataset)}, and should have {wanted}; its home"
-                f" {home} {absence}. To do: keep and verify the files here, and ask a member that has a replica grant"
-                f" to run: nsync mirror add {did} --rse RSE",
+                f"{_describe_count(dataset)}, and should have {copies_min}; its home {home} {absence}. To do: keep and"
+                " verify the files here, and ask a member that has a replica grant to run: nsync mirror add"
+                f" {did} --rse RSE",
                 f"nsync copies {did}",
             )
-        if more := sum(1 for _ in rare):
-            command = f"nsync copies --home {home} --held-by {me} --fewer-than {wanted}"
-            yield Fault(f"{more} more of {home} with fewer than {copies_of(wanted)}", command, more, is_rest=True)
+        more = sum(1 for _ in rare)  # `rare` is an iterator, of which the named ones are used up
+        if more:
+            command = f"nsync copies --home {home} --held-by {me} --fewer-than {copies_min}"
+            yield Fault(f"{more} more of {home} with fewer than {copies_of(copies_min)}", command, more, is_rest=True)
 
 
 def _absent_homes(subject: Subject) -> dict[str, str]:
@@ -107,68 +115,52 @@ def _absent_homes(subject: Subject) -> dict[str, str]:
 
 
 def _too_few_own(subject: Subject) -> Iterator[Fault]:
+    """Names the own datasets with the fewest copies, and counts the others that have too few."""
     settings = subject.settings
-    if not (named := rarest(subject)):
+    named = rarest(subject)
+    if not named:
         return
     for dataset in _without_lost(subject, named, [comparisons.LOST]):
-        text = f"{dataset.did} has {copies_of(dataset.copies)}{_where(dataset)}, and should have {settings.copies_min}"
+        text = f"{_describe_count(dataset)}, and should have {settings.copies_min}"
         yield Fault.advising(text, f"To do: {_advice(dataset, settings)}", f"nsync copies {quote(str(dataset.did))}")
-    sums = copies.tally(subject.connection, settings.me.organisation).by_copies
-    if (
-        more := sum(copy_count.datasets for count, copy_count in sums.items() if count < settings.copies_min)
-        - len(named)
-    ) > 0:
+    by_copies = copies.tally(subject.connection, settings.me.organisation).by_copies
+    in_all = sum(total.datasets for number, total in by_copies.items() if number < settings.copies_min)
+    more = in_all - len(named)
+    if more > 0:
         command = f"nsync copies --own --fewer-than {settings.copies_min}"
         yield Fault(f"{more} more with fewer than {copies_of(settings.copies_min)}", command, more, is_rest=True)
 
 
 def rarest(subject: Subject) -> list[PublicDataset]:
     """Returns the first own datasets with too few copies, those with the fewest first."""
-    home, wanted = subject.settings.me.organisation, subject.settings.copies_min
-    if not wanted or subject.has_left:
+    settings = subject.settings
+    if not settings.copies_min or subject.has_left:
         return []
-    return list(islice(copies.each(subject.connection, home=home, fewer_than=wanted, rare_first=True), NAMED_MAX))
+    rare = copies.each(
+        subject.connection, home=settings.me.organisation, fewer_than=settings.copies_min, rare_first=True
+    )
+    return list(islice(rare, NAMED_MAX))
 
 
-def _where(dataset: PublicDataset) -> str:
-    whole = ", ".join(holding.organisation for holding in dataset.holdings if holding.is_whole)
-    return f"{f', at {whole}' if whole else ''}{', by its last count' if dataset.is_due else ''}"
+def _describe_count(dataset: PublicDataset) -> str:
+    """Returns a text such as "atlas:d has 1 copy, at cms"."""
+    text = f"{dataset.did} has {copies_of(dataset.copies)}"
+    if with_copy := [holding.organisation for holding in dataset.holdings if holding.is_whole]:
+        text += f", at {', '.join(with_copy)}"
+    if dataset.is_due:
+        text += ", by its last count"
+    return text
 
 
 def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
-    """Returns the step that gives one more copy soonest."""
-    me, partial = (
-        settings.me.organisation,
-        [holders.holder_of(holding, dataset.files) for holding in dataset.holdings if not holding.is_whole],
-    )
-    members = sum(not organisation.has_left for organisation in settings.charter.organisations)
-    if settings.copies_min > members == dataset.copies:
+    """Returns the step that gives one more copy soonest. To complete a partial copy comes before
+    asking for a new mirror, and the holdings are sorted with the fullest first."""
+    members = len([organisation for organisation in settings.charter.organisations if not organisation.has_left])
+    if dataset.copies == members and members < settings.copies_min:
         return f"all members hold it, so invite another one, or set [nsync] copies_min = {members}"
-    for holder in partial:
-        if holder.ungranted and holder.organisation != me:
-            at = next(
-                rse.instance
-                for held in dataset.holdings
-                for rse in held.rses
-                if rse.ungranted and rse.instance != settings.me.name
-            )
-            give = f"nsync grant add {at} {quote(dataset.did.scope)} replica"
-            return f"{holder.organisation} has replicas that do not count without a grant; if you trust it, run: {give}"
-        if holder.reason in (LEFT, CACHE, SAME_ADDRESS):
-            continue  # nothing makes these a copy
-        if holder.reason:
-            step = _STEPS.get(holder.reason, "ask its operator")
-            return f"the files at {holder.organisation} do not count: {REASONS[holder.reason]}; {step}"
-        lacks = f"{holder.organisation} lacks {dataset.files - holder.files} of {counted(dataset.files, 'file')}"
-        if holder.bad_files:
-            there = "" if holder.organisation == me else " there"
-            return (
-                f"{lacks}, since its verification found bad ones; 'nsync verify'{there} says whether Rucio can replace"
-                " them"
-            )
-        if holder.organisation == me:
-            return f"{lacks} at shared RSEs that can be read; bring them there with a rule, or end a downtime"
-        return f"{lacks}; if it mirrors them, 'nsync mirror list' there shows the progress"
+    for holding in dataset.holdings:
+        if not holding.is_whole and (advice := _how_to_complete(holding, dataset, settings)):
+            return advice
     if not dataset.copies:
         return "no file is at a shared RSE that can be read; share its RSE, or end a downtime"
     ask = f"ask another member to run: nsync mirror add {quote(str(dataset.did))} --rse RSE"
@@ -176,6 +168,33 @@ def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
         state = "is not set" if settings.mirrors is None else "is none"
         return f"[nsync] mirrors {state}; set it to all or to names, so that copies of others count, and {ask}"
     return ask
+
+
+def _how_to_complete(holding: Holding, dataset: PublicDataset, settings: PublicSettings) -> Optional[str]:
+    """Says how an organisation's part of a dataset can become a copy; None if it cannot."""
+    holder = holders.holder_of(holding, dataset.files)
+    is_me = holder.organisation == settings.me.organisation
+    if holder.ungranted and not is_me:
+        command = f"nsync grant add {_first_without_grant(dataset, settings)} {quote(dataset.did.scope)} replica"
+        return f"{holder.organisation} has replicas that do not count without a grant; if you trust it, run: {command}"
+    if holder.reason in (LEFT, CACHE, SAME_ADDRESS):
+        return None
+    if holder.reason:
+        step = _STEPS.get(holder.reason, "ask its operator")
+        return f"the files at {holder.organisation} do not count: {REASONS[holder.reason]}; {step}"
+    lacks = f"{holder.organisation} lacks {dataset.files - holder.files} of {counted(dataset.files, 'file')}"
+    if holder.bad_files:
+        verify = "'nsync verify'" if is_me else "'nsync verify' there"
+        return f"{lacks}, since its verification found bad ones; {verify} says whether Rucio can replace them"
+    if is_me:
+        return f"{lacks} at shared RSEs that can be read; bring them there with a rule, or end a downtime"
+    return f"{lacks}; if it mirrors them, 'nsync mirror list' there shows the progress"
+
+
+def _first_without_grant(dataset: PublicDataset, settings: PublicSettings) -> str:
+    """Returns the first other instance that has replicas of a dataset without a grant."""
+    rses = (rse for holding in dataset.holdings for rse in holding.rses)
+    return next(rse.instance for rse in rses if rse.ungranted and rse.instance != settings.me.name)
 
 
 def uncounted(subject: Subject) -> int:

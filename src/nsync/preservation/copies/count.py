@@ -1,7 +1,9 @@
 """Counts the copies of public datasets in the rows of this Rucio (R7.13). It writes nothing.
 
-It adds up the sums of ranges. Only what is in the shared namespace is counted, at RSEs that others
-can read. So all members find the same numbers.
+It does not read single files, but the sums of ranges, in which the files with the same replicas
+are one *placement*. Only files that a verification has found bad are read one by one. Only what is
+in the shared namespace is counted, at RSEs that others can read. So all members find the same
+numbers.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Attachment, Did, Rse
 from nsync.preservation.copies import tables
-from nsync.preservation.copies.definition import CopyDefinition, CountedRse, Words
+from nsync.preservation.copies.definition import CopyDefinition, CountedRse, HoldStates
 from nsync.preservation.copies.reasons import FOUND_BAD, rank
 from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
 from nsync.rucio_access.database import RucioTransaction
@@ -25,15 +27,19 @@ from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.peers.freshness import LEFT, SILENT
 from nsync.store.transaction import Transaction
 
-Spreads = dict[Placement, FileSum]
+Placements = dict[Placement, FileSum]
+"""The files of one dataset, summed up by their placement."""
+Checks = Mapping[Rse, SignedCheck]
+"""The signed result of the last verification of one dataset at each RSE that has one."""
 
 
 class JudgedFile(NamedTuple):
-    """Says where a file counts."""
+    """Says at which RSEs a file counts."""
 
     reasons: Mapping[str, str]
     """For the id of each open RSE with an available replica why it is no copy; empty if it is."""
     datasets: Sequence[Did]
+    """The shared datasets that contain the file."""
 
 
 class Counting:
@@ -53,129 +59,207 @@ class Counting:
         return {did: located for did, located in shared.items() if located.state != fields.SUSPENDED}
 
     def count(self, types: Mapping[Did, str]) -> dict[Did, PublicDataset]:
-        """Counts datasets and single files, by their types."""
-        datasets = self._sums.of({did: kind for did, kind in types.items() if kind != fields.FILE})
+        """Counts the copies of datasets and single files. `types` gives the type of each DID."""
+        datasets = self._sums.of({did: did_type for did, did_type in types.items() if did_type != fields.FILE})
         files = self._sums.of_files(types.keys() - datasets.keys())
-        spreads = {}
+        placements = {}
         for did in types:
             its_files = [files[did]] if did in files else files_in(datasets.get(did, ()))
-            spreads[did] = _shown(self._sums.as_readers_see(its_files))
-        datasets_of = {did: spread.datasets for did, (spread, _) in files.items()}
-        checks = self._checks(spreads, datasets_of)
-        # A PUBLIC file goes by its own word, since only that makes its stored count due.
-        public = tables.of(self._sums.tx.connection, files) if files else {}
-        words = self.definition.words(spreads, {did: datasets_of[did] for did in files if did not in public})
-        return {did: self._counted(did, types[did], spreads[did], checks[did], words[did]) for did in types}
+            placements[did] = _shown_to_readers(self._sums.as_readers_see(its_files))
+
+        datasets_of = {did: placement.datasets for did, (placement, _) in files.items()}
+        checks = self._checks(placements, datasets_of)
+        # A PUBLIC file goes by its own hold state, and not by those of its datasets: only a change
+        # of its own makes its stored count due.
+        public_files = tables.of(self._sums.tx.connection, files) if files else {}
+        datasets_of_other_files = {did: datasets_of[did] for did in files if did not in public_files}
+        hold_states = self.definition.hold_states(placements, datasets_of_other_files)
+        return {did: self._counted(did, types[did], placements[did], checks[did], hold_states[did]) for did in types}
 
     def listing_files_of(self, datasets: Collection[Did]) -> set[Did]:
-        """Returns the datasets that hold a file of these, and have another home than that file."""
-        inheritance, found = self._sums.tx.inheritance, set[Did]()
+        """Returns the datasets that contain a file of these datasets, and have another home than
+        that file."""
+        inheritance = self._sums.tx.inheritance
+        foreign_parents = set()
         for ranges in self._sums.of(shared_types(self._sums.tx, datasets)).values():
-            for spread, _ in files_in(ranges):
-                found.update(other for other in spread.datasets if inheritance.crosses(other.scope, spread.scope))
-        return found
+            for placement, _ in files_in(ranges):
+                for parent in placement.datasets:
+                    if inheritance.crosses(parent.scope, placement.scope):
+                        foreign_parents.add(parent)
+        return foreign_parents
 
     def of_files(self, files: Collection[Did]) -> dict[Did, JudgedFile]:
-        """Judges the replicas of single files, also of suspended ones."""
-        read = self._sums.of_files(files)
-        # The files in datasets that have one spread share all that is signed about them.
-        firsts: dict[Placement, Did] = {}
-        like = {did: firsts.setdefault(spread, did) if spread.datasets else did for did, (spread, _) in read.items()}
-        spreads = {did: dict([read[did]]) for did in set(like.values())}
-        datasets_of = {did: spread.datasets for did in spreads for spread in spreads[did]}
-        checks, words = self._checks(spreads, datasets_of), self.definition.words(spreads, datasets_of)
-        bad = {did: bad_at(checks[did]) for did in spreads}
-        usual = {}
-        for did in spreads:
-            spread, _ = read[did]
-            reasons = self.definition.reasons(spread, did.name, words[did], distrusted_copies(checks[did]))
-            usual[did] = {place: reasons.get(place, FOUND_BAD) for place in self.definition.at(spread.available_at())}
-        found = {}
-        for did, first in like.items():
-            is_bad_at = bad[first].get(did, ())
-            by_id = {place.id: FOUND_BAD if place.rse in is_bad_at else why for place, why in usual[first].items()}
-            found[did] = JudgedFile(by_id, datasets_of[first])
-        return found
+        """Judges the replicas of single files, also of suspended ones.
+
+        Files with the same placement are in the same datasets, and so share all that is signed
+        about them. One *representative* is judged for them all. Only whether a verification has
+        found a file bad is looked up for each.
+        """
+        summed = self._sums.of_files(files)
+        representative_of = _representatives(summed)
+        placements: dict[Did, Placements] = {}
+        datasets_of = {}
+        for did in set(representative_of.values()):
+            placement, amount = summed[did]
+            placements[did] = {placement: amount}
+            datasets_of[did] = placement.datasets
+        checks = self._checks(placements, datasets_of)
+        hold_states = self.definition.hold_states(placements, datasets_of)
+
+        bad_files = {}
+        shared_reasons = {}
+        for did in placements:
+            placement, _ = summed[did]
+            bad_files[did] = bad_at(checks[did])
+            shared_reasons[did] = self._reasons_of_file(did, placement, checks[did], hold_states[did])
+
+        judged = {}
+        for did, representative in representative_of.items():
+            rses_with_bad_replica = bad_files[representative].get(did, ())
+            reasons = {}
+            for counted, reason in shared_reasons[representative].items():
+                reasons[counted.id] = FOUND_BAD if counted.rse in rses_with_bad_replica else reason
+            judged[did] = JudgedFile(reasons, datasets_of[representative])
+        return judged
+
+    def _reasons_of_file(
+        self, file: Did, placement: Placement, checks: Checks, hold_states: HoldStates
+    ) -> dict[CountedRse, str]:
+        """Returns the reason, or an empty text, for each RSE with an available replica of the file
+        itself. Archives that contain it are left out."""
+        reasons = self.definition.reasons(placement, file.name, hold_states, distrusted_rses(checks))
+        rses = self.definition.readable_among(placement.available_at())
+        return {counted: reasons.get(counted, FOUND_BAD) for counted in rses}  # `reasons` lacks the distrusted RSEs
 
     def _checks(
-        self, spreads: Mapping[Did, Spreads], datasets_of: Mapping[Did, Sequence[Did]]
+        self, placements: Mapping[Did, Placements], datasets_of: Mapping[Did, Sequence[Did]]
     ) -> dict[Did, dict[Rse, SignedCheck]]:
-        """Returns the results of the RSEs that have a replica, right or bad. For a single file,
-        this is the newest of its own result and those of its datasets."""
-        asked: set[tuple[Did, Rse, Did]] = set()
-        for did in spreads:
-            for place in self.definition.at(
-                at.rse_id for spread in spreads[did] for at in spread.replicas if not at.archive
-            ):
-                asked.update((did, place.rse, holder) for holder in (did, *datasets_of.get(did, ())))
-        results = signed_in(self._catalogue, {(rse, holder) for _, rse, holder in asked})
-        newest: dict[Did, dict[Rse, SignedCheck]] = {did: {} for did in spreads}
-        for did, rse, holder in asked:
-            if (result := results.get((rse, holder))) is not None:
+        """Returns for each DID the signed results of the RSEs that have a replica, intact or bad.
+        For a single file, this is the newest of its own result and those of its datasets."""
+        lookups: set[tuple[Did, Rse, Did]] = set()
+        for did, its_placements in placements.items():
+            for counted in self._rses_with_replicas(its_placements):
+                for verified in (did, *datasets_of.get(did, ())):
+                    lookups.add((did, counted.rse, verified))
+        results = signed_in(self._catalogue, {(rse, verified) for _, rse, verified in lookups})
+
+        newest: dict[Did, dict[Rse, SignedCheck]] = {did: {} for did in placements}
+        for did, rse, verified in lookups:
+            if (result := results.get((rse, verified))) is not None:
                 so_far = newest[did].get(rse, result)
+                # The whole result breaks a tie, so that the order of the set does not matter.
                 newest[did][rse] = max(so_far, result, key=lambda check: (check.checked_ms, check))
         return newest
 
-    def _counted(self, did: Did, kind: str, spreads: Spreads, checks: Checks, words: Words) -> PublicDataset:
-        distrusted, bad = distrusted_copies(checks), bad_at(checks)
-        groups = []
-        bad_files = self._sums.of_files(bad)
-        links = [Attachment(did, file) for file, (spread, _) in bad_files.items() if did in spread.datasets]
-        counted = {did, *(link.child for link in self.visibility.shown_links(links))}
-        for file, (spread, amount) in bad_files.items():
-            if spread.visibility == SHOWN and file in counted and _take_out(spreads, spread, amount):
-                groups.append(self._group(spread, amount, words, distrusted | bad[file]))
-        groups += [self._group(spread, amount, words, distrusted) for spread, amount in spreads.items()]
-        found = holdings(groups, checks, words)
+    def _rses_with_replicas(self, placements: Iterable[Placement]) -> set[CountedRse]:
+        """Returns the readable RSEs with a replica, available or bad, that is not in an archive."""
+        replicas = (replica for placement in placements for replica in placement.replicas)
+        return self.definition.readable_among(replica.rse_id for replica in replicas if not replica.archive)
+
+    def _counted(
+        self, did: Did, did_type: str, placements: Placements, checks: Checks, hold_states: HoldStates
+    ) -> PublicDataset:
+        """Returns the count of one dataset or single file."""
+        groups = self._groups(did, placements, checks, hold_states)
+        its_holdings = holdings(groups, checks, hold_states)
         home = self._charter.home(did.scope)
         return PublicDataset(
             did,
-            kind,
+            did_type,
             home.name if home is not None else "",
             files=sum(group.files for group in groups),
             bytes=sum(group.bytes for group in groups),
-            copies=len([holding for holding in found if holding.is_whole]),
-            holdings=found,
+            copies=len([holding for holding in its_holdings if holding.is_whole]),
+            holdings=its_holdings,
             reports=reports(checks, self._me.name),
             spoilt=sum(group.files for group in groups if group.is_spoilt),
         )
 
-    def _group(self, spread: Placement, amount: FileSum, words: Words, bad: Collection[Rse]) -> FileGroup:
+    def _groups(self, did: Did, placements: Placements, checks: Checks, hold_states: HoldStates) -> list[FileGroup]:
+        """Divides a dataset into groups of files that count at the same RSEs: one for each file
+        that was found bad somewhere, and one for the rest of each placement."""
+        distrusted = distrusted_rses(checks)
+        bad_rses_of = bad_at(checks)
+        groups = []
+        # The bad files come first: each is taken out of `placements`, or it would count twice.
+        for file, (placement, amount) in self._shown_members(did, bad_rses_of).items():
+            if _take_out(placements, placement, amount):
+                groups.append(self._group(placement, amount, hold_states, distrusted | bad_rses_of[file]))
+        for placement, amount in placements.items():
+            groups.append(self._group(placement, amount, hold_states, distrusted))
+        return groups
+
+    def _shown_members(self, did: Did, files: Collection[Did]) -> dict[Did, tuple[Placement, FileSum]]:
+        """Returns those of `files` that readers see in the dataset `did`, or that are `did` itself.
+        A result can name other files too, such as one that was detached since."""
+        summed = self._sums.of_files(files)
+        links = [Attachment(did, file) for file, (placement, _) in summed.items() if did in placement.datasets]
+        members = {did, *(link.child for link in self.visibility.shown_links(links))}
+        shown = {}
+        for file, (placement, amount) in summed.items():
+            if file in members and placement.visibility == SHOWN:
+                shown[file] = (placement, amount)
+        return shown
+
+    def _group(self, placement: Placement, amount: FileSum, hold_states: HoldStates, bad: Collection[Rse]) -> FileGroup:
+        """Judges files of one placement, whose replicas at the RSEs `bad` were found bad."""
         definition = self.definition
-        reasons = definition.reasons(spread, amount.example, words, bad)
-        available = definition.at(spread.available_at([SHOWN]))
-        at_members = {place for place in available if place.excluded not in (LEFT, SILENT)}
+        reasons = definition.reasons(placement, amount.example, hold_states, bad)
+        counting = set()
+        ungranted = set()
+        for rse, reason in reasons.items():
+            if not reason:
+                counting.add(rse)
+            if not rse.excluded and not definition.has_grant(rse, placement):
+                ungranted.add(rse)
+        available = definition.readable_among(placement.available_at([SHOWN]))
+        at_members = {rse for rse in available if rse.excluded not in (LEFT, SILENT)}
         return FileGroup(
             amount.files,
             amount.bytes,
-            counted=frozenset(place for place, reason in reasons.items() if not reason),
-            ungranted=frozenset(
-                place for place in reasons if not (place.excluded or definition.has_grant(place, spread))
-            ),
-            known=frozenset(available | definition.at(at.rse_id for at in spread.replicas if not at.archive)),
+            counted=frozenset(counting),
+            ungranted=frozenset(ungranted),
+            rses=frozenset(available | self._rses_with_replicas([placement])),
             reasons=reasons,
-            is_spoilt=bool(at_members) and at_members.isdisjoint(reasons),
+            is_spoilt=bool(at_members) and at_members.isdisjoint(reasons),  # `reasons` lacks the bad RSEs
         )
 
 
-def _shown(files: Iterable[tuple[Placement, FileSum]]) -> Spreads:
-    """Adds up the files that readers get, in whatever other datasets they are."""
+def _representatives(summed: Mapping[Did, tuple[Placement, FileSum]]) -> dict[Did, Did]:
+    """Maps each file to the first file with the same placement. A file that is in no dataset stands
+    for itself, since all that is signed about it is signed under its own name."""
+    first_with: dict[Placement, Did] = {}
+    representative_of = {}
+    for did, (placement, _) in summed.items():
+        if placement.datasets:
+            representative_of[did] = first_with.setdefault(placement, did)
+        else:
+            representative_of[did] = did
+    return representative_of
+
+
+def _shown_to_readers(files: Iterable[tuple[Placement, FileSum]]) -> Placements:
+    """Adds up the files that readers get. Placements that differ only in their other datasets
+    become one."""
     return by_placement(
-        (spread._replace(datasets=()), amount) for spread, amount in files if spread.visibility == SHOWN
+        (placement._replace(datasets=()), amount) for placement, amount in files if placement.visibility == SHOWN
     )
 
 
-def _take_out(spreads: Spreads, spread: Placement, file: FileSum) -> bool:
-    """Takes one file out of the sums, unless they have none. If its replicas have changed since it
-    was summed, another one goes in its place: a bad file must not count as a right one."""
-    if not spreads:
+def _take_out(placements: Placements, placement: Placement, file: FileSum) -> bool:
+    """Subtracts one file from `placements`. Returns False if there is no file left to subtract.
+
+    If the replicas of the file have changed since it was summed, its placement may be missing. It
+    is then subtracted from the largest one, because a bad file must not count as an intact one.
+    """
+    if not placements:
         return False
-    spread = spread._replace(datasets=())
-    if spread not in spreads:
-        spread = max(spreads, key=spreads.__getitem__)
-    amount = spreads.pop(spread)
+    placement = placement._replace(datasets=())
+    if placement not in placements:
+        placement = max(placements, key=placements.__getitem__)
+    amount = placements.pop(placement)
     if amount.files > 1:
-        spreads[spread] = amount._replace(files=amount.files - 1, bytes=amount.bytes - file.bytes)
+        placements[placement] = amount._replace(files=amount.files - 1, bytes=amount.bytes - file.bytes)
     return True
 
 
@@ -191,11 +275,10 @@ def count(tx: RucioTransaction, did: Did) -> list[PublicDataset]:
     return sorted(counting.count(types).values())
 
 
-# ---- Decides who holds a dataset, from where its files are and what their owners have found
-# (R7.13).
+# ---- Who holds a dataset, judged by where its files are and what verifications have found (R7.13)
 #
-# It does no I/O. Files that lie at the same RSEs are one `FileGroup`, so a dataset has a few groups
-# however large it is.
+# This part does no I/O. Files that lie at the same RSEs are one `FileGroup`, so a dataset has a few
+# groups however large it is.
 
 
 class FileGroup(NamedTuple):
@@ -204,43 +287,42 @@ class FileGroup(NamedTuple):
     files: int
     bytes: int
     counted: frozenset[CountedRse]
+    """The RSEs at which they count."""
     ungranted: frozenset[CountedRse]
-    """The RSEs whose instance may not state these replicas. Only own RSEs are in both."""
-    known: frozenset[CountedRse]
-    """All these, and the RSEs where the files are bad."""
+    """The RSEs whose instance may not state these replicas. Only own RSEs can be `counted` too."""
+    rses: frozenset[CountedRse]
+    """All RSEs that have these files, intact or bad."""
     reasons: Mapping[CountedRse, str]
     """For each RSE where they are not bad why they do not count; empty where they do."""
     is_spoilt: bool
-    """Whether checks have found them bad at all members that have them."""
+    """Whether verifications have found them bad at all members that have them."""
 
 
-Checks = Mapping[Rse, SignedCheck]
-
-
-def holdings(groups: Sequence[FileGroup], checks: Checks, words: Words) -> tuple[Holding, ...]:
+def holdings(groups: Sequence[FileGroup], checks: Checks, hold_states: HoldStates) -> tuple[Holding, ...]:
     """Returns what each organisation has, the one with the most files first."""
-    by_organisation: dict[str, list[CountedRse]] = {}
-    for place in sorted({place for group in groups for place in group.known}):
-        by_organisation.setdefault(place.organisation, []).append(place)
-    found = (_holding(name, rses, groups, checks, words) for name, rses in by_organisation.items())
-    return tuple(sorted(found, key=lambda holding: (-holding.files, holding.organisation)))
+    rses_of: dict[str, list[CountedRse]] = {}
+    for rse in sorted({rse for group in groups for rse in group.rses}):
+        rses_of.setdefault(rse.organisation, []).append(rse)
+    unsorted = [_holding(organisation, rses, groups, checks, hold_states) for organisation, rses in rses_of.items()]
+    return tuple(sorted(unsorted, key=lambda holding: (-holding.files, holding.organisation)))
 
 
 def bad_at(checks: Checks) -> dict[Did, set[Rse]]:
-    """Returns the files that Rucio has as available, and that their owners or others have found
-    bad."""
-    found: dict[Did, set[Rse]] = {}
+    """Returns the files that were found bad although Rucio has them as available, each with the
+    RSEs concerned. The owner of the RSE or another instance may have found them."""
+    bad_rses_of: dict[Did, set[Rse]] = {}
     for rse, check in checks.items():
         for file in check.bad:
-            if not file.declared:
-                found.setdefault(Did(file.scope, file.name), set()).add(rse)
-    for rse, report in _unanswered(checks):
-        found.setdefault(Did(report.scope, report.name), set()).add(rse)
-    return found
+            if not file.declared:  # the state of a declared replica tells by itself whether it counts
+                bad_rses_of.setdefault(Did(file.scope, file.name), set()).add(rse)
+    for rse, report in _unanswered_reports(checks):
+        bad_rses_of.setdefault(Did(report.scope, report.name), set()).add(rse)
+    return bad_rses_of
 
 
-def distrusted_copies(checks: Checks) -> set[Rse]:
-    """Returns the RSEs with more such files than their results name. No file counts there."""
+def distrusted_rses(checks: Checks) -> set[Rse]:
+    """Returns the RSEs whose result counts more undeclared bad files than it has room to name. Any
+    file may be among the unnamed ones, so none counts there."""
     distrusted = set()
     for rse, check in checks.items():
         named = [file for file in check.bad if not file.declared]
@@ -250,12 +332,13 @@ def distrusted_copies(checks: Checks) -> set[Rse]:
 
 
 def reports(checks: Checks, me: str) -> tuple[DamageReport, ...]:
-    """Returns what others have found at the RSEs of `me` since it has checked them itself."""
-    return tuple(sorted({report for rse, report in _unanswered(checks) if rse.instance == me}))
+    """Returns what others have found bad at the RSEs of `me` since it last verified them itself."""
+    return tuple(sorted({report for rse, report in _unanswered_reports(checks) if rse.instance == me}))
 
 
-def _unanswered(checks: Checks) -> Iterator[tuple[Rse, DamageReport]]:
-    """Yields what one instance has found bad at the RSE of another, which has not checked since."""
+def _unanswered_reports(checks: Checks) -> Iterator[tuple[Rse, DamageReport]]:
+    """Yields each replica that one instance has found bad at the RSE of another, unless the owner
+    has verified that RSE since."""
     for reporter, check in checks.items():
         for file in check.bad:
             for other in file.also_bad:
@@ -265,60 +348,75 @@ def _unanswered(checks: Checks) -> Iterator[tuple[Rse, DamageReport]]:
                     yield rse, DamageReport(reporter.instance, check.checked_ms, rse.rse, file.scope, file.name)
 
 
-def _rse_holding(place: CountedRse, groups: Sequence[FileGroup], checks: Checks, words: Words) -> RseHolding:
-    uncounted = [group for group in groups if group.reasons.get(place)]
+def _rse_holding(
+    counted: CountedRse, groups: Sequence[FileGroup], checks: Checks, hold_states: HoldStates
+) -> RseHolding:
+    """Sums up what one RSE has of a dataset."""
+    amount = _counted_at(groups, {counted})
+    uncounted = [group for group in groups if group.reasons.get(counted)]
     return RseHolding(
-        place.rse.instance,
-        place.rse.rse,
-        place.is_tape,
-        *_held(groups, {place}),
-        ungranted=sum(group.files for group in groups if place in group.ungranted),
-        check=checks.get(place.rse),
+        counted.rse.instance,
+        counted.rse.rse,
+        counted.is_tape,
+        amount.files,
+        amount.bytes,
+        ungranted=sum(group.files for group in groups if counted in group.ungranted),
+        check=checks.get(counted.rse),
         uncounted=sum(group.files for group in uncounted),
-        reason=max((group.reasons[place] for group in uncounted), key=rank, default=""),
-        is_assumed=place.rse not in words and any(place in group.counted for group in groups),
+        reason=max((group.reasons[counted] for group in uncounted), key=rank, default=""),
+        is_assumed=counted.rse not in hold_states and any(counted in group.counted for group in groups),
     )
 
 
 def _holding(
-    name: str, rses: Sequence[CountedRse], groups: Sequence[FileGroup], checks: Checks, words: Words
+    organisation: str, rses: Sequence[CountedRse], groups: Sequence[FileGroup], checks: Checks, hold_states: HoldStates
 ) -> Holding:
-    by_rse = {place: _rse_holding(place, groups, checks, words) for place in rses}
-    files, size = _held(groups, rses)
-    on_disk, _ = _held(groups, {place for place in rses if not place.is_tape})
-    on_tape, _ = _held(groups, {place for place in rses if place.is_tape})
-    if on_disk == files:
+    """Sums up what one organisation has of a dataset at all its RSEs. A file counts once."""
+    by_rse = {rse: _rse_holding(rse, groups, checks, hold_states) for rse in rses}
+    files, size = _counted_at(groups, rses)
+    on_disk = _counted_at(groups, {rse for rse in rses if not rse.is_tape})
+    on_tape = _counted_at(groups, {rse for rse in rses if rse.is_tape})
+    if on_disk.files == files:
         medium = DISK
-    elif on_tape == files:
+    elif on_tape.files == files:
         medium = TAPE
     else:
         medium = MIXED
     is_whole = files == sum(group.files for group in groups)
-    return Holding(name, files, size, is_whole, medium, _checked_ms(groups, by_rse, files), tuple(by_rse.values()))
+    checked_ms = _all_checked_since_ms(groups, by_rse, files)
+    return Holding(organisation, files, size, is_whole, medium, checked_ms, tuple(by_rse.values()))
 
 
-def _checked_ms(groups: Sequence[FileGroup], by_rse: Mapping[CountedRse, RseHolding], files: int) -> Optional[int]:
-    """Returns the latest time since which all these files were checked. A check of fewer files than
-    its RSE has now is older than some of them."""
-    times = {
-        place: holding.check.checked_ms
-        for place, holding in by_rse.items()
-        if holding.check and holding.check.files >= holding.files
-    }
-    for since_ms in sorted(times.values(), reverse=True):
-        checked_files, _ = _held(groups, {place for place in times if times[place] >= since_ms})
-        if checked_files == files:
+def _all_checked_since_ms(
+    groups: Sequence[FileGroup], by_rse: Mapping[CountedRse, RseHolding], files: int
+) -> Optional[int]:
+    """Returns the latest time since which each of an organisation's `files` was verified at one of
+    its RSEs; None if some never were."""
+    checked_ms_at = {}
+    for rse, holding in by_rse.items():
+        # A check of fewer files than the RSE has now is older than some of them.
+        if holding.check and holding.check.files >= holding.files:
+            checked_ms_at[rse] = holding.check.checked_ms
+    # Go back in time until the RSEs that were verified since then have all files between them.
+    for since_ms in sorted(checked_ms_at.values(), reverse=True):
+        recent = {rse for rse, checked_ms in checked_ms_at.items() if checked_ms >= since_ms}
+        if _counted_at(groups, recent).files == files:
             return since_ms
     return None
 
 
-def _held(groups: Sequence[FileGroup], rses: Collection[CountedRse]) -> tuple[int, int]:
+class _Amount(NamedTuple):
+    files: int
+    bytes: int
+
+
+def _counted_at(groups: Sequence[FileGroup], rses: Collection[CountedRse]) -> _Amount:
     """Returns the files and bytes that count at any of these RSEs."""
-    held = [group for group in groups if not group.counted.isdisjoint(rses)]
-    return sum(group.files for group in held), sum(group.bytes for group in held)
+    counting = [group for group in groups if not group.counted.isdisjoint(rses)]
+    return _Amount(sum(group.files for group in counting), sum(group.bytes for group in counting))
 
 
-# ---- Reads the signed results of checks from the logs (R7.12).
+# ---- The signed results of verifications (R7.12)
 
 
 def signed_checks(tx: Transaction, pairs: Collection[tuple[Rse, Did]]) -> dict[tuple[Rse, Did], SignedCheck]:
@@ -327,14 +425,17 @@ def signed_checks(tx: Transaction, pairs: Collection[tuple[Rse, Did]]) -> dict[t
 
 
 def signed_in(catalogue: Catalogue, pairs: Collection[tuple[Rse, Did]]) -> dict[tuple[Rse, Did], SignedCheck]:
-    """Does the same with a catalogue."""
-    wanted = {checks.result_key(*pair): pair for pair in pairs}
+    """Returns the same as `signed_checks`, for a caller that has only a catalogue."""
+    pair_by_key = {checks.result_key(*pair): pair for pair in pairs}
     reader = SlotReader(catalogue.rulings)
-    slots = catalogue.slots(wanted) if wanted else {}
-    found = {}
-    for key, (rse, did) in wanted.items():
+    slots = catalogue.slots(pair_by_key) if pair_by_key else {}
+    results = {}
+    for key, (rse, did) in pair_by_key.items():
         slot = reader.value(key, slots.get(key, ()))
-        result = None if slot is None else checks.result_in(slot.value)
+        if slot is None:
+            continue
+        result = checks.result_in(slot.value)
+        # Results are not validated on arrival, so one may be malformed or name another dataset.
         if result is not None and (result.scope, result.name) == did.names:
-            found[rse, did] = result
-    return found
+            results[rse, did] = result
+    return results

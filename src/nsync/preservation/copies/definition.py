@@ -1,8 +1,12 @@
-"""Decides which available replicas count as copies (R7.13). Counts, the order of readers'
-addresses, and the commands that end a protection all ask here.
+"""Decides which available replicas count as copies (R7.13). The counts, the order of readers'
+addresses, and the commands that release a copy all ask here.
 
-A replica counts if it is held, if its holder is a member that was heard, and if no other one that
-counts has its address. `reasons` has all the ways in which it can fail to.
+A replica counts if it is held (protected from the reaper), if its holder is a member that was heard
+from recently, and if no other counted replica has the same address. The module `reasons` lists the
+ways in which a replica can fail to count.
+
+The functions do not take single files but *placements*. A placement describes all files of a
+dataset that have replicas at the same RSEs in the same states.
 """
 
 from __future__ import annotations
@@ -20,14 +24,18 @@ from nsync.preservation.copies.reasons import CACHE, NO_GRANT, SAME_ADDRESS
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse, own_entry, protocol_of, protocol_rows
 from nsync.rucio_bridge.storage import own_storage, readable
-from nsync.rucio_bridge.sums import AVAILABLE, SHOWN, SUSPENDED, Placement
+from nsync.rucio_bridge.sums import AVAILABLE, SHOWN, SUSPENDED, Placement, StoredAt
 
-_OF_A_CACHE = {("volatile", "True"), ("staging_area", "True")}
+_CACHE_COLUMNS = {("volatile", "True"), ("staging_area", "True")}
 _WORST_FIRST = (holds.UNCONFIRMED, holds.ENDING, holds.UNLOCKED, holds.NOT_HELD)
+"""The hold states other than HELD. If the files at an RSE have several, the first is reported."""
 
 
 class CountedRse(NamedTuple):
-    """Describes an RSE that others can read."""
+    """Describes an RSE that others can read.
+
+    Its `repr` is part of a stored digest (`job._basis`), so a new name or field causes a recount.
+    """
 
     rse: Rse
     organisation: str
@@ -39,146 +47,200 @@ class CountedRse(NamedTuple):
     """The ids of the RSEs whose storage may have the same files."""
 
 
-Words = Mapping[Rse, str]
-"""What the RSEs that state it say of one dataset (`core.namespace.holds`)."""
+HoldStates = Mapping[Rse, str]
+"""The hold state of one dataset at each RSE that has one (`core.namespace.holds`)."""
 
 
 def is_cache(rse: LocalRse) -> bool:
-    """Tells whether the files at an RSE may go at any time."""
-    return not _OF_A_CACHE.isdisjoint(rse.columns)
+    """Tells whether the files at an RSE may be deleted at any time."""
+    return not _CACHE_COLUMNS.isdisjoint(rse.columns)
 
 
 class CopyDefinition:
-    """Decides within one snapshot, in which the map of scopes is in effect."""
+    """Applies the definition within one snapshot, in which the map of scopes is in effect."""
 
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
         self._grants: dict[tuple[str, str, str], bool] = {}
+        """The cached answers of `has_grant`, by instance, scope and prefix."""
 
     @cached_property
     def rses(self) -> dict[str, CountedRse]:
         """Returns the RSEs that others can read, by their ids."""
         tx = self._tx
-        ids = [rse_id for rse_id, is_open in readable.open_rses(tx.rows).items() if is_open]
-        known, absent = tx.rows.rses(ids), readable.absent_instances(tx)
-        overlaps = own_storage.overlapping_rses(tx.session, ids)
-        found = {}
-        for rse in (known[rse_id] for rse_id in ids):
-            if (owner := tx.charter.by_name(rse.fact.instance)) is not None:
-                is_tape = not storage.is_readable_disk(own_entry(rse, ()).attributes)
-                excluded = absent.get(owner.name) or (CACHE if is_cache(rse) else "")
-                found[rse.id] = CountedRse(rse.fact, owner.organisation, is_tape, rse.id, excluded, overlaps[rse.id])
-        return found
+        open_ids = [rse_id for rse_id, is_open in readable.open_rses(tx.rows).items() if is_open]
+        rows = tx.rows.rses(open_ids)
+        absence_of = readable.absent_instances(tx)
+        overlaps = own_storage.overlapping_rses(tx.session, open_ids)
+        rses = {}
+        for rse_id in open_ids:
+            row = rows[rse_id]
+            owner = tx.charter.by_name(row.fact.instance)
+            if owner is None:
+                continue
+            is_tape = not storage.is_readable_disk(own_entry(row, ()).attributes)
+            excluded = absence_of.get(owner.name, "")
+            if not excluded and is_cache(row):
+                excluded = CACHE
+            rses[row.id] = CountedRse(row.fact, owner.organisation, is_tape, row.id, excluded, overlaps[row.id])
+        return rses
 
-    def at(self, rse_ids: Iterable[str]) -> set[CountedRse]:
+    def readable_among(self, rse_ids: Iterable[str]) -> set[CountedRse]:
         """Returns those of these RSEs that others can read."""
         return {self.rses[rse_id] for rse_id in rse_ids if rse_id in self.rses}
 
-    # ---- held
+    # ---- hold states
 
-    def own_words(self, spreads: Collection[Placement]) -> dict[str, str]:
-        """Returns what each own RSE with any of these files has to say of them, by its id.
+    def own_hold_states(self, placements: Collection[Placement]) -> dict[str, str]:
+        """Derives from Rucio's rows the hold state of one dataset at this instance's shared RSEs.
+        `placements` are those of its files. Returns the states by RSE id.
 
-        A file that waits for the reaper does not matter if another own RSE holds it. Rucio leaves
-        such replicas behind whenever it moves a part of a dataset.
+        An RSE is HELD if it holds some files, and another own RSE holds each file that it has but
+        does not hold. Rucio leaves such replicas to the reaper whenever it moves a part of a
+        dataset. Any other RSE gets the worst state of its replicas.
         """
-        shared = self._tx.rows.shared_rse_ids()
-        holding: set[str] = set()
-        faults: dict[str, set[str]] = {}
-        lacking: set[str] = set()
-        for spread in spreads:
-            own = [at for at in spread.replicas if at.state == AVAILABLE and at.rse_id in shared]
-            held = {at.rse_id for at in own if at.hold == holds.HELD and at.archive in ("", SHOWN, SUSPENDED)}
-            holding |= held
-            for at in (at for at in own if at.rse_id not in held and at.hold != holds.HELD):
-                faults.setdefault(at.rse_id, set()).add(at.hold)
-                if all(place.excluded for place in self.at(held)):
-                    lacking.add(at.rse_id)
-        words = {rse_id: min(found, key=_WORST_FIRST.index) for rse_id, found in faults.items()}
-        return {**words, **dict.fromkeys(holding - lacking, holds.HELD)}
+        shared_ids = self._tx.rows.shared_rse_ids()
+        holding_some: set[str] = set()
+        with_unprotected_file: set[str] = set()
+        bad_states: dict[str, set[str]] = {}
+        for placement in placements:
+            replicas = _available_at(placement, shared_ids)
+            holding_these = {replica.rse_id for replica in replicas if _is_held(replica)}
+            holding_some |= holding_these
+            for replica in replicas:
+                if replica.hold == holds.HELD or replica.rse_id in holding_these:
+                    continue
+                bad_states.setdefault(replica.rse_id, set()).add(replica.hold)
+                if not self._any_can_count(holding_these):
+                    with_unprotected_file.add(replica.rse_id)
 
-    def signed_words(self, pairs: Collection[tuple[Rse, Did]]) -> dict[tuple[Rse, Did], str]:
-        """Returns the word in effect for each of these RSEs and datasets that has one."""
-        wanted = {holds.hold_key(*pair): pair for pair in pairs}
+        states = {rse_id: min(its_states, key=_WORST_FIRST.index) for rse_id, its_states in bad_states.items()}
+        for rse_id in holding_some - with_unprotected_file:
+            states[rse_id] = holds.HELD
+        return states
+
+    def _any_can_count(self, rse_ids: Iterable[str]) -> bool:
+        """Tells whether one of these RSEs can be read by others, and is not excluded as a whole."""
+        return any(not rse.excluded for rse in self.readable_among(rse_ids))
+
+    def signed_hold_states(self, pairs: Collection[tuple[Rse, Did]]) -> dict[tuple[Rse, Did], str]:
+        """Returns the signed hold state for each of these RSEs and datasets that has one."""
+        pair_by_key = {holds.hold_key(*pair): pair for pair in pairs}
         catalogue = self._tx.catalogue
-        reader, slots = SlotReader(catalogue.rulings), catalogue.slots(wanted) if wanted else {}
-        stated = {pair: reader.value(key, slots.get(key, ())) for key, pair in wanted.items()}
-        return {pair: holds.state_in(slot.value) for pair, slot in stated.items() if slot is not None}
+        reader = SlotReader(catalogue.rulings)
+        slots = catalogue.slots(pair_by_key) if pair_by_key else {}
+        states = {}
+        for key, pair in pair_by_key.items():
+            slot = reader.value(key, slots.get(key, ()))
+            if slot is not None:
+                states[pair] = holds.state_in(slot.value)
+        return states
 
-    def words(
-        self, spreads: Mapping[Did, Collection[Placement]], datasets_of: Mapping[Did, Collection[Did]]
-    ) -> dict[Did, Words]:
-        """Returns the words for datasets and files: the own ones by the rows, and the others as
-        signed. A file is held if one of its datasets is; if none is given, its own word holds."""
-        asked: set[tuple[Did, Rse, Did]] = set()
-        for did in spreads:
-            for place in self.at(at.rse_id for spread in spreads[did] for at in spread.replicas):
-                if place.rse.instance != self._tx.me.name:
-                    asked.update((did, place.rse, dataset) for dataset in datasets_of.get(did) or [did])
-        signed = self.signed_words({(rse, dataset) for _, rse, dataset in asked})
-        found = {did: self._own_by_name(spreads[did]) for did in spreads}
-        for did, rse, dataset in sorted(asked):
-            if (rse, dataset) in signed and found[did].get(rse) != holds.HELD:
-                found[did][rse] = signed[rse, dataset]
-        return dict(found)
+    def hold_states(
+        self, placements: Mapping[Did, Collection[Placement]], datasets_of: Mapping[Did, Collection[Did]]
+    ) -> dict[Did, HoldStates]:
+        """Returns the hold states of datasets and single files: at own RSEs by Rucio's rows, and at
+        foreign RSEs as their owners have signed them.
 
-    def _own_by_name(self, spreads: Collection[Placement]) -> dict[Rse, str]:
-        words = self.own_words(spreads)
-        return {place.rse: words[place.id] for place in self.at(words)}
+        A file that has datasets in `datasets_of` is held at an RSE if any of them is held there.
+        For every other DID, the state that was signed for the DID itself applies.
+        """
+        lookups: set[tuple[Did, Rse, Did]] = set()
+        for did, its_placements in placements.items():
+            for rse in self._foreign_rses_of(its_placements):
+                for dataset in datasets_of.get(did) or [did]:
+                    lookups.add((did, rse, dataset))
+        signed = self.signed_hold_states({(rse, dataset) for _, rse, dataset in lookups})
 
-    # ---- all conditions
+        states = {did: self._own_hold_states_by_rse(placements[did]) for did in placements}
+        # Sorted, so that a file whose datasets have different states always gets the same one.
+        for did, rse, dataset in sorted(lookups):
+            if (rse, dataset) in signed and states[did].get(rse) != holds.HELD:
+                states[did][rse] = signed[rse, dataset]
+        return dict(states)
+
+    def _foreign_rses_of(self, placements: Collection[Placement]) -> list[Rse]:
+        """Returns the readable RSEs of other instances that have a replica in these placements."""
+        rse_ids = (replica.rse_id for placement in placements for replica in placement.replicas)
+        return [counted.rse for counted in self.readable_among(rse_ids) if counted.rse.instance != self._tx.me.name]
+
+    def _own_hold_states_by_rse(self, placements: Collection[Placement]) -> dict[Rse, str]:
+        by_id = self.own_hold_states(placements)
+        return {counted.rse: by_id[counted.id] for counted in self.readable_among(by_id)}
+
+    # ---- all conditions together
 
     def reasons(
-        self, spread: Placement, example: str, words: Words, bad: Collection[Rse] = ()
+        self, placement: Placement, example: str, hold_states: HoldStates, bad_at: Collection[Rse] = ()
     ) -> dict[CountedRse, str]:
-        """Returns each RSE at which some files are available and not `bad`, with the reason why
-        they do not count there; empty where they do. The addresses of the file `example` stand for
-        those of all."""
-        found = {}
-        for place in self.at(spread.available_at([SHOWN])):
-            if place.rse not in bad:
-                found[place] = self._reason(place, spread, words)
-        counting = [place for place, reason in found.items() if not reason]
-        found.update(dict.fromkeys(self._repeated(Did(spread.scope, example), counting), SAME_ADDRESS))
-        return found
+        """Returns for each RSE at which the files of a placement are available why they do not
+        count there, or an empty text if they do. The RSEs in `bad_at` are left out.
 
-    def _reason(self, place: CountedRse, spread: Placement, words: Words) -> str:
-        if place.excluded:
-            return place.excluded
-        if place.rse.instance != self._tx.me.name and not self.has_grant(place, spread):
+        `example` names one of the files. Its addresses stand for those of all.
+        """
+        reasons = {}
+        for counted in self.readable_among(placement.available_at([SHOWN])):
+            if counted.rse not in bad_at:
+                reasons[counted] = self._reason(counted, placement, hold_states)
+        # Addresses come last: a replica that does not count must not displace one that does.
+        candidates = [counted for counted, reason in reasons.items() if not reason]
+        for counted in self._with_duplicate_address(Did(placement.scope, example), candidates):
+            reasons[counted] = SAME_ADDRESS
+        return reasons
+
+    def _reason(self, counted: CountedRse, placement: Placement, hold_states: HoldStates) -> str:
+        """Tests all conditions that concern one RSE alone. Returns the first that fails, or an
+        empty text."""
+        if counted.excluded:
+            return counted.excluded
+        if counted.rse.instance != self._tx.me.name and not self.has_grant(counted, placement):
             return NO_GRANT
-        word = words.get(place.rse, holds.HELD)  # an earlier release states none
-        return "" if word == holds.HELD else word
+        hold_state = hold_states.get(counted.rse, holds.HELD)  # an earlier release states none
+        return "" if hold_state == holds.HELD else hold_state
 
-    def has_grant(self, place: CountedRse, spread: Placement) -> bool:
-        """Tells whether the instance of an RSE may state these replicas, and so also their end."""
-        asked = (place.rse.instance, spread.scope, spread.prefix)
-        if asked not in self._grants:
-            instance = self._tx.charter.by_name(place.rse.instance)
-            self._grants[asked] = (
+    def has_grant(self, counted: CountedRse, placement: Placement) -> bool:
+        """Tells whether the instance of an RSE may state these replicas. Without that permission it
+        cannot retract them either, so nobody would learn of their deletion."""
+        key = (counted.rse.instance, placement.scope, placement.prefix)
+        if key not in self._grants:
+            instance = self._tx.charter.by_name(counted.rse.instance)
+            self._grants[key] = (
                 instance is not None
                 and not instance.is_closed
-                and self._tx.catalogue.rulings.may(instance, spread.scope, spread.prefix, "replica").effective
+                and self._tx.catalogue.rulings.may(instance, placement.scope, placement.prefix, "replica").effective
             )
-        return self._grants[asked]
+        return self._grants[key]
 
-    def _repeated(self, file: Did, places: Collection[CountedRse]) -> list[CountedRse]:
-        """Returns the RSEs at which a file has an address that an earlier one has too. Those of the
-        home come first."""
-        ids = {place.id for place in places}
-        suspects = [place for place in places if not ids.isdisjoint(place.overlaps)]
-        if not suspects:
+    def _with_duplicate_address(self, file: Did, rses: Collection[CountedRse]) -> list[CountedRse]:
+        """Returns the RSEs at which a file has an address that it also has at an earlier RSE. The
+        RSEs of the file's home come first, so that the home's replica is the one that counts."""
+        rse_ids = {counted.id for counted in rses}
+        overlapping = [counted for counted in rses if not rse_ids.isdisjoint(counted.overlaps)]
+        if not overlapping:
             return []
         home = self._tx.charter.home(file.scope)
-        rows = self._tx.rows.read([Replica(file, place.rse) for place in suspects])
-        protocols = protocol_rows(self._tx.session, [place.id for place in suspects])
-        seen: set[object] = set()
-        repeated = []
-        for place in sorted(suspects, key=lambda place: (place.organisation != (home and home.name), place.rse)):
-            row = rows.get(Replica(file, place.rse))
+        home_name = None if home is None else home.name
+        overlapping_in_order = sorted(overlapping, key=lambda counted: (counted.organisation != home_name, counted.rse))
+        rows = self._tx.rows.read([Replica(file, counted.rse) for counted in overlapping])
+        protocols = protocol_rows(self._tx.session, [counted.id for counted in overlapping])
+
+        earlier_addresses: set[object] = set()
+        duplicates = []
+        for counted in overlapping_in_order:
+            row = rows.get(Replica(file, counted.rse))
             path = row.path if isinstance(row, ReplicaEntry) else ""  # in an archive, only the folder is compared
-            addresses = addresses_below(map(protocol_of, protocols[place.id]), path)
-            if not seen.isdisjoint(addresses):
-                repeated.append(place)
-            seen |= addresses
-        return repeated
+            addresses = addresses_below(map(protocol_of, protocols[counted.id]), path)
+            if not earlier_addresses.isdisjoint(addresses):
+                duplicates.append(counted)
+            earlier_addresses |= addresses
+        return duplicates
+
+
+def _available_at(placement: Placement, rse_ids: Collection[str]) -> list[StoredAt]:
+    """Returns the AVAILABLE replicas of a placement at these RSEs."""
+    return [replica for replica in placement.replicas if replica.state == AVAILABLE and replica.rse_id in rse_ids]
+
+
+def _is_held(replica: StoredAt) -> bool:
+    """Tells whether a replica is held, and is the file itself or a shared archive with it."""
+    return replica.hold == holds.HELD and replica.archive in ("", SHOWN, SUSPENDED)

@@ -12,7 +12,7 @@ from nsync.preservation.copies.reasons import rank
 from nsync.preservation.copies.tables import MIXED, Holding, PublicDataset, RseHolding
 
 METHODS = {"listed": "stored checksums only", "opened": "files opened", "read": "all bytes read"}
-"""What a check has done, the weakest first."""
+"""The methods of verification with their descriptions, the weakest first."""
 
 
 class CopyHolder(NamedTuple):
@@ -21,7 +21,7 @@ class CopyHolder(NamedTuple):
     organisation: str
     is_whole: bool
     datasets: int
-    """Says of how many datasets it has all files."""
+    """The number of datasets of which it has all files."""
     files: int
     medium: str
     checked_ms: Optional[int]
@@ -38,7 +38,7 @@ class CopyHolder(NamedTuple):
     """The weakest of METHODS among its checks."""
 
     def as_json(self) -> dict[str, Any]:
-        """Returns what anybody may know of it."""
+        """Returns the fields that anybody may see, as JSON."""
         return {
             "organisation": self.organisation,
             "whole": self.is_whole,
@@ -60,7 +60,7 @@ class CombinedCopies(NamedTuple):
     files: int
     bytes: int
     holders: list[CopyHolder]
-    """Those with the most files first."""
+    """The organisations, those with the most files first."""
 
     @property
     def copies(self) -> int:
@@ -69,38 +69,41 @@ class CombinedCopies(NamedTuple):
 
 
 def together(datasets: Iterable[PublicDataset]) -> CombinedCopies:
-    """Sums up any number of datasets. It keeps none of them in memory."""
-    count = files = size = 0
-    found: dict[str, CopyHolder] = {}
+    """Sums up who holds any number of datasets. It reads them as a stream."""
+    datasets_with_files = files = size = 0
+    totals: dict[str, CopyHolder] = {}
     for dataset in datasets:
         files += dataset.files
         size += dataset.bytes
         if dataset.files:
-            count += 1
-        for holder in (holder_of(holding, dataset.files) for holding in dataset.holdings):
-            found[holder.organisation] = (
-                _added(found[holder.organisation], holder) if holder.organisation in found else holder
-            )
-    holders = (holder._replace(is_whole=holder.datasets == count) for holder in found.values())
-    return CombinedCopies(count, files, size, sorted(holders, key=lambda holder: (-holder.files, holder.organisation)))
+            datasets_with_files += 1
+        for holding in dataset.holdings:
+            holder = holder_of(holding, dataset.files)
+            if holder.organisation in totals:
+                holder = _added(totals[holder.organisation], holder)
+            totals[holder.organisation] = holder
+    holders = [total._replace(is_whole=total.datasets == datasets_with_files) for total in totals.values()]
+    holders.sort(key=lambda holder: (-holder.files, holder.organisation))
+    return CombinedCopies(datasets_with_files, files, size, holders)
 
 
-def holder_of(holding: Holding, files: int) -> CopyHolder:
-    """Returns what an organisation has of one dataset with so many files."""
-    bad, ungranted = sum(bad_files(at, files) for at in holding.rses), sum(rse.ungranted for rse in holding.rses)
-    checked_ms = holding.checked_ms if holding.files else None
+def holder_of(holding: Holding, dataset_files: int) -> CopyHolder:
+    """Returns what an organisation has of one dataset, which has `dataset_files` files in all."""
+    reason = ""
+    if not holding.is_whole:
+        reason = max((rse.reason for rse in holding.rses), key=rank, default="")
     return CopyHolder(
         holding.organisation,
         holding.is_whole,
-        int(holding.is_whole),
-        holding.files,
-        holding.medium,
-        checked_ms,
-        bad,
-        ungranted,
-        reason="" if holding.is_whole else max((at.reason for at in holding.rses), key=rank, default=""),
-        is_assumed=any(at.is_assumed for at in holding.rses),
-        method=_weakest(method_of(at.check) for at in holding.rses if at.check and at.files),
+        datasets=1 if holding.is_whole else 0,
+        files=holding.files,
+        medium=holding.medium,
+        checked_ms=holding.checked_ms if holding.files else None,
+        bad_files=sum(bad_files(rse, dataset_files) for rse in holding.rses),
+        ungranted=sum(rse.ungranted for rse in holding.rses),
+        reason=reason,
+        is_assumed=any(rse.is_assumed for rse in holding.rses),
+        method=_weakest(method_of(rse.check) for rse in holding.rses if rse.check and rse.files),
     )
 
 
@@ -115,13 +118,18 @@ def _weakest(methods: Iterable[Optional[str]]) -> Optional[str]:
     return min(filter(None, methods), key=list(METHODS).index, default=None)
 
 
-def bad_files(at: RseHolding, files: int) -> int:
-    """Says how many of a dataset's `files` the last check has found bad at an RSE, without those
-    that Rucio has replaced since. The check of a single file can be that of its whole dataset."""
-    if at.check is None:
+def bad_files(rse: RseHolding, dataset_files: int) -> int:
+    """Returns how many files of a dataset the last verification has found bad at an RSE, without
+    those that Rucio has replaced since."""
+    check = rse.check
+    if check is None:
         return 0
-    right = max(at.files + at.uncounted, at.ungranted)
-    return min(files - right, max(at.check.undeclared, min(at.check.bad_files, at.check.files - right)))
+    intact_now = max(rse.files + rse.uncounted, rse.ungranted)
+    # A declared file that Rucio has fetched again is intact now. An undeclared one is still bad.
+    not_replaced = min(check.bad_files, check.files - intact_now)
+    still_bad = max(check.undeclared, not_replaced)
+    # For a single file, the check can be that of a whole dataset, and count other files too.
+    return min(still_bad, dataset_files - intact_now)
 
 
 def iso_time(ms: Optional[int]) -> Optional[str]:
@@ -129,14 +137,21 @@ def iso_time(ms: Optional[int]) -> Optional[str]:
     return None if ms is None else datetime.fromtimestamp(ms // 1000, timezone.utc).isoformat()
 
 
-def _added(one: CopyHolder, other: CopyHolder) -> CopyHolder:
-    with_files = [holder for holder in (one, other) if holder.files] or [one]
-    media, times = {holder.medium for holder in with_files}, [holder.checked_ms for holder in with_files]
-    return one._replace(
-        reason=max(one.reason, other.reason, key=rank),
-        is_assumed=one.is_assumed or other.is_assumed,
-        method=_weakest([one.method, other.method]),
+def _added(first: CopyHolder, second: CopyHolder) -> CopyHolder:
+    """Adds up what one organisation has of two sets of datasets. The caller sets `is_whole`."""
+    # A part without files says nothing about the medium or the time of verification.
+    with_files = [holder for holder in (first, second) if holder.files] or [first]
+    media = {holder.medium for holder in with_files}
+    times_ms = [holder.checked_ms for holder in with_files if holder.checked_ms is not None]
+    is_all_checked = len(times_ms) == len(with_files)
+    return first._replace(
+        datasets=first.datasets + second.datasets,
+        files=first.files + second.files,
+        bad_files=first.bad_files + second.bad_files,
+        ungranted=first.ungranted + second.ungranted,
+        reason=max(first.reason, second.reason, key=rank),
+        is_assumed=first.is_assumed or second.is_assumed,
+        method=_weakest([first.method, second.method]),
         medium=media.pop() if len(media) == 1 else MIXED,
-        checked_ms=None if None in times else min(ms or 0 for ms in times),
-        **{name: getattr(one, name) + getattr(other, name) for name in ("datasets", "files", "bad_files", "ungranted")},
+        checked_ms=min(times_ms) if is_all_checked else None,
     )

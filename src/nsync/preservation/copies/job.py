@@ -62,92 +62,125 @@ class Recount(NamedTuple):
 
 def read_due(sums: Sums) -> Optional[Recount]:
     """Counts the datasets that have waited longest; None if none is due. It writes nothing."""
-    tx, found, began_s = sums.tx, Recount({}, {}, [], set()), time.monotonic()
-    before = copies.basis(tx.connection)
-    if before and not copies.has_any(tx.connection):
+    tx = sums.tx
+    began_s = time.monotonic()
+    recount = Recount(datasets={}, containers={}, gone=[], dependent=set())
+    stored_basis = copies.basis(tx.connection)
+    if stored_basis and not copies.has_any(tx.connection):
         return None
     counting = Counting(sums)
-    if (basis := _basis(tx, counting)) != before:
-        return found._replace(basis=basis)
+    basis = _basis(tx, counting)
+    if basis != stored_basis:
+        # Storing the new basis makes datasets due, so what was counted now might be counted twice.
+        return recount._replace(basis=basis)
     for part in chunks(due.COUNTS.take(tx.connection, DATASETS_MAX), PART_DATASETS):
-        _read(tx, counting, list(part), found)
+        _count_part(tx, counting, list(part), recount)
         if time.monotonic() - began_s > READ_S_MAX:
             break
-    return found if any(found) else None
+    if recount.datasets or recount.containers or recount.gone or recount.dependent:
+        return recount
+    return None
 
 
-def record(tx: RucioTransaction, found: Recount, now_ms: int) -> None:
-    """Stores what `read_due` has found."""
-    if found.basis is not None:
-        _change_basis(tx, found.basis)
+def record(tx: RucioTransaction, recount: Recount, now_ms: int) -> None:
+    """Stores what `read_due` has found, and marks what depends on it as due."""
+    if recount.basis is not None:
+        _change_basis(tx, recount.basis)
         stale.note_rses(tx)  # a member may have left, or be heard no more
-    _note_spoilt(tx, found.datasets.values())
-    for row in found.gone:
+    _note_spoilt(tx, recount.datasets.values())  # before saving, since it compares with the stored counts
+    for row in recount.gone:
         if row.did_type == fields.CONTAINER:
             _link(tx, row.did, ())
-    listed = {row: PublicDataset(row.did, fields.CONTAINER, _home(tx, row.did)) for row in found.containers}
-    copies.save(tx.connection, {**found.datasets, **listed, **dict.fromkeys(found.gone)}, now_ms)
-    for row, datasets in found.containers.items():
+
+    results: dict[DueRow, Optional[PublicDataset]] = dict(recount.datasets)
+    for row in recount.containers:
+        results[row] = PublicDataset(row.did, fields.CONTAINER, _home(tx, row.did))
+    for row in recount.gone:
+        results[row] = None
+    copies.save(tx.connection, results, now_ms)
+
+    for row, datasets in recount.containers.items():
         _link(tx, row.did, datasets)
-    stale.mark_counts(tx, found.dependent)
+    stale.mark_counts(tx, recount.dependent)
 
 
 def _link(tx: RucioTransaction, container: Did, datasets: Collection[Did]) -> None:
-    """Stores the datasets of a container. Containers of other homes may show those too that have
-    changed, but only while this one does (R5.9)."""
-    above, inheritance = PublicAncestors(tx.session), tx.inheritance
-    changed = copies.link(tx.connection, tx.charter, container, datasets)
-    above.add(changed)
-    scopes = {did.scope for did in changed}
-    others = [did for did in above.counted - {container} if any(inheritance.crosses(did.scope, it) for it in scopes)]
-    stale.mark_counts(tx, others)
+    """Stores which datasets a container makes public.
+
+    A container of another home may list a dataset too, but shows it only while its own home makes
+    it public (R5.9). So such containers are due if this one has gained or lost the dataset.
+    """
+    ancestors = PublicAncestors(tx.session)
+    inheritance = tx.inheritance
+    gained_or_lost = copies.link(tx.connection, tx.charter, container, datasets)
+    ancestors.add(gained_or_lost)
+    scopes = {did.scope for did in gained_or_lost}
+    of_other_homes = []
+    for ancestor in ancestors.counted - {container}:
+        if any(inheritance.crosses(ancestor.scope, scope) for scope in scopes):
+            of_other_homes.append(ancestor)
+    stale.mark_counts(tx, of_other_homes)
 
 
 def _note_spoilt(tx: RucioTransaction, datasets: Collection[PublicDataset]) -> None:
-    """Lets the collections be compared again in which files have lost or regained a right
-    replica."""
-    before = comparisons.spoilt_datasets(tx.connection) if datasets else {}
-    if changed := [dataset.did for dataset in datasets if dataset.spoilt != before.get(dataset.did, 0)]:
+    """Marks for a new comparison the datasets in which the number of files without any intact
+    replica has changed."""
+    spoilt_before = comparisons.spoilt_datasets(tx.connection) if datasets else {}
+    changed = [dataset.did for dataset in datasets if dataset.spoilt != spoilt_before.get(dataset.did, 0)]
+    if changed:
         stale.mark_comparisons(tx, changed)
 
 
 def has_old_basis(tx: RucioTransaction) -> bool:
-    """Tells whether the RSEs, grants or members are others than those by which was counted."""
-    before = copies.basis(tx.connection)
-    if not before or not copies.has_any(tx.connection):
+    """Tells whether the RSEs, grants or members have changed since the node counted."""
+    stored_basis = copies.basis(tx.connection)
+    if not stored_basis or not copies.has_any(tx.connection):
         return False
-    return before != _basis(tx, Counting(Sums(tx)))
+    return stored_basis != _basis(tx, Counting(Sums(tx)))
 
 
-def _read(tx: RucioTransaction, counting: Counting, rows: list[DueRow], found: Recount) -> None:
-    dids = [row.did for row in rows]
-    states, linked = counting.countable(dids), copies.in_containers(tx.connection, dids)
-    types = {
-        did: located.did_type for did, located in states.items() if located.state == fields.PUBLIC or did in linked
-    }
-    counted = counting.count({did: kind for did, kind in types.items() if kind != fields.CONTAINER})
+def _count_part(tx: RucioTransaction, counting: Counting, rows: list[DueRow], recount: Recount) -> None:
+    """Counts some due datasets, lists the due containers, and adds the results to `recount`."""
+    public_types = _public_types(tx, counting, [row.did for row in rows])
+    counts = counting.count({did: did_type for did, did_type in public_types.items() if did_type != fields.CONTAINER})
+    began_or_ceased_to_be_public = []
     for row in rows:
-        if row.did not in types:
-            found.gone.append(row)
-        elif row.did in counted:
-            found.datasets[row] = counted[row.did]
+        is_gone = row.did not in public_types
+        if is_gone:
+            recount.gone.append(row)
+        elif row.did in counts:
+            recount.datasets[row] = counts[row.did]
         else:
-            found.containers[row] = counting.visibility.below(row.did)
-    changed = [row.did for row in rows if row.did_type == fields.DATASET and (row.did not in types or not row.saved_ms)]
-    found.dependent.update(counting.listing_files_of(changed))
+            recount.containers[row] = counting.visibility.below(row.did)
+        is_new = not row.saved_ms
+        if row.did_type == fields.DATASET and (is_gone or is_new):
+            began_or_ceased_to_be_public.append(row.did)
+    recount.dependent.update(counting.listing_files_of(began_or_ceased_to_be_public))
+
+
+def _public_types(tx: RucioTransaction, counting: Counting, dids: list[Did]) -> dict[Did, str]:
+    """Returns the types of those DIDs that are PUBLIC themselves, or are in a PUBLIC container."""
+    countable = counting.countable(dids)
+    in_public_container = copies.in_containers(tx.connection, dids)
+    types = {}
+    for did, located in countable.items():
+        if located.state == fields.PUBLIC or did in in_public_container:
+            types[did] = located.did_type
+    return types
 
 
 def _basis(tx: RucioTransaction, counting: Counting) -> bytes:
-    """Returns a digest for each member, and for each RSE with the grants of its instance."""
-    members = [_digest(member.name, member.organisation, member.is_closed) for member in tx.charter.instances]
-    members += [_digest(home.name, sorted(home.scopes)) for home in tx.charter.organisations]
-    homes = tuple(tx.branches.home_grants(home) for home in tx.charter.organisations)
-    members.append(_publish_digest(homes))
-    grants = _grant_digests(homes)
-    rses = {
-        rse_id: _digest(place, grants.get(place.rse.instance)) for rse_id, place in counting.definition.rses.items()
-    }
-    return json.dumps([sorted(members), rses], sort_keys=True).encode()
+    """Returns the basis as JSON, in two parts: the digests that concern every count (instances,
+    scopes, grants of `publish`), and a digest for each RSE with the grants of its instance."""
+    general = [_digest(member.name, member.organisation, member.is_closed) for member in tx.charter.instances]
+    general += [_digest(home.name, sorted(home.scopes)) for home in tx.charter.organisations]
+    home_grants = tuple(tx.branches.home_grants(home) for home in tx.charter.organisations)
+    general.append(_publish_digest(home_grants))
+    grants_of = _grant_digests(home_grants)
+    by_rse = {}
+    for rse_id, counted in counting.definition.rses.items():
+        by_rse[rse_id] = _digest(counted, grants_of.get(counted.rse.instance))
+    return json.dumps([sorted(general), by_rse], sort_keys=True).encode()
 
 
 @lru_cache(maxsize=4)  # each round asks, and grants seldom change; a process has few databases
@@ -159,18 +192,19 @@ def _grant_digests(homes: tuple[HomeGrants, ...]) -> Mapping[str, str]:
 
 @lru_cache(maxsize=4)
 def _publish_digest(homes: tuple[HomeGrants, ...]) -> str:
+    """Returns a digest of all grants of `publish` that are not revoked."""
     grants = (recorded for home in homes for recorded in home.in_scope(None) if not recorded.revocations)
     return _digest(sorted(recorded.name for recorded in grants if PUBLISH in recorded.grant.verbs))
 
 
 def _change_basis(tx: RucioTransaction, basis: bytes) -> None:
-    """Stores a new basis, and marks what may count differently by it. A new member holds
-    nothing."""
-    members, rses = json.loads(basis)
-    old_members, old_rses = json.loads(copies.basis(tx.connection) or b"[[], {}]")
-    if old_members and set(old_members) <= set(members):
-        changed = {rse_id for rse_id, _ in rses.items() ^ old_rses.items()}
-        stale.mark_counts_at(tx, changed)
+    """Stores a new basis, and marks the datasets as due that may count differently by it."""
+    general, by_rse = json.loads(basis)
+    old_general, old_by_rse = json.loads(copies.basis(tx.connection) or b"[[], {}]")
+    # Added digests are those of new members, which hold nothing. So only the RSEs matter then.
+    if old_general and set(old_general) <= set(general):
+        changed_rse_ids = {rse_id for rse_id, _ in by_rse.items() ^ old_by_rse.items()}
+        stale.mark_counts_at(tx, changed_rse_ids)
     else:
         stale.mark_all_counts(tx)
     named_values.write(tx.connection, due.COUNT_BASIS, basis)

@@ -23,5 +23,5 @@ REASONS = {
 
 
 def rank(reason: str) -> int:
-    """Returns the place of a reason in that order. The empty one comes first."""
+    """Returns the index of a reason in REASONS, from 1. No reason (the empty text) has rank 0."""
     return ["", *REASONS].index(reason)

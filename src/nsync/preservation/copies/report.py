@@ -25,9 +25,10 @@ from nsync.rucio_access.database import RucioTransaction
 
 
 class CopyFilter(NamedTuple):
-    """Says which datasets are wanted. None stands for all."""
+    """Selects datasets. A field that is None does not restrict them."""
 
     typed: Sequence[str] = ()
+    """DIDs, patterns, DOIs and record ids, as the operator has typed them."""
     home: Optional[str] = None
     scope: Optional[str] = None
     own: bool = False
@@ -39,7 +40,7 @@ class CopyFilter(NamedTuple):
 
 
 class ListedCopies(NamedTuple):
-    """Holds the last count of a dataset."""
+    """The last count of a dataset, with the reason why it may be out of date."""
 
     dataset: PublicDataset
     stale_reason: Optional[StaleReason]
@@ -65,30 +66,35 @@ class CopyOverview(NamedTuple):
 class CopyList:
     """Reads the counts that a filter selects, within one snapshot."""
 
-    def __init__(self, tx: RucioTransaction, settings: PublicSettings, wanted: CopyFilter, now_ms: int) -> None:
+    def __init__(self, tx: RucioTransaction, settings: PublicSettings, copy_filter: CopyFilter, now_ms: int) -> None:
         """Raises ConfigError if the filter names something that does not exist."""
-        self._tx, self.settings, self.now_ms = tx, settings, now_ms
+        self._tx = tx
+        self.settings = settings
+        self.now_ms = now_ms
         self.staleness = Staleness(tx, settings, now_ms)
-        scope = wanted.scope and selection.common_scope(tx, wanted.scope)
-        self._wanted = wanted._replace(scope=scope, home=tx.me.organisation if wanted.own else wanted.home)
-        wrong = [names.no_member(tx.charter, name) for name in (wanted.home, wanted.holder) if name is not None]
-        wrong += [] if scope is None else [names.no_scope(tx.connection, tx.charter, scope)]
-        for text in filter(None, wrong):
-            raise ConfigError(text)
-        self._named = selection.resolve(tx, wanted.typed)
+        scope = copy_filter.scope and selection.common_scope(tx, copy_filter.scope)
+        home = tx.me.organisation if copy_filter.own else copy_filter.home
+        self._filter = copy_filter._replace(scope=scope, home=home)
+        for organisation in (copy_filter.home, copy_filter.holder):
+            if organisation is not None and (mistake := names.no_member(tx.charter, organisation)):
+                raise ConfigError(mistake)
+        if scope is not None and (mistake := names.no_scope(tx.connection, tx.charter, scope)):
+            raise ConfigError(mistake)
+        self._named = selection.resolve(tx, copy_filter.typed)
 
     def datasets(self) -> Iterator[ListedCopies]:
-        """Yields the wanted datasets, each once."""
-        wanted = self._wanted
-        found = (
-            selection.datasets(self._tx, self._named)
-            if self._named
-            else copies.each(self._tx.connection, home=wanted.home, scope=wanted.scope)
-        )
-        return filter(self._is_wanted, (ListedCopies(dataset, self.staleness.of(dataset)) for dataset in found))
+        """Yields the datasets that the filter selects, each once."""
+        if self._named:
+            candidates = selection.datasets(self._tx, self._named)
+        else:
+            candidates = copies.each(self._tx.connection, home=self._filter.home, scope=self._filter.scope)
+        for dataset in candidates:
+            stale_reason = self.staleness.of(dataset)
+            if self._is_selected(dataset, stale_reason):
+                yield ListedCopies(dataset, stale_reason)
 
     def containers(self) -> Iterator[ContainerCopies]:
-        """Yields the containers that were named, each with all its datasets."""
+        """Yields the containers that were named, each with the sum of all its datasets."""
         return (self._container(named) for named in self._named if named.did_type == fields.CONTAINER)
 
     def remarks(self) -> list[str]:
@@ -97,44 +103,51 @@ class CopyList:
 
     def may_lack(self) -> Optional[str]:
         """Says why public datasets may be missing from the list; None if none can be."""
-        return None if self._named else self.staleness.of_list(self._wanted.home)
+        return None if self._named else self.staleness.of_list(self._filter.home)
 
     def _container(self, named: selection.NamedData) -> ContainerCopies:
-        doubts = [self.staleness.of_container(named.did)]
+        """Sums up the datasets of a container. The sum is not settled if the container or any of
+        its datasets is not."""
+        stale_reason = self.staleness.of_container(named.did)
 
-        def noting(dataset: PublicDataset) -> PublicDataset:
-            if doubts[0] is None and (doubt := self.staleness.of(dataset)) is not None:
-                doubts[0] = doubt._replace(text=f"for {dataset.did} in it: {doubt.text}")
-            return dataset
+        def datasets() -> Iterator[PublicDataset]:
+            # The datasets are read only once, so the first reason is noted while they are summed.
+            nonlocal stale_reason
+            for dataset in selection.datasets(self._tx, [named]):
+                if stale_reason is None and (its_reason := self.staleness.of(dataset)) is not None:
+                    stale_reason = its_reason._replace(text=f"for {dataset.did} in it: {its_reason.text}")
+                yield dataset
 
-        held = holders.together(map(noting, selection.datasets(self._tx, [named])))
-        return ContainerCopies(named.did, held, doubts[0])
+        combined = holders.together(datasets())
+        return ContainerCopies(named.did, combined, stale_reason)
 
-    def _is_wanted(self, listed: ListedCopies) -> bool:
-        wanted, (dataset, doubt) = self._wanted, listed
-        may_have_fewer = doubt is not None and doubt != self.staleness.of_all
-        return (
-            wanted.home in (None, dataset.home)
-            and wanted.scope in (None, dataset.did.scope)
-            and (wanted.holder is None or any(holding.organisation == wanted.holder for holding in dataset.holdings))
-            and (
-                wanted.fewer_than is None
-                or may_have_fewer
-                or (dataset.files > 0 and dataset.copies < wanted.fewer_than)
-            )
-        )
+    def _is_selected(self, dataset: PublicDataset, stale_reason: Optional[StaleReason]) -> bool:
+        """Tells whether a dataset meets all conditions of the filter."""
+        holder, fewer_than = self._filter.holder, self._filter.fewer_than
+        # A reason that concerns every count does not make this one more suspect than the others.
+        may_have_fewer = stale_reason is not None and stale_reason != self.staleness.of_all
+        if self._filter.home not in (None, dataset.home) or self._filter.scope not in (None, dataset.did.scope):
+            return False
+        if holder is not None and not any(holding.organisation == holder for holding in dataset.holdings):
+            return False
+        if fewer_than is None or may_have_fewer:
+            return True
+        return dataset.files > 0 and dataset.copies < fewer_than
 
 
 @contextmanager
-def opened(wanted: CopyFilter) -> Iterator[CopyList]:
+def opened(copy_filter: CopyFilter) -> Iterator[CopyList]:
     """Opens the list of the instance that rucio.cfg names. Raises ConfigError."""
     settings = config.read_public()
     with snapshot(settings) as tx:
-        yield CopyList(tx, settings, wanted, wall_ms())
+        yield CopyList(tx, settings, copy_filter, wall_ms())
 
 
 def overview(tx: RucioTransaction, staleness: Staleness) -> CopyOverview:
     """Sums up all public datasets by their home and their number of copies."""
     changed = copies.of(tx.connection, staleness.changed)
-    unlisted = [] if staleness.of_all else [*filter(None, [staleness.of_list(None)])]
-    return CopyOverview(copies.by_home(tx.connection, changed), staleness.of_all, [*unlisted, *staleness.remarks])
+    remarks = []
+    if not staleness.of_all and (why_incomplete := staleness.of_list(None)):
+        remarks.append(why_incomplete)
+    sums = copies.by_home(tx.connection, changed)
+    return CopyOverview(sums, staleness.of_all, remarks + staleness.remarks)

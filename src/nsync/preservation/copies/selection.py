@@ -3,7 +3,7 @@
     typed                       stands for
     a dataset, a PUBLIC file    itself
     a container                 the public datasets in it, at any depth
-    another file                the public datasets that hold it
+    another file                the public datasets that contain it
     SCOPE:NAME with *           the public collections and PUBLIC files whose names match
     a DOI, a record id          the record that has it
 
@@ -74,21 +74,24 @@ def datasets(tx: RucioTransaction, named: Iterable[NamedData]) -> Iterator[Publi
 
 
 def parts_of(tx: RucioTransaction, records: Collection[Did]) -> tuple[set[Did], list[str]]:
-    """Returns the other records that are parts of these at any depth, and names the parts that are
-    not PUBLIC here."""
-    found, missing, waiting = set(records), [], sorted(records)
-    while waiting:
-        parents, waiting = waiting, []
-        for parent, document in published_documents(tx.catalogue, parents):
+    """Returns the other records that are parts of these at any depth, and the names of the parts
+    that are not PUBLIC here."""
+    seen = set(records)
+    missing = []
+    level = sorted(records)
+    while level:
+        next_level = []
+        for parent, document in published_documents(tx.catalogue, level):
             for relation, part in related_records(tx.connection, tx.charter, parent, relations_in(document)):
                 if relation.kind != PART:
                     continue
                 if part is None:
                     missing.append(relation.recid or relation.doi or relation.title)
-                elif part.did not in found:
-                    found.add(part.did)
-                    waiting.append(part.did)
-    return found.difference(records), missing
+                elif part.did not in seen:
+                    seen.add(part.did)
+                    next_level.append(part.did)
+        level = next_level
+    return seen.difference(records), missing
 
 
 def parts_left_out(tx: RucioTransaction, named: Iterable[NamedData], advice: str = "name them too") -> list[str]:
@@ -107,6 +110,7 @@ def common_scope(tx: RucioTransaction, scope: str) -> str:
 
 
 def _resolved(tx: RucioTransaction, argument: str) -> list[NamedData]:
+    """Returns the public data that one typed text names. Raises ConfigError."""
     try:
         kind, plain = wanted.parse(argument)
     except WrongRequest as error:
@@ -118,21 +122,30 @@ def _resolved(tx: RucioTransaction, argument: str) -> list[NamedData]:
     return _of_pattern(tx, did) if kind is WantedKind.PATTERN else _of_did(tx, did)
 
 
-def _record_with(tx: RucioTransaction, kind: WantedKind, plain: str) -> Did:
+def _record_with(tx: RucioTransaction, kind: WantedKind, identifier: str) -> Did:
+    """Returns the one record that has a DOI or a record id. Raises ConfigError."""
     if kind is WantedKind.DOI:
-        if not (found := with_doi(tx.connection, plain)):
-            raise ConfigError(no_doi(tx.connection, plain))
+        records = with_doi(tx.connection, identifier)
+        if not records:
+            raise ConfigError(no_doi(tx.connection, identifier))
     else:
-        query = select(_RECORD.scope, _RECORD.name).where(_RECORD.record_id == int(plain))
-        if not (found := sorted(Did(*row) for row in tx.connection.execute(query))):
-            raise ConfigError(f"no PUBLIC DID has the record id {plain} here; 'nsync did list' shows the open data")
-    if len(found) > 1:
-        raise ConfigError(f"{some_of([*map(str, found)])} have the {kind.value} {plain}; write one as SCOPE:NAME")
-    return found[0]
+        query = select(_RECORD.scope, _RECORD.name).where(_RECORD.record_id == int(identifier))
+        records = sorted(Did(*row) for row in tx.connection.execute(query))
+        if not records:
+            raise ConfigError(
+                f"no PUBLIC DID has the record id {identifier} here; 'nsync did list' shows the open data"
+            )
+    if len(records) > 1:
+        raise ConfigError(
+            f"{some_of([*map(str, records)])} have the {kind.value} {identifier}; write one as SCOPE:NAME"
+        )
+    return records[0]
 
 
 def _of_did(tx: RucioTransaction, did: Did) -> list[NamedData]:
-    shared = _with_holders(tx, [did])
+    """Returns a public DID itself, or the public datasets of a file that has no count of its own.
+    Raises ConfigError."""
+    shared = _with_ancestors(tx, [did])
     located = shared.get(did)
     if located is None:
         raise ConfigError(_why_not_found(tx, did))
@@ -143,7 +156,7 @@ def _of_did(tx: RucioTransaction, did: Did) -> list[NamedData]:
         raise ConfigError(f"{did} is {why}; name public data, which 'nsync did list --state public' shows")
     if located.did_type != fields.FILE or located.is_record:
         return [NamedData(did, located.did_type)]
-    return sorted(NamedData(holder.did, holder.did_type, did) for holder in shared.values() if _is_counted(holder))
+    return sorted(NamedData(parent.did, parent.did_type, did) for parent in shared.values() if _is_counted(parent))
 
 
 def _why_not_found(tx: RucioTransaction, did: Did) -> str:
@@ -165,19 +178,20 @@ def _is_counted(located: Located) -> bool:
 
 
 def _of_pattern(tx: RucioTransaction, pattern: Did) -> list[NamedData]:
-    found = []
+    """Returns the public collections and PUBLIC files whose names match. Raises ConfigError."""
+    public = []
     for dids in chunks(_matching(tx, pattern)):
-        shared = _with_holders(tx, dids)
+        shared = _with_ancestors(tx, dids)
         for did in dids:
             if did in shared and shared[did].state == fields.PUBLIC:
-                found.append(NamedData(did, shared[did].did_type))
-    if not found:
+                public.append(NamedData(did, shared[did].did_type))
+    if not public:
         raise ConfigError(
             names.no_scope(tx.connection, tx.charter, pattern.scope)
             or f"no public dataset or container matches {pattern}; 'nsync did list --scope {pattern.scope}' shows the"
             " open data"
         )
-    return found
+    return public
 
 
 def _matching(tx: RucioTransaction, pattern: Did) -> list[Did]:
@@ -188,6 +202,6 @@ def _matching(tx: RucioTransaction, pattern: Did) -> list[Did]:
     return sorted(Did(pattern.scope, name) for name in tx.connection.execute(collections.union(records)).scalars())
 
 
-def _with_holders(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Located]:
-    """Returns what is shared of `dids` and of all that holds them, with the states."""
+def _with_ancestors(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Located]:
+    """Returns those of `dids` and of their ancestors that are shared, with their states."""
     return tx.visibility(Audience.PRESERVATION).above_all(tx.catalogue, dids, tx.rows.links_above(dids))

@@ -1,4 +1,4 @@
-"""Tells why a stored count may not be true now. A count without a doubt is *settled*."""
+"""Tells why a stored count may be out of date. A count without such a reason is *settled*."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NEW, INCOMPLETE, OLD, CHANGED = "new", "incomplete", "old", "changed"
 
 
 class StaleReason(NamedTuple):
-    """Says why a count is not settled."""
+    """Says why a count is not settled. In JSON, the code has the key `doubt`."""
 
     code: str
     text: str
@@ -34,42 +34,57 @@ _CHANGED = StaleReason(CHANGED, "it has changed since it was counted")
 
 
 class Staleness:
-    """Answers within one snapshot of the database."""
+    """Finds the reasons why counts are not settled, within one snapshot of the database."""
 
     def __init__(self, tx: RucioTransaction, settings: PublicSettings, now_ms: int) -> None:
-        self._tx, self._subject = tx, Subject(tx.connection, now_ms, settings)
+        self._tx = tx
+        self._subject = Subject(tx.connection, now_ms, settings)
 
     def of(self, dataset: PublicDataset) -> Optional[StaleReason]:
-        """Returns the most serious doubt about a dataset; None if it is settled."""
-        is_new = not dataset.counted_ms and dataset.did not in self._incomplete
-        return _NEW if is_new else self._about(dataset.did, dataset.is_due)
+        """Returns the most serious reason why a dataset's count is not settled; None if it is."""
+        if not dataset.counted_ms and dataset.did not in self._incomplete:
+            return _NEW
+        return self._about(dataset.did, dataset.is_due)
 
     def of_container(self, did: Did) -> Optional[StaleReason]:
-        """Returns a doubt about which datasets a container has."""
+        """Returns why the list of a container's datasets may be out of date; None if it is not."""
         return self._about(did, bool(copies.due_among(self._tx.connection, [did])))
 
     def of_list(self, home: Optional[str]) -> Optional[str]:
-        """Says why public datasets of one organisation, or of any, may have no row yet."""
+        """Says why public datasets of the organisation `home`, or of any, may be missing from the
+        table of counts; None if none can be."""
         if self.of_all is not None:
             return self.of_all.text
-        tx, changed = self._tx, list(map(names_of, self.changed))
-        rows = look_up(tx.session, "o.scope, o.name, o.state = 'P'", "dids_opendata o", ("o.scope", "o.name"), changed)
-        public = [Did(external(scope), name) for scope, name, is_public in rows if is_public]
-        is_behind = not copies.basis(tx.connection) or copies.has_due_containers(tx.connection, home)
-        if is_behind or len(copies.of(tx.connection, public)) < len(public):
+        if self._may_have_new_datasets(home):
             return "the node has yet to look for new public datasets"
-        homes = {did: tx.charter.home(did.scope) for did in copies.unlisted(tx.connection)}
-        absent = [str(did) for did, organisation in homes.items() if home in (None, organisation and organisation.name)]
-        return f"this Rucio lacks or withholds {some_of(absent)}; 'nsync did list' says why" if absent else None
+        absent = []
+        for did in copies.unlisted(self._tx.connection):
+            its_home = self._tx.charter.home(did.scope)
+            if home is None or (its_home is not None and its_home.name == home):
+                absent.append(str(did))
+        if absent:
+            return f"this Rucio lacks or withholds {some_of(absent)}; 'nsync did list' says why"
+        return None
+
+    def _may_have_new_datasets(self, home: Optional[str]) -> bool:
+        """Tells whether the node has yet to list a container, or to add a DID that a user has just
+        made PUBLIC."""
+        tx = self._tx
+        changed = list(map(names_of, self.changed))
+        rows = look_up(tx.session, "o.scope, o.name, o.state = 'P'", "dids_opendata o", ("o.scope", "o.name"), changed)
+        changed_public = [Did(external(scope), name) for scope, name, is_public in rows if is_public]
+        if not copies.basis(tx.connection) or copies.has_due_containers(tx.connection, home):
+            return True
+        return len(copies.of(tx.connection, changed_public)) < len(changed_public)
 
     @cached_property
     def of_all(self) -> Optional[StaleReason]:
-        """Returns a doubt that concerns each count."""
-        here = self._subject.summary
-        if here.is_stalled:
+        """Returns a reason that concerns every count, if there is one."""
+        node = self._subject.summary
+        if node.is_stalled:
             return StaleReason(OLD, "the node cannot write to the database; 'nsync status' says why")
-        if not here.runs:
-            seen = "" if here.seen_s is None else f" (last seen {age(here.seen_s)} ago)"
+        if not node.runs:
+            seen = "" if node.seen_s is None else f" (last seen {age(node.seen_s)} ago)"
             return StaleReason(OLD, f"the node is not running{seen}; start it with 'nsync serve'")
         if self._subject.schema_problem or self._subject.missing_triggers:
             return StaleReason(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
@@ -81,47 +96,58 @@ class Staleness:
 
     @property
     def is_counting(self) -> bool:
-        """Tells whether a working node has changes to fetch, publish or count. Waiting then ends
-        doubts."""
-        subject, connection = self._subject, self._tx.connection
-        here = subject.summary
-        if not here.runs or here.has_left or subject.schema_problem or subject.missing_triggers:
+        """Tells whether a working node has changes to fetch, publish or count. If so, counts will
+        settle when the caller waits."""
+        subject = self._subject
+        node = subject.summary
+        if not node.runs or node.has_left or subject.schema_problem or subject.missing_triggers:
             return False
-        return bool(here.waiting or job.has_old_basis(self._tx) or copies.tally(connection).due)
+        return bool(node.waiting or job.has_old_basis(self._tx) or copies.tally(self._tx.connection).due)
 
     @property
     def changed(self) -> set[Did]:
-        """Returns what the changes in the outbox concern, unless there is a doubt `of_all`."""
-        return set() if self.of_all else self._captured or set()
+        """Returns the DIDs that changes in the outbox concern. It is empty if `of_all` has a
+        reason, since no count is settled then."""
+        if self.of_all:
+            return set()
+        return self._captured or set()
 
     @property
     def remarks(self) -> list[str]:
-        """Returns what this instance may not have heard of. No count can be newer than that."""
+        """Returns sentences about news of the others that this instance may not have received. Even
+        a settled count knows nothing of those."""
         report = self._subject.report
-        silent = [
-            f"{peer.name} {'yet' if peer.failing_s is None else f'for {age(peer.failing_s)}'}"
-            for peer in report.summary.peers
-            if report.summary.runs and (peer.failing_s is not None or not peer.answers)
-        ]
+        silent_peers = []
+        for peer in report.summary.peers if report.summary.runs else ():
+            if peer.failing_s is not None:
+                silent_peers.append(f"{peer.name} for {age(peer.failing_s)}")
+            elif not peer.answers:
+                silent_peers.append(f"{peer.name} yet")
         remarks = []
-        if silent:
-            remarks.append(f"no exchange with {some_of(silent)}, so copies there may have changed")
+        if silent_peers:
+            remarks.append(f"no exchange with {some_of(silent_peers)}, so copies there may have changed")
         if report.progress.behind:
             remarks.append("this instance is still catching up with the others")
         return remarks
 
     def _about(self, did: Did, is_due: bool) -> Optional[StaleReason]:
-        if did in self._short:
-            return StaleReason(INCOMPLETE, self._short[did])
-        if found := self._incomplete.get(did):
-            what = "it" if found[0] == did else f"{found[0]}, which holds it,"
-            return StaleReason(
-                INCOMPLETE, f"{what} is incomplete here ({found[1]}); 'nsync did status {found[0]}' says why"
-            )
-        return self.of_all or (_CHANGED if is_due or did in self.changed else None)
+        """Returns the most serious reason for a dataset or container. Missing files come first,
+        since another count would not bring them."""
+        if did in self._short_records:
+            return StaleReason(INCOMPLETE, self._short_records[did])
+        if did in self._incomplete:
+            collection, cause = self._incomplete[did]
+            what = "it" if collection == did else f"{collection}, which contains it,"
+            text = f"{what} is incomplete here ({cause}); 'nsync did status {collection}' says why"
+            return StaleReason(INCOMPLETE, text)
+        if self.of_all is not None:
+            return self.of_all
+        if is_due or did in self.changed:
+            return _CHANGED
+        return None
 
     @cached_property
-    def _short(self) -> dict[Did, str]:
+    def _short_records(self) -> dict[Did, str]:
         return comparisons.short_records(self._tx.connection)
 
     @cached_property
@@ -130,8 +156,8 @@ class Staleness:
 
     @cached_property
     def _captured(self) -> Optional[set[Did]]:
-        """Returns the DIDs in the outbox, the datasets that it concerns, and the collections that
-        wait for an audit; None for any."""
+        """Returns the DIDs in the outbox, the datasets that they concern, and the collections that
+        wait for an audit. Returns None if the changes can concern any dataset."""
         roots = audit.waiting_roots(self._tx.connection)
         if roots is None:
             return None

@@ -46,22 +46,23 @@ def warn_of_storage(dialogue: Dialogue, instance: str) -> None:
 def _wait_for_counts(dialogue: Dialogue) -> None:
     """Waits while the node is about to count anew. Otherwise the warning would miss the newest
     datasets, and name some that have a copy."""
-    end_s, is_said = time.monotonic() + COUNT_S_MAX, False
-    while time.monotonic() < end_s:
+    deadline_s = time.monotonic() + COUNT_S_MAX
+    has_announced = False
+    while time.monotonic() < deadline_s:
         with report.opened(CopyFilter()) as counts:
             if not counts.staleness.is_counting:
                 return
-        if not is_said:
+        if not has_announced:
             dialogue.note("waiting until the node has counted the copies")
-            is_said = True
+            has_announced = True
         time.sleep(POLL_S)
 
 
 def warn_of(
     counts: CopyList, member: Organisation, leaving: Collection[str], dialogue: Dialogue, storage_gone: bool = False
 ) -> None:
-    """Warns before the instances `leaving` of a member leave. With `storage_gone` all data of
-    the member are examined, since the replicas of a silent instance are in no count."""
+    """Warns of the datasets that have no other copy, before the instances `leaving` of a member
+    leave. It also says if the counts are too old to tell."""
     staying = {instance.name for instance in member.instances if not instance.is_closed}.difference(leaving)
     if not staying:
         dialogue.note(
@@ -69,36 +70,63 @@ def warn_of(
             " nobody can correct or withdraw its data, or allow a new mirror. An heir can take it over instead: 'nsync"
             f" charter roots {member.name} --root KEY' (see docs/operator/ending.md)."
         )
-    lines, unsettled = [], 0
-    for dataset, doubt in counts.datasets():
-        is_held = any(rse.instance in leaving for holding in dataset.holdings for rse in holding.rses)
-        is_own = dataset.home == member.name and (storage_gone or not staying)
-        if not is_held and not is_own and dataset.counted_ms:
+    # All data of the member are examined if they lose their home. With `storage_gone` they are too,
+    # since the replicas of a silent instance are in no count.
+    examines_own_data = storage_gone or not staying
+    stranded_lines = []
+    unsettled = 0
+    for dataset, stale_reason in counts.datasets():
+        is_own = examines_own_data and dataset.home == member.name
+        if not (is_own or _may_have_replicas_at(dataset, leaving)):
             continue
         if dataset.files and not _has_other_copy(dataset, leaving):
-            lines.append(f"  {dataset.did}  {counted(dataset.files, 'file')}, {size(dataset.bytes)}")
-        elif doubt is not None:
+            stranded_lines.append(f"  {dataset.did}  {counted(dataset.files, 'file')}, {size(dataset.bytes)}")
+        elif stale_reason is not None:
             unsettled += 1
-    if lines:
-        heading = f"NO OTHER COPY is known of {counted(len(lines), 'public dataset')}:"
-        if len(lines) > LISTED_MAX:
-            lines[LISTED_MAX:] = [f"  and {len(lines) - LISTED_MAX} more; see 'nsync copies --fewer-than 2'"]
-        advice = f"Let another member mirror them while the storage of {member.name} still answers."
-        if storage_gone:
-            advice = (
-                "With --storage-gone these count as lost; a curator can then give them a tombstone"
-                " (docs/operator/ending.md). If the storage is not gone yet, leave the option out until they are"
-                " mirrored."
-            )
-        dialogue.warn("\n".join([heading, *lines, advice]))
-    reasons = [*filter(None, [counts.may_lack()]), *counts.remarks()]
+    if stranded_lines:
+        dialogue.warn(_warning(stranded_lines, member, storage_gone))
+    _warn_if_uncertain(counts, unsettled, dialogue)
+
+
+def _warning(dataset_lines: list[str], member: Organisation, storage_gone: bool) -> str:
+    """Returns the warning that names the first datasets without another copy, with advice."""
+    lines = [f"NO OTHER COPY is known of {counted(len(dataset_lines), 'public dataset')}:"]
+    lines += dataset_lines[:LISTED_MAX]
+    if len(dataset_lines) > LISTED_MAX:
+        lines.append(f"  and {len(dataset_lines) - LISTED_MAX} more; see 'nsync copies --fewer-than 2'")
+    if storage_gone:
+        lines.append(
+            "With --storage-gone these count as lost; a curator can then give them a tombstone"
+            " (docs/operator/ending.md). If the storage is not gone yet, leave the option out until they are"
+            " mirrored."
+        )
+    else:
+        lines.append(f"Let another member mirror them while the storage of {member.name} still answers.")
+    return "\n".join(lines)
+
+
+def _warn_if_uncertain(counts: CopyList, unsettled: int, dialogue: Dialogue) -> None:
+    """Warns if further datasets may lack another copy. `unsettled` datasets have old counts."""
+    reasons = []
+    if why_incomplete := counts.may_lack():
+        reasons.append(why_incomplete)
+    reasons += counts.remarks()
     if unsettled:
         reasons.append(f"the copies of {counted(unsettled, 'dataset')} are not settled")
     if reasons:
         dialogue.warn(f"cannot tell whether all public data have another copy: {'; '.join(reasons)}")
 
 
+def _may_have_replicas_at(dataset: PublicDataset, instances: Collection[str]) -> bool:
+    """Tells whether these instances have replicas of a dataset, or it was never counted."""
+    if not dataset.counted_ms:
+        return True
+    return any(rse.instance in instances for holding in dataset.holdings for rse in holding.rses)
+
+
 def _has_other_copy(dataset: PublicDataset, leaving: Collection[str]) -> bool:
+    """Tells whether a copy certainly remains: that of an organisation which loses none of its RSEs,
+    or a single remaining RSE with all files."""
     for holding in dataset.holdings:
         remaining = [rse for rse in holding.rses if rse.instance not in leaving]
         if holding.is_whole and len(remaining) == len(holding.rses):

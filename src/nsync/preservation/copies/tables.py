@@ -1,4 +1,4 @@
-"""Keeps for each public dataset which organisations hold it (R7.13).
+"""Stores for each public dataset which organisations hold it (R7.13).
 
 The node counts, and the commands only read the results. So they take as long with a million files
 as with none. A dataset that has changed is due, and keeps its last count until the next one.
@@ -30,6 +30,9 @@ PAGE_ROWS = 1000
 
 _ROW, _IN = schema.dataset.c, schema.dataset_in.c
 _HAS_FILES = _ROW.type != fields.CONTAINER
+
+
+# RseHolding, Holding and DamageReport are stored as JSON lists, so new fields go at their ends.
 
 
 class RseHolding(NamedTuple):
@@ -79,7 +82,7 @@ class DamageReport(NamedTuple):
 
 
 class PublicDataset(NamedTuple):
-    """Holds the count of a dataset, or of a file that is PUBLIC itself."""
+    """The count of a dataset, or of a file that is PUBLIC itself."""
 
     did: Did
     did_type: str
@@ -128,18 +131,24 @@ def each(
     after: Optional[Did] = None,
     rare_first: bool = False,
 ) -> Iterator[PublicDataset]:
-    """Yields datasets by name, or by their number of copies. `fewer_than` leaves out those without
-    files, and those that were never counted."""
-    where = [column == value for column, value in ((_ROW.home, home), (_ROW.scope, scope)) if value is not None]
+    """Yields the datasets that meet all given conditions, sorted by name or, with `rare_first`, by
+    their number of copies. `fewer_than` leaves out those without files, and those that were never
+    counted."""
+    where: list[ColumnElement[bool]] = []
+    if home is not None:
+        where.append(_ROW.home == home)
+    if scope is not None:
+        where.append(_ROW.scope == scope)
     if fewer_than is not None:
         where += [_ROW.copies < fewer_than, _ROW.files > 0]
     if after is not None:
         where.append(tuple_(_ROW.scope, _ROW.name) > (after.scope, after.name))
     if holder is None:
         return _paged(connection, where, rare_first)
-    where.append(_ROW.holdings.contains(json.dumps(holder), autoescape=True))  # spares decoding most other rows
-    found = _paged(connection, where, rare_first)
-    return (dataset for dataset in found if any(holding.organisation == holder for holding in dataset.holdings))
+    # The search in the JSON text spares decoding most other rows. It can also match an RSE's name.
+    where.append(_ROW.holdings.contains(json.dumps(holder), autoescape=True))
+    candidates = _paged(connection, where, rare_first)
+    return (dataset for dataset in candidates if any(holding.organisation == holder for holding in dataset.holdings))
 
 
 def of(connection: Connection, dids: Collection[Did]) -> dict[Did, PublicDataset]:
@@ -190,7 +199,7 @@ def has_due(connection: Connection) -> bool:
 
 
 def in_containers(connection: Connection, dids: Collection[Did]) -> set[Did]:
-    """Returns those of `dids` that a PUBLIC container held when it was listed last."""
+    """Returns those of `dids` that a PUBLIC container contained when it was listed last."""
     by_digest = {checks.digest_of(did): did for did in dids}
     queries = (select(_IN.dataset).where(_IN.dataset.in_(some)) for some in chunks(by_digest))
     return {by_digest[digest] for query in queries for digest in connection.execute(query).scalars()}
@@ -211,7 +220,8 @@ def has_any(connection: Connection) -> bool:
 
 _COMPARED = schema.comparison.c
 _CAUSES = [cause for cause in comparisons.CAUSES if cause != comparisons.UNREADABLE]
-"""Lists the causes with which a count may be wrong. That a file has no replica is a part of it."""
+"""The causes of incompleteness that can make a count wrong. A file without a readable replica is
+not among them, since the count shows just that."""
 _INCOMPLETE = select(_COMPARED.scope, _COMPARED.name, _COMPARED.cause).where(_COMPARED.cause.in_(_CAUSES))
 _IS_SAME = (_ROW.scope == _COMPARED.scope) & (_ROW.name == _COMPARED.name)
 
@@ -236,21 +246,23 @@ class CopySum(NamedTuple):
 
 
 def by_home(connection: Connection, changed: Collection[Did] = ()) -> list[CopySum]:
-    """Sums up all public datasets. Those that are due, incomplete or among
-    `changed` are not settled."""
-    faulty = select(_ROW.digest).where(_IS_SAME, _COMPARED.cause.in_(_CAUSES)).correlate(None)
-    members = select(_IN.dataset).where(_IN.container.in_(faulty))
-    doubts = [_ROW.due > 0, _ROW.digest.in_(faulty), _ROW.digest.in_(members)]
-    doubts += [is_among(connection, _ROW.digest, sorted(map(checks.digest_of, changed)))] if changed else []
-    copies = case((or_(*doubts), null()), else_=_ROW.copies).label("copies")
-    counts = select(_ROW.home, copies, _ROW.files, _ROW.bytes).where(_HAS_FILES).subquery()
+    """Sums up all public datasets by their home and their number of copies. Those that are due,
+    incomplete, in an incomplete container or among `changed` are not settled."""
+    incomplete_digests = select(_ROW.digest).where(_IS_SAME, _COMPARED.cause.in_(_CAUSES)).correlate(None)
+    their_datasets = select(_IN.dataset).where(_IN.container.in_(incomplete_digests))
+    unsettled_if = [_ROW.due > 0, _ROW.digest.in_(incomplete_digests), _ROW.digest.in_(their_datasets)]
+    if changed:
+        unsettled_if.append(is_among(connection, _ROW.digest, sorted(map(checks.digest_of, changed))))
+    settled_copies = case((or_(*unsettled_if), null()), else_=_ROW.copies).label("copies")
+    counts = select(_ROW.home, settled_copies, _ROW.files, _ROW.bytes).where(_HAS_FILES).subquery()
     is_empty = (counts.c.files == 0) & counts.c.copies.is_not(None)
     rows = select(counts, is_empty.label("is_empty")).subquery().c
     groups = (rows.home, rows.copies, rows.is_empty)
     query = select(*groups, func.count(), func.sum(rows.bytes)).group_by(*groups).order_by(rows.home)
-    return [
-        CopySum(home, number, count, int(size), empty) for home, number, empty, count, size in connection.execute(query)
-    ]
+    sums = []
+    for home, copies, has_no_files, datasets, size in connection.execute(query):
+        sums.append(CopySum(home, copies, datasets, int(size), has_no_files))
+    return sums
 
 
 def has_due_containers(connection: Connection, home: Optional[str]) -> bool:
@@ -260,14 +272,14 @@ def has_due_containers(connection: Connection, home: Optional[str]) -> bool:
 
 
 def incomplete(connection: Connection) -> dict[Did, tuple[Did, str]]:
-    """Returns each collection that is incomplete here, and each dataset in a container that is:
-    with the incomplete one, and the cause."""
-    found = {}
+    """Maps each collection that is incomplete here, and each dataset in such a container, to the
+    incomplete collection and the cause."""
+    causes = {}
     for scope, name, container_scope, container_name, cause in connection.execute(_in_incomplete()):
-        found[Did(scope, name)] = (Did(container_scope, container_name), cause)
+        causes[Did(scope, name)] = (Did(container_scope, container_name), cause)
     for scope, name, cause in connection.execute(_INCOMPLETE):  # second, so that its own cause is named
-        found[Did(scope, name)] = (Did(scope, name), cause)
-    return found
+        causes[Did(scope, name)] = (Did(scope, name), cause)
+    return causes
 
 
 def unlisted(connection: Connection) -> list[Did]:
@@ -277,6 +289,7 @@ def unlisted(connection: Connection) -> list[Did]:
 
 
 def _in_incomplete() -> Select[Any]:
+    """Returns the query for the datasets in incomplete containers, with container and cause."""
     member = schema.dataset.alias()
     return (
         select(member.c.scope, member.c.name, _COMPARED.scope, _COMPARED.name, _COMPARED.cause)
@@ -297,35 +310,49 @@ def save(connection: Connection, counts: Mapping[DueRow, Optional[PublicDataset]
 
 
 def link(connection: Connection, charter: Charter, container: Did, datasets: Collection[Did]) -> set[Did]:
-    """Stores which datasets a container makes public now. Those that it has lost are due. Returns
-    those that it has gained or lost."""
-    digest, by_digest = checks.digest_of(container), {checks.digest_of(did): did for did in datasets}
-    rows = select(_IN.dataset, _ROW.scope, _ROW.name).outerjoin(schema.dataset, _IN.dataset == _ROW.digest)
-    before: dict[str, Optional[Did]] = {}
-    for linked, scope, name in connection.execute(rows.where(_IN.container == digest)):
-        before[linked] = None if name is None else Did(scope, name)
-    gone = before.keys() - by_digest.keys()
-    for some in chunks(gone):
-        connection.execute(delete(schema.dataset_in).where(_IN.container == digest, _IN.dataset.in_(some)))
-    new = [(digest, member) for member in by_digest.keys() - before.keys()]
-    bulk_insert(connection, schema.dataset_in.name, ("container", "dataset"), new)
-    due.recount(connection, gone)
-    without_row = [did for member, did in by_digest.items() if before.get(member) is None]
+    """Stores which datasets a container makes public now. Returns those that it has gained or lost.
+
+    A lost dataset becomes due, since it may not be public any more. One without a row gets one.
+    """
+    container_digest = checks.digest_of(container)
+    members = {checks.digest_of(did): did for did in datasets}
+    old_members = _linked(connection, container_digest)
+
+    lost = old_members.keys() - members.keys()
+    for some in chunks(lost):
+        connection.execute(delete(schema.dataset_in).where(_IN.container == container_digest, _IN.dataset.in_(some)))
+    new_links = [(container_digest, digest) for digest in members.keys() - old_members.keys()]
+    bulk_insert(connection, schema.dataset_in.name, ("container", "dataset"), new_links)
+
+    due.recount(connection, lost)
+    without_row = [did for digest, did in members.items() if old_members.get(digest) is None]
     due.add_to_counts(connection, charter, dict.fromkeys(without_row, fields.DATASET))
-    return {did for did in before.values() if did is not None}.symmetric_difference(datasets)
+    return {did for did in old_members.values() if did is not None}.symmetric_difference(datasets)
+
+
+def _linked(connection: Connection, container_digest: str) -> dict[str, Optional[Did]]:
+    """Returns the stored datasets of a container by their digests; None for one without a row."""
+    query = select(_IN.dataset, _ROW.scope, _ROW.name).outerjoin(schema.dataset, _IN.dataset == _ROW.digest)
+    members: dict[str, Optional[Did]] = {}
+    for digest, scope, name in connection.execute(query.where(_IN.container == container_digest)):
+        members[digest] = None if name is None else Did(scope, name)
+    return members
 
 
 # ---- rows
 
 
 def _paged(connection: Connection, where: list[ColumnElement[bool]], rare_first: bool) -> Iterator[PublicDataset]:
+    """Yields the datasets that meet `where`. Each page continues after the last row of the one
+    before."""
     order = (_ROW.copies, _ROW.scope, _ROW.name) if rare_first else (_ROW.scope, _ROW.name)
     query = select(schema.dataset).where(_HAS_FILES, *where).order_by(*order).limit(PAGE_ROWS)
     rows = connection.execute(query).all()
-    while rows:
+    yield from map(_dataset, rows)
+    while len(rows) == PAGE_ROWS:
+        last_values = [getattr(rows[-1], column.name) for column in order]
+        rows = connection.execute(query.where(tuple_(*order) > tuple_(*last_values))).all()
         yield from map(_dataset, rows)
-        is_later = tuple_(*order) > tuple_(*(getattr(rows[-1], column.name) for column in order))
-        rows = connection.execute(query.where(is_later)).all() if len(rows) == PAGE_ROWS else []
 
 
 def _result(dataset: PublicDataset) -> tuple[Any, ...]:
@@ -345,19 +372,18 @@ def _result(dataset: PublicDataset) -> tuple[Any, ...]:
 
 
 def _dataset(row: Row[Any]) -> PublicDataset:
-    holdings = tuple(map(_holding, json.loads(row.holdings)))
-    reports = tuple(map(DamageReport._make, json.loads(row.reports or "[]")))
-    numbers = (row.files, row.bytes, row.copies)
     return PublicDataset(
-        Did(row.scope, row.name),
-        row.type,
-        row.home,
-        row.due > 0,
-        *numbers,
-        holdings,
-        reports,
-        row.counted_ms,
-        row.spoilt,
+        did=Did(row.scope, row.name),
+        did_type=row.type,
+        home=row.home,
+        is_due=row.due > 0,
+        files=row.files,
+        bytes=row.bytes,
+        copies=row.copies,
+        holdings=tuple(map(_holding, json.loads(row.holdings))),
+        reports=tuple(map(DamageReport._make, json.loads(row.reports or "[]"))),
+        counted_ms=row.counted_ms,
+        spoilt=row.spoilt,
     )
 
 
@@ -378,5 +404,5 @@ def _rse_holding(values: Iterable[Any]) -> RseHolding:
 
 
 def _bad_file(values: Iterable[Any]) -> BadFile:
-    *plain, pairs = values
-    return BadFile._make((*plain, tuple(map(tuple, pairs))))
+    file = BadFile._make(values)
+    return file._replace(also_bad=tuple((instance, rse) for instance, rse in file.also_bad))

@@ -59,7 +59,7 @@ def outdated(tx: RucioTransaction, counted: Iterable[PublicDataset], changes: It
             if rse is not None and (dataset.did, rse.id) in bad and not (at.check and at.check.undeclared):
                 found.append(progress.at_rse(tx.connection, dataset.did, rse.id)._replace(tried_ms=0))
     for change in changes:
-        if change.word == holds.NOT_HELD and (rse := tx.rows.rse_of(change.rse)) is not None:
+        if change.state == holds.NOT_HELD and (rse := tx.rows.rse_of(change.rse)) is not None:
             stored = progress.at_rse(tx.connection, change.did, rse.id)
             is_clean = stored.latest is not None and stored.latest.is_done and not stored.latest.bad
             if is_clean and not bad_copies.in_dataset(tx, rse.id, change.did, 1).files:
