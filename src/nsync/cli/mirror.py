@@ -25,7 +25,7 @@ _EXIT_CODES = {"stuck": exit_codes.ATTENTION, "copying": exit_codes.UNFINISHED, 
 
 
 class _Asking(AskingOnStderr):
-    """Remembers its warnings."""
+    """Remembers its warnings, so that the report at the end does not repeat them."""
 
     def __init__(self, yes: bool) -> None:
         super().__init__(yes)
@@ -89,10 +89,9 @@ def add(yes: bool, json_: bool, **typed: Any) -> None:
     if json_:
         as_json({"mirror": _as_json(report), "new": is_new, "added": added})
     else:
-        click.echo(
-            f"mirror {name} {'is added with' if is_new else 'was there, and takes'} {counted(added, 'dataset')}"
-            f"{'' if is_new else ' more'}; 'nsync mirror list {name}' shows the progress"
-        )
+        datasets = counted(added, "dataset")
+        outcome = f"is added with {datasets}" if is_new else f"was there, and takes {datasets} more"
+        click.echo(f"mirror {name} {outcome}; 'nsync mirror list {name}' shows the progress")
         _print_problems(
             problem for problem in report.problems if f"{problem.text}; {problem.fix}" not in dialogue.warned
         )
@@ -109,16 +108,19 @@ def list_(name: Optional[str], json_: bool) -> None:
 
     Exit codes: 0 all is copied, 1 failed, 3 copies are under way, 4 a mirror is stalled.
     """
-    found = library.mirrors.reports(library.mirrors.here(), name)
+    reports = library.mirrors.reports(library.mirrors.here(), name)
     if json_:
-        as_json({"instance": library.listings.instance_name(), "mirrors": [*map(_as_json, found)]})
-    elif not found:
+        as_json({"instance": library.listings.instance_name(), "mirrors": [*map(_as_json, reports)]})
+    elif not reports:
         click.echo("this instance has no mirror; 'nsync mirror add --help' says how to add one")
     else:
-        for report in found:
+        for report in reports:
             _print(report)
-    states = {report.state for report in found}
-    raise SystemExit(next((code for state, code in _EXIT_CODES.items() if state in states), exit_codes.OK))
+    states = {report.state for report in reports}
+    for state, exit_code in _EXIT_CODES.items():
+        if state in states:
+            raise SystemExit(exit_code)
+    raise SystemExit(exit_codes.OK)
 
 
 @mirror.command(short_help="End a mirror and its rules.", epilog=examples("nsync mirror remove atlas"))

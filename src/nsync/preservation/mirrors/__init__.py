@@ -1,4 +1,4 @@
-"""Keeps copies of public data here, by one ordinary rule of Rucio for each dataset.
+"""Copies public data to this instance, by one ordinary Rucio rule for each dataset.
 
     chosen datasets ──plan──> WANTED ──add_rule──> RULED ──somebody deletes the rule──> DELETED
                          └──> LEFT_OUT, while the budget has no room
@@ -22,6 +22,6 @@ Nothing that another instance says does.
     moves.py        a mirror that goes to other RSEs, and rules that somebody has moved
     rules.py        makes and ends the rules
     progress.py     how far a mirror is, and what is wrong with it
-    causes.py       why a rule does not get on
+    causes.py       why a rule makes no progress
     visibility.py   why others do not see the copies
 """

@@ -1,4 +1,4 @@
-"""Finds why a rule does not get on, by one of its files that is not here yet."""
+"""Finds why a rule makes no progress, by examining one of its files that has not arrived yet."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ SLOW_S = 86_400
 MESSAGE_CHARS_MAX = 400
 """How much of the message of a failed transfer is shown."""
 
-_NEXT = {
+_DAEMONS_BY_STATE = {
     RequestState.PREPARING: ("conveyor-preparer",),
     RequestState.WAITING: ("conveyor-throttler",),
     RequestState.QUEUED: ("conveyor-submitter",),
     RequestState.SUBMITTING: ("conveyor-submitter",),
     RequestState.SUBMITTED: ("conveyor-poller", "conveyor-receiver"),
 }
-"""Names the daemons that take a request on from each state. The finisher takes all others."""
+"""The daemons that handle a request in each state. The finisher takes all others."""
 _REQUESTS, _HISTORY = models.Request.__table__, models.RequestHistory.__table__
 _BEATS, _UPDATED = models.Heartbeat.__table__, models.UpdatedDID.__table__
 
 
 class RuleCause(NamedTuple):
-    """Says why a rule does not get on. Rules with the same code are reported together."""
+    """Says why a rule makes no progress. Rules with the same code are reported together."""
 
     code: str
     text: str
@@ -47,18 +47,17 @@ class RuleCause(NamedTuple):
 
 
 def cause(tx: RucioTransaction, rule: Row[Any], now: datetime) -> Optional[RuleCause]:
-    """Returns what holds a rule up; None if it is only under way. `rule` is its row."""
+    """Returns what blocks an unfinished rule; None if it is only under way. `rule` is its row."""
     if rule.state == RuleState.INJECT:
-        return _idle(tx, ("judge-injector",), rule.created_at, now)
-    if rule.state == RuleState.OK:
+        return _missing_daemon(tx, ("judge-injector",), rule.created_at, now)
+    if rule.state == RuleState.OK:  # and yet unfinished: it lacks the locks of newly attached files
         since = select(_UPDATED.c.created_at).where(_UPDATED.c.scope == rule.scope, _UPDATED.c.name == rule.name)
-        return _idle(tx, ("judge-evaluator",), tx.session.execute(since.limit(1)).scalar() or now, now)
+        return _missing_daemon(tx, ("judge-evaluator",), tx.session.execute(since.limit(1)).scalar() or now, now)
     if rule.state == RuleState.REPLICATING:
         return _of_waiting(tx, rule, now)
-    found = _of_stuck(tx, rule)
-    if rule.state == RuleState.SUSPENDED:
-        return found._replace(fix=f"{found.fix}; then 'rucio rule update {rule.id} --stuck' tries again")
-    return found._replace(fix=f"{found.fix}; then 'rucio rule update {rule.id} --boost-rule' tries again")
+    stuck = _of_stuck(tx, rule)
+    option = "--stuck" if rule.state == RuleState.SUSPENDED else "--boost-rule"
+    return stuck._replace(fix=f"{stuck.fix}; then 'rucio rule update {rule.id} {option}' tries again")
 
 
 def waits_for_unreadable(tx: RucioTransaction, rule: Row[Any]) -> bool:
@@ -71,8 +70,9 @@ def waits_for_unreadable(tx: RucioTransaction, rule: Row[Any]) -> bool:
 
 
 def _of_stuck(tx: RucioTransaction, rule: Row[Any]) -> RuleCause:
+    """Returns why a rule is STUCK or SUSPENDED: by one of its stuck files, or else by its error."""
     if (lock := _lock(tx, rule, LockState.STUCK)) is not None:
-        return _no_way(tx, lock) or _failure(tx, rule, lock)
+        return _no_route(tx, lock) or _failure(tx, rule, lock)
     is_empty = not rule.locks_ok_cnt + rule.locks_replicating_cnt + rule.locks_stuck_cnt
     if "quota" in (rule.error or "") or (is_empty and rule.state == RuleState.SUSPENDED and not rule.error):
         account = rule.account.external
@@ -83,20 +83,28 @@ def _of_stuck(tx: RucioTransaction, rule: Row[Any]) -> RuleCause:
 
 
 def _of_waiting(tx: RucioTransaction, rule: Row[Any], now: datetime) -> Optional[RuleCause]:
+    """Returns why one transfer of a REPLICATING rule has not changed for a while; None if it has
+    changed, or if nothing is wrong yet."""
     lock = _lock(tx, rule, LockState.REPLICATING)
-    request = None if lock is None else _request(tx, _REQUESTS, lock)
-    if lock is None or request is None or now - request.updated_at < timedelta(seconds=WAIT_S):
+    if lock is None:
         return None
-    found = _idle(tx, _NEXT.get(request.state, ("conveyor-finisher",)), request.updated_at, now)
-    if found is None and request.state == RequestState.QUEUED:
-        found = _no_way(tx, lock)
-    if found is None and now - request.updated_at > timedelta(seconds=SLOW_S):
+    request = _request(tx, _REQUESTS, lock)
+    if request is None or now - request.updated_at < timedelta(seconds=WAIT_S):
+        return None
+    daemons = _DAEMONS_BY_STATE.get(request.state, ("conveyor-finisher",))
+    if no_daemon := _missing_daemon(tx, daemons, request.updated_at, now):
+        return no_daemon
+    if request.state == RequestState.QUEUED and (no_route := _no_route(tx, lock)):
+        return no_route
+    if now - request.updated_at > timedelta(seconds=SLOW_S):
         text = f"the transfer of {_file(lock)} has been {request.state.name} for more than a day"
         return RuleCause("slow-transfer", text, f"look for request {request.id} in the logs of the conveyor and of FTS")
-    return found
+    return None
 
 
-def _idle(tx: RucioTransaction, daemons: tuple[str, ...], since: datetime, now: datetime) -> Optional[RuleCause]:
+def _missing_daemon(
+    tx: RucioTransaction, daemons: tuple[str, ...], since: datetime, now: datetime
+) -> Optional[RuleCause]:
     """Reports work that has waited, if none of the daemons that could do it has a heartbeat."""
     if now - since < timedelta(seconds=WAIT_S):
         return None
@@ -107,16 +115,17 @@ def _idle(tx: RucioTransaction, daemons: tuple[str, ...], since: datetime, now: 
 
 
 def _sources(tx: RucioTransaction, lock: Row[Any]) -> list[LocalRse]:
-    there = select(RSES.c.id).join(REPLICAS, REPLICAS.c.rse_id == RSES.c.id)
-    there = there.where(REPLICAS.c.scope == lock.scope, REPLICAS.c.name == lock.name, RSES.c.id != lock.rse_id)
-    there = there.where(REPLICAS.c.state == ReplicaState.AVAILABLE, RSES.c.availability_read, ~RSES.c.deleted)
-    ids = tx.session.execute(there.order_by(RSES.c.rse)).scalars().all()
+    """Returns the other RSEs that are open for reading and have the file of a lock, by name."""
+    query = select(RSES.c.id).join(REPLICAS, REPLICAS.c.rse_id == RSES.c.id)
+    query = query.where(REPLICAS.c.scope == lock.scope, REPLICAS.c.name == lock.name, RSES.c.id != lock.rse_id)
+    query = query.where(REPLICAS.c.state == ReplicaState.AVAILABLE, RSES.c.availability_read, ~RSES.c.deleted)
+    ids = tx.session.execute(query.order_by(RSES.c.rse)).scalars().all()
     rses = tx.rows.rses(ids)
     return [rses[rse_id] for rse_id in ids]
 
 
-def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
-    """Checks what the conveyor needs: a source, and a way from there."""
+def _no_route(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
+    """Checks what the conveyor needs: a source, and a route from there."""
     target, sources = tx.rows.rses([lock.rse_id])[lock.rse_id], _sources(tx, lock)
     if not sources:
         text = f"no RSE that is open for reading has {_file(lock)}"
@@ -126,6 +135,7 @@ def _no_way(tx: RucioTransaction, lock: Row[Any]) -> Optional[RuleCause]:
 
 
 def _failure(tx: RucioTransaction, rule: Row[Any], lock: Row[Any]) -> RuleCause:
+    """Returns why the last transfer for a lock has failed, by Rucio's history of requests."""
     last = _request(tx, _HISTORY, lock)
     if last is None or last.state == RequestState.NO_SOURCES:
         text = f"Rucio found no source for {_file(lock)} when it last tried, but there is one now"

@@ -19,7 +19,7 @@ def blocked(subject: Subject) -> Iterator[Fault]:
 
 
 def partial(subject: Subject) -> Iterator[Fault]:
-    """Finds the mirrors that leave something out, or hold what is not public any more."""
+    """Finds the mirrors that leave something out, or have data that are not public any more."""
     return _faults(subject, is_note=True)
 
 

@@ -69,7 +69,7 @@ class Mirroring:
 
     async def step(self) -> Pause:
         """Brings all mirrors up to date, if something may have changed. An error of one mirror is
-        logged, and holds up no other one."""
+        logged, and blocks no other one."""
         now_s = time.monotonic()
         plans_all = self._changed.is_set() or self._is_behind or now_s > self._planned_s + PLAN_S
         if plans_all:
@@ -105,10 +105,13 @@ class Mirroring:
         self._planned_s = min(self._planned_s, time.monotonic() + RETRY_S - PLAN_S)
 
     async def _update(self, mirror: Mirror, may_differ: bool, is_retry: bool) -> None:
+        """Takes one mirror through its steps: adopts moved rules, plans if the datasets
+        `may_differ`, and makes the missing rules. With `is_retry`, some refused rules are tried
+        again."""
         if not await self._read(self._is_known):
             del self._seen[mirror.name]  # so the next round tries again
             return
-        if await self._read(self._has_moved_rules, mirror):  # first, or the plan takes them for deleted
+        if await self._read(self._has_moved_rules, mirror):  # before the plan, which would take them for deleted
             await self._write(moves.follow, self._database, mirror.name)
             self._is_behind = True  # the next round plans, with the mirror as it is stored now
             return
@@ -129,6 +132,7 @@ class Mirroring:
             return [mirror for mirror in tables.mirrors(connection).values() if not mirror.is_ending]
 
     def _is_known(self) -> bool:
+        """Tells whether nsync knows this version of Rucio's schema."""
         with self._database.quick_read() as tx:
             return self._database.is_known(tx)
 
@@ -137,6 +141,7 @@ class Mirroring:
             return bool(moves.moved_rules(tx, mirror))
 
     def _plan(self, mirror: Mirror) -> Optional[MirrorPlan]:
+        """Returns a new plan for a mirror; None if it changes nothing."""
         with self._database.reading() as tx:
             if copies.has_due(tx.connection):
                 self._is_behind = True
@@ -149,15 +154,17 @@ class Mirroring:
             plan.store(tx, planned)
 
     def _wanted(self, mirror: Mirror, is_retry: bool) -> list[Did]:
+        """Returns the datasets that are to get their rules now."""
         with self._database.quick_read() as tx:
             dids = rules.wanted(tx.connection, mirror, random.Random() if is_retry else None)  # noqa: S311 - a sample
             return rules.settled(tx, dids)
 
     async def _read(self, call: Callable[..., T], *arguments: Any) -> T:
+        """Runs a function that only reads in a thread, and adds its time to that of the round."""
         began = time.monotonic()
-        found = await self._threads.run(call, *arguments)
+        result = await self._threads.run(call, *arguments)
         self._read_s += time.monotonic() - began
-        return found
+        return result
 
     async def _write(self, call: Callable[..., T], *arguments: Any) -> T:
         """Runs a transaction, and then leaves the write lock free for as long as it took."""
@@ -166,6 +173,6 @@ class Mirroring:
             began = time.monotonic()
             return call(*arguments), time.monotonic() - began
 
-        found, took_s = await self._threads.write(timed)
+        result, took_s = await self._threads.write(timed)
         await asyncio.sleep(took_s)
-        return found
+        return result

@@ -34,6 +34,7 @@ from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.rucio_access.host.release import adapt_commands
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables.lookup import utc_now
+from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.storage import transfers
 from nsync.store.peers import running_nodes
 from nsync.store.sql.queries import chunks
@@ -41,9 +42,9 @@ from nsync.store.sql.transactions import retried
 from nsync.wording import choices, counted, size
 
 LISTING_S_MAX = 10.0
-"""Limits how long the command waits for the node to find the datasets of new containers."""
+"""The longest time that the command waits for the node to find the datasets of new containers."""
 SILENT_RULES_MAX = 50
-"""How many rules are made without a word. They take a few seconds."""
+"""How many rules are made without a message. They take a few seconds."""
 STEM_CHARS_MAX = 48
 """How much of a DID a name takes that is made from it."""
 
@@ -53,11 +54,11 @@ NO_NODE = MirrorProblem(
 
 
 class MirrorHost(NamedTuple):
-    """Holds the instance that has the mirrors."""
+    """The instance that has the mirrors."""
 
     database: RucioDatabase
     shared_expression: str
-    """Holds `[nsync] rse_expression`."""
+    """The value of `[nsync] rse_expression`."""
 
 
 def here() -> MirrorHost:
@@ -70,7 +71,7 @@ def here() -> MirrorHost:
 
 
 class MirrorReport(NamedTuple):
-    """Holds all that `nsync mirror list` shows of one mirror."""
+    """All that `nsync mirror list` shows of one mirror."""
 
     mirror: Mirror
     amounts: MirrorAmounts
@@ -109,9 +110,10 @@ def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str, checks_
 
 def mirror_named(connection: Connection, name: str) -> Mirror:
     """Returns the mirror `name`. Raises ConfigError."""
-    if name not in (known := tables.mirrors(connection)):
-        raise ConfigError(f"there is no mirror {name!r}; this instance has {choices(name, known)}")
-    return known[name]
+    mirrors = tables.mirrors(connection)
+    if name not in mirrors:
+        raise ConfigError(f"there is no mirror {name!r}; this instance has {choices(name, mirrors)}")
+    return mirrors[name]
 
 
 def node_runs(connection: Connection) -> bool:
@@ -123,7 +125,7 @@ def node_runs(connection: Connection) -> bool:
 
 
 class MirrorRequest(NamedTuple):
-    """Holds what the operator has typed. For a mirror that exists, None leaves a value as it is."""
+    """What the operator has typed. For a mirror that exists, None leaves a value as it is."""
 
     data: tuple[str, ...] = ()
     organisation: Optional[str] = None
@@ -131,7 +133,7 @@ class MirrorRequest(NamedTuple):
     filter: Optional[str] = None
     rse_expression: Optional[str] = None
     budget: Optional[float] = None
-    """Limits the bytes; infinite for no limit."""
+    """The limit in bytes; infinite for no limit."""
     is_rare_first: Optional[bool] = None
     name: Optional[str] = None
     account: Optional[str] = None
@@ -157,6 +159,7 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
             " Rucio of its own"
         )
     database, shared_expression = host
+    # The plan goes by what the node has stored, so that is brought up to date first.
     _await_listing(database)
     _catch_up(database)
     with database.reading() as tx:
@@ -172,7 +175,7 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
     while not _store(database, planned):  # somebody has stored another plan in the meantime
         with database.reading() as tx:
             planned = _plan(tx, request)
-    failpoint("mirror-stored")
+    failpoint("mirror-stored")  # from here on, the node makes the rules if this command is killed
     _make_rules(database, planned.mirror, dialogue)
     with database.reading() as tx:
         mirror = mirror_named(tx.connection, planned.mirror.name)
@@ -180,8 +183,9 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
 
 
 def _await_listing(database: RucioDatabase) -> None:
-    end = time.monotonic() + LISTING_S_MAX
-    while time.monotonic() < end:
+    """Gives a running node a moment to find the datasets of new PUBLIC containers."""
+    deadline_s = time.monotonic() + LISTING_S_MAX
+    while time.monotonic() < deadline_s:
         with database.quick_read() as tx:
             if not (plan.is_unlisted(tx) and node_runs(tx.connection)):
                 return
@@ -193,8 +197,8 @@ def _catch_up(database: RucioDatabase) -> None:
     """Does what the node may not have done yet: connects a new RSE, and follows moved rules."""
     with database.writing_known_rucio("no mirror is added") as tx:
         transfers.connect(tx.session)
-        known = tables.mirrors(tx.connection)
-    for name in known:
+        mirrors = tables.mirrors(tx.connection)
+    for name in mirrors:
         moves.follow(database, name)
 
 
@@ -222,13 +226,17 @@ def _make_rules(database: RucioDatabase, mirror: Mirror, dialogue: Dialogue) -> 
 
 
 def _plan(tx: RucioTransaction, request: MirrorRequest) -> MirrorPlan:
+    """Checks a request, and plans its mirror. Raises ConfigError."""
     mirror = _mirror(tx, request)
-    targets.rses(tx, mirror.rse_expression)
+    targets.rses(tx, mirror.rse_expression)  # it raises if the expression is of no use
     if mirror.activity is not None and not is_valid("activity", mirror.activity):
-        known = get_schema_value("ACTIVITY").get("enum", ())
-        raise ConfigError(f"this Rucio has no activity {mirror.activity!r}; it has {choices(mirror.activity, known)}")
+        activities = get_schema_value("ACTIVITY").get("enum", ())
+        raise ConfigError(
+            f"this Rucio has no activity {mirror.activity!r}; it has {choices(mirror.activity, activities)}"
+        )
     planned = plan.plan(tx, mirror, anew=True)
-    if not mirror.revision and planned.after and not planned.added:
+    is_new = not mirror.revision
+    if is_new and planned.after and not planned.added:
         raise ConfigError(
             f"no dataset fits into {size(mirror.budget or 0)}: the smallest has"
             f" {size(min(row.cost for row in planned.after.values()))}; raise --budget"
@@ -238,61 +246,73 @@ def _plan(tx: RucioTransaction, request: MirrorRequest) -> MirrorPlan:
 
 def _mirror(tx: RucioTransaction, request: MirrorRequest) -> Mirror:
     """Returns the mirror as it is to be: a stored one with its changes, or a new one."""
-    known, choice = tables.mirrors(tx.connection), _choice(tx, request)
-    if (mirror := _existing(known, request, choice)) is None:
-        if request.name is not None and (request.rse_expression is None or choice is None):
-            raise ConfigError(
-                f"a new mirror needs data and --rse, and there is no mirror {request.name!r} to change; this instance"
-                f" has {choices(request.name, known)}"
-            )
-        if choice is None:
-            raise ConfigError("say what to mirror: DIDs or DOIs, --organisation, --scope, --filter or --rare")
-        if request.rse_expression is None:
-            raise ConfigError("say where to store the copies: --rse takes an RSE, or an expression")
-        mirror = Mirror(request.name or _free_name(choice, known), choice, request.rse_expression)
+    mirrors = tables.mirrors(tx.connection)
+    choice = _choice(tx, request)
+    mirror = _existing(mirrors, request, choice) or _new_mirror(mirrors, request, choice)
     if mirror.is_ending:
         raise ConfigError(f"mirror {mirror.name} is being removed; run 'nsync mirror remove {mirror.name}' first")
     if mirror.is_left_behind:
         raise ConfigError(
             f"mirror {mirror.name} only holds the rules from before a move; change the one that has moved"
         )
-    given = {key: getattr(request, key) for key in ("rse_expression", "account", "activity", "is_rare_first")}
-    mirror = mirror._replace(**{key: value for key, value in given.items() if value is not None})
+    return _with_options(mirror, request)
+
+
+def _existing(
+    mirrors: Mapping[str, Mirror], request: MirrorRequest, choice: Optional[MirrorChoice]
+) -> Optional[Mirror]:
+    """Returns the mirror that has the requested name, or without a name the same data at the same
+    RSEs. Raises ConfigError if the request would change the data of a mirror."""
+    if request.name is None:
+        for mirror in mirrors.values():
+            is_same = mirror.choice == choice and mirror.rse_expression == request.rse_expression
+            if is_same and not mirror.is_left_behind:
+                return mirror
+        return None
+    named = mirrors.get(request.name)
+    if named is None:
+        return None
+    # The empty choice comes from --rare alone, which changes only the order here.
+    if choice not in (None, MirrorChoice(), named.choice):
+        raise ConfigError(f"mirror {named.name} is for {named.choice}, which cannot be changed; choose another --name")
+    return named
+
+
+def _new_mirror(mirrors: Mapping[str, Mirror], request: MirrorRequest, choice: Optional[MirrorChoice]) -> Mirror:
+    """Returns a new mirror with default options. Raises ConfigError if data or RSEs are missing."""
+    if request.name is not None and (request.rse_expression is None or choice is None):
+        raise ConfigError(
+            f"a new mirror needs data and --rse, and there is no mirror {request.name!r} to change; this instance"
+            f" has {choices(request.name, mirrors)}"
+        )
+    if choice is None:
+        raise ConfigError("say what to mirror: DIDs or DOIs, --organisation, --scope, --filter or --rare")
+    if request.rse_expression is None:
+        raise ConfigError("say where to store the copies: --rse takes an RSE, or an expression")
+    return Mirror(request.name or _free_name(choice, mirrors), choice, request.rse_expression)
+
+
+def _with_options(mirror: Mirror, request: MirrorRequest) -> Mirror:
+    """Returns a mirror with the options that the request gives. The others stay as they are."""
+    if request.rse_expression is not None:
+        mirror = mirror._replace(rse_expression=request.rse_expression)
+    if request.account is not None:
+        mirror = mirror._replace(account=request.account)
+    if request.activity is not None:
+        mirror = mirror._replace(activity=request.activity)
+    if request.is_rare_first is not None:
+        mirror = mirror._replace(is_rare_first=request.is_rare_first)
     if request.budget is not None:
         mirror = mirror._replace(budget=None if math.isinf(request.budget) else int(request.budget))
     return mirror
 
 
-def _existing(known: Mapping[str, Mirror], request: MirrorRequest, choice: Optional[MirrorChoice]) -> Optional[Mirror]:
-    """Returns the mirror that has the name, or without a name the same data at the same RSEs."""
-    if request.name is None:
-        for mirror in known.values():
-            is_same = mirror.choice == choice and mirror.rse_expression == request.rse_expression
-            if is_same and not mirror.is_left_behind:
-                return mirror
-        return None
-    found = known.get(request.name)
-    if found is None:
-        return None
-    if choice not in (None, MirrorChoice(), found.choice):
-        raise ConfigError(f"mirror {found.name} is for {found.choice}, which cannot be changed; choose another --name")
-    return found
-
-
 def _choice(tx: RucioTransaction, request: MirrorRequest) -> Optional[MirrorChoice]:
-    """Returns which data are meant; None if the request does not say."""
-    organisation, scope = request.organisation, request.scope
-    if organisation is not None and (unknown := names.no_member(tx.charter, organisation)):
-        raise ConfigError(unknown)
-    if scope is not None:
-        if unknown := names.no_scope(tx.connection, tx.charter, scope):
-            raise ConfigError(unknown)
-        scope = selection.common_scope(tx, scope)
-        home = tx.charter.home(scope)
-        if home is None:
-            raise ConfigError(f"scope {scope} is outside the prefixes of all members, so it has no public data")
-        if organisation not in (None, home.name):
-            raise ConfigError(f"scope {scope} belongs to {home.name}, not to {organisation}; leave out --organisation")
+    """Returns which data are meant; None if the request does not say. Raises ConfigError."""
+    organisation = request.organisation
+    if organisation is not None and (mistake := names.no_member(tx.charter, organisation)):
+        raise ConfigError(mistake)
+    scope = None if request.scope is None else _checked_scope(tx, request.scope, organisation)
     dids = {named.did for named in selection.resolve(tx, request.data)}
     if request.with_parts:
         parts, missing = selection.parts_of(tx, dids)
@@ -300,14 +320,33 @@ def _choice(tx: RucioTransaction, request: MirrorRequest) -> Optional[MirrorChoi
             raise ConfigError(f"these parts are not public here: {some_of(missing)}; name the others one by one")
         dids |= parts
     choice = MirrorChoice(tuple(sorted(dids)), organisation, scope, request.filter)
-    return choice if choice != MirrorChoice() or request.is_rare_first else None
+    if choice == MirrorChoice() and not request.is_rare_first:  # --rare alone chooses the data of all others
+        return None
+    return choice
 
 
-def _free_name(choice: MirrorChoice, known: Mapping[str, Mirror]) -> str:
-    stem = choice.dids[0].name if choice.dids else choice.scope or choice.organisation or choice.filter or "rare"
-    stem = re.sub("[^A-Za-z0-9._]+", "-", stem)[:STEM_CHARS_MAX].strip("-._") or "mirror"
+def _checked_scope(tx: RucioTransaction, typed: str, organisation: Optional[str]) -> str:
+    """Returns the common name of a scope. Raises ConfigError unless a member is its home, and is
+    `organisation` if that is given."""
+    if mistake := names.no_scope(tx.connection, tx.charter, typed):
+        raise ConfigError(mistake)
+    scope = selection.common_scope(tx, typed)
+    home = tx.charter.home(scope)
+    if home is None:
+        raise ConfigError(f"scope {scope} is outside the prefixes of all members, so it has no public data")
+    if organisation not in (None, home.name):
+        raise ConfigError(f"scope {scope} belongs to {home.name}, not to {organisation}; leave out --organisation")
+    return scope
+
+
+def _free_name(choice: MirrorChoice, mirrors: Mapping[str, Mirror]) -> str:
+    """Makes a name for a new mirror from its data, with a number if that name is taken."""
+    subject = choice.scope or choice.organisation or choice.filter or "rare"
+    if choice.dids:
+        subject = choice.dids[0].name
+    stem = re.sub("[^A-Za-z0-9._]+", "-", subject)[:STEM_CHARS_MAX].strip("-._") or "mirror"
     name, number = stem, 1
-    while name in known:
+    while name in mirrors:
         number += 1
         name = f"{stem}-{number}"
     return name
@@ -323,11 +362,12 @@ def _refused(tx: RucioTransaction, planned: MirrorPlan) -> Counter[MirrorProblem
     gets_nothing = sum(refused.values()) == len(planned.added)
     for problem in refused:
         if planned.has_new_rses and (gets_nothing or problem.code == refusals.OVERLAP):
-            raise ConfigError(refusals.in_words(problem))
+            raise ConfigError(refusals.describe(problem))
     return refused
 
 
 def _tell_of_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialogue) -> None:
+    """Warns if the named records have parts that are left out, or if --with-parts adds nothing."""
     left_out = selection.parts_left_out(tx, selection.resolve(tx, request.data), "add --with-parts to include them")
     if left_out and not request.with_parts:
         dialogue.warn(*left_out)
@@ -336,21 +376,40 @@ def _tell_of_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialo
 
 
 def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dialogue: Dialogue) -> None:
-    """Tells the operator what he is about to agree to. Raises ConfigError if it cannot work."""
-    mirror, added = planned.mirror, planned.added
+    """Tells the operator what the plan would do. Raises ConfigError if it cannot work."""
+    mirror = planned.mirror
     rses = targets.rses(tx, mirror.rse_expression)
-    quota = targets.quota_left(tx, mirror, rses)
-    amount = progress.amount_of(added)
+    quota_bytes = targets.quota_left(tx, mirror, rses)
     is_unlisted = plan.is_unlisted(tx)
-    command = targets.more_quota(mirror.account, rses[0].name)
-    if not quota and planned.has_new_rses:
+    quota_command = targets.more_quota(mirror.account, rses[0].name)
+
+    # All errors come before the first line, so that no plan is shown that cannot work.
+    if not quota_bytes and planned.has_new_rses:
         raise ConfigError(
             f"the account {mirror.account} has no quota left at {mirror.rse_expression}; name another one with"
-            f" --account, or run '{command}'"
+            f" --account, or run '{quota_command}'"
         )
     if mirror.choice.dids and not planned.after and not is_unlisted:
         raise ConfigError(f"no public dataset belongs to {mirror.choice}; widen the selection")
     refused = _refused(tx, planned)
+
+    _describe_plan(planned, rses, dialogue)
+    _warn_of_data(tx, planned, refused, is_unlisted, dialogue)
+    if with_tokens := [rse.name for rse in rses if transfers.uses_tokens(rse)]:
+        dialogue.warn(f"copies from other members need X.509 at {', '.join(with_tokens)} too, despite oidc_support")
+    added = planned.added
+    if progress.amount_of(added).bytes > quota_bytes:
+        dialogue.warn(
+            f"the account {mirror.account} has only {size(int(quota_bytes))} of quota left there; run '{quota_command}'"
+        )
+    for problem in visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms()):
+        dialogue.warn(refusals.describe(problem))
+
+
+def _describe_plan(planned: MirrorPlan, rses: list[LocalRse], dialogue: Dialogue) -> None:
+    """Says how much is copied to which RSEs, and what the budget leaves out."""
+    mirror = planned.mirror
+    amount = progress.amount_of(planned.added)
     dialogue.note(f"mirror {mirror.name}: {mirror.choice}")
     dialogue.note(f"  to copy:  {amount}, to {', '.join(rse.name for rse in rses)}, by rules of {mirror.account}")
     if (old := planned.left_behind) is not None:
@@ -358,21 +417,22 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
             f"  it moves: its rules at {old.rse_expression} stay, as mirror {old.name}, until you remove that"
         )
     if mirror.budget is not None:
-        left = progress.amount_of([row for row in planned.after.values() if row.state == LEFT_OUT])
-        dialogue.note(f"  budget:   {size(mirror.budget)}{f', which leaves out {left}' if left.datasets else ''}")
+        left_out = progress.amount_of([row for row in planned.after.values() if row.state == LEFT_OUT])
+        remark = f", which leaves out {left_out}" if left_out.datasets else ""
+        dialogue.note(f"  budget:   {size(mirror.budget)}{remark}")
     elif not mirror.choice.dids:
         dialogue.note("  budget:   none, so all later data are copied too")
+
+
+def _warn_of_data(
+    tx: RucioTransaction, planned: MirrorPlan, refused: Counter[MirrorProblem], is_unlisted: bool, dialogue: Dialogue
+) -> None:
+    """Warns of datasets that are not listed yet, get no rule, or lack files at their home."""
     if is_unlisted:
         dialogue.warn("the node has not scanned all new containers yet, so there may be more; see 'nsync status'")
     elif not planned.after:
         dialogue.warn("no public data match now, so only later ones are copied; check it with 'nsync query'")
     for problem, count in refused.items():
-        dialogue.warn(f"no rule for {counted(count, 'dataset')}: {refusals.in_words(problem)}")
-    for problem in progress.short_datasets(tx, added):
+        dialogue.warn(f"no rule for {counted(count, 'dataset')}: {refusals.describe(problem)}")
+    for problem in progress.short_datasets(tx, planned.added):
         dialogue.warn(f"{problem.text}; {problem.fix}")
-    if with_tokens := [rse.name for rse in rses if transfers.uses_tokens(rse)]:
-        dialogue.warn(f"copies from other members need X.509 at {', '.join(with_tokens)} too, despite oidc_support")
-    if amount.bytes > quota:
-        dialogue.warn(f"the account {mirror.account} has only {size(int(quota))} of quota left there; run '{command}'")
-    for problem in visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms()):
-        dialogue.warn(f"{problem.text}; {adapt_commands(problem.fix)}")

@@ -15,7 +15,7 @@ from typing import Any, Optional
 
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
-from sqlalchemy import Connection, Row, exists, select, update
+from sqlalchemy import Connection, Row, Select, exists, select, update
 
 from nsync.preservation.mirrors import tables
 from nsync.preservation.mirrors.tables import DELETED, MIRRORED, OLD, RULED, RULES, Mirror, MirroredDataset
@@ -26,7 +26,7 @@ from nsync.store import schema
 from nsync.store.sql.transactions import retried
 
 STEM_CHARS_MAX = 56
-"""How much of a name is kept before `@old`. A name has at most 64 characters."""
+"""How much of a name remains before `@old`. A name has at most 64 characters."""
 
 _HISTORY = models.ReplicationRuleHistoryRecent.__table__.c
 
@@ -34,10 +34,10 @@ _HISTORY = models.ReplicationRuleHistoryRecent.__table__.c
 # ---- a whole mirror
 
 
-def left_behind(mirror: Mirror, known: Mapping[str, Mirror]) -> Mirror:
+def left_behind(mirror: Mirror, mirrors: Mapping[str, Mirror]) -> Mirror:
     """Returns the mirror that gets the rules of `mirror`, when that moves."""
     number = 1
-    while f"{_stem(mirror)}{number}" in known:
+    while f"{_stem(mirror)}{number}" in mirrors:
         number += 1
     return mirror._replace(name=f"{_stem(mirror)}{number}", budget=None, revision=0)
 
@@ -82,28 +82,38 @@ def follow(database: RucioDatabase, name: str) -> None:
 def moved_rules(
     tx: RucioTransaction, mirror: Mirror, states: Collection[str] = (RULED,)
 ) -> dict[MirroredDataset, MirroredDataset]:
-    """Returns the rows whose rule was replaced, each with the row that names the new one.
+    """Returns the rows in these states whose rule was replaced, each with the row that names the
+    new rule.
 
     While the old rule waits for its child, it stays the rule of the mirror: it has the bytes.
     """
     lasts = RULES.c.expires_at.is_(None) | (RULES.c.expires_at > utc_now()) | RULES.c.child_rule_id.is_not(None)
     has_rule = exists().where(RULES.c.id == MIRRORED.rule_id, lasts)
-    ended = tables.datasets(tx.connection, mirror.name, MIRRORED.state.in_(states), ~has_rule)
-    names = list(tables.mirrors(tx.connection)) if ended else []
+    without_rule = tables.datasets(tx.connection, mirror.name, MIRRORED.state.in_(states), ~has_rule)
+    if not without_rule:
+        return {}
+    mirror_names = list(tables.mirrors(tx.connection))
     moved = {}
-    for row in ended:
-        # Rucio links a new rule to the old one only if it is not OK at once. But it copies the
-        # comment.
-        children = select(_HISTORY.child_rule_id).where(_HISTORY.id == row.rule_id)
-        is_of_dataset = (RULES.c.scope == InternalScope(swapped(row.did.scope))) & (RULES.c.name == row.did.name)
-        is_taken = exists().where(MIRRORED.mirror.in_(names), tables.is_row(row.did), MIRRORED.rule_id == RULES.c.id)
-        free = select(RULES.c.id, RULES.c.locked).where(lasts, ~is_taken).order_by(RULES.c.created_at)
-        new = tx.session.execute(free.where(RULES.c.id.in_(children))).first()
-        if new is None:
-            new = tx.session.execute(free.where(is_of_dataset, RULES.c.comments == mirror.comment)).first()
-        if new is not None:
-            moved[row] = _with_rule(row, new)
+    for row in without_rule:
+        belongs_to_a_mirror = exists().where(
+            MIRRORED.mirror.in_(mirror_names), tables.is_row(row.did), MIRRORED.rule_id == RULES.c.id
+        )
+        free_rules = select(RULES.c.id, RULES.c.locked).where(lasts, ~belongs_to_a_mirror).order_by(RULES.c.created_at)
+        if (successor := _successor(tx, mirror, row, free_rules)) is not None:
+            moved[row] = _with_rule(row, successor)
     return moved
+
+
+def _successor(
+    tx: RucioTransaction, mirror: Mirror, row: MirroredDataset, free_rules: Select[Any]
+) -> Optional[Row[Any]]:
+    """Finds among `free_rules` the one that has replaced the rule of a row."""
+    children = select(_HISTORY.child_rule_id).where(_HISTORY.id == row.rule_id)
+    if (child := tx.session.execute(free_rules.where(RULES.c.id.in_(children))).first()) is not None:
+        return child
+    # Rucio links a new rule to the old one only if it is not OK at once. But it copies the comment.
+    is_of_dataset = (RULES.c.scope == InternalScope(swapped(row.did.scope))) & (RULES.c.name == row.did.name)
+    return tx.session.execute(free_rules.where(is_of_dataset, RULES.c.comments == mirror.comment)).first()
 
 
 def _with_rule(row: MirroredDataset, rule: Row[Any]) -> MirroredDataset:

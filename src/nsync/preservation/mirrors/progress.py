@@ -34,7 +34,7 @@ from nsync.store import comparisons, schema
 from nsync.wording import counted, size
 
 EXAMINED_MAX = 20
-"""Says of how many stuck rules, and of how many others that are not done, the cause is sought."""
+"""The number of stuck rules, and of other unfinished ones, for which the cause is sought."""
 
 _PUBLIC = schema.dataset.c
 IS_PUBLIC = exists().where(_PUBLIC.scope == MIRRORED.scope, _PUBLIC.name == MIRRORED.name)
@@ -68,7 +68,7 @@ _UNCONFIRMED = sql(
 
 
 class MirrorAmount(NamedTuple):
-    """Sums up datasets. A file that several of them hold counts once."""
+    """Sums up datasets. A file that several of them contain counts once."""
 
     datasets: int = 0
     files: int = 0
@@ -94,25 +94,30 @@ def amount_of(rows: Sequence[MirroredDataset]) -> MirrorAmount:
 def amounts(tx: RucioTransaction, mirror: Mirror) -> MirrorAmounts:
     """Returns the progress of a mirror."""
     is_done = exists().where(RULES.c.id == MIRRORED.rule_id, _IS_DONE).correlate(schema.mirrored)
-    datasets, files, length = _sum(tx, mirror, is_done)
+    done_datasets, copied_files, copied_bytes = _sum(tx, mirror, is_done)
     for row in tables.datasets(tx.connection, mirror.name, _IS_RULED, ~is_done):
-        here = select(func.count(), func.coalesce(func.sum(LOCKS.c.bytes), 0)).where(LOCKS.c.rule_id == row.rule_id)
-        copied_files, copied_bytes = tx.connection.execute(here.where(LOCKS.c.state == LockState.OK)).one()
-        files += max(0, min(copied_files, row.files) - row.shared_files)
-        length += max(0, min(int(copied_bytes), row.bytes) - row.shared_bytes)
-    copied = MirrorAmount(datasets, files, length)
-    return MirrorAmounts(_sum(tx, mirror, IS_TAKEN), copied, _sum(tx, mirror, MIRRORED.state == LEFT_OUT))
+        locks = select(func.count(), func.coalesce(func.sum(LOCKS.c.bytes), 0)).where(LOCKS.c.rule_id == row.rule_id)
+        arrived_files, arrived_bytes = tx.connection.execute(locks.where(LOCKS.c.state == LockState.OK)).one()
+        # Shared files count with the dataset that pays for them, so they are subtracted here.
+        copied_files += max(0, min(arrived_files, row.files) - row.shared_files)
+        copied_bytes += max(0, min(int(arrived_bytes), row.bytes) - row.shared_bytes)
+    return MirrorAmounts(
+        taken=_sum(tx, mirror, IS_TAKEN),
+        copied=MirrorAmount(done_datasets, copied_files, copied_bytes),
+        left_out=_sum(tx, mirror, MIRRORED.state == LEFT_OUT),
+    )
 
 
 def problems(tx: RucioTransaction, mirror: Mirror, now: datetime, in_status: bool = False) -> list[MirrorProblem]:
-    """Returns what holds a mirror up, and what it does not copy. `now` is in UTC. `in_status`
-    leaves out the datasets that have their own line there: the unreadable and the kept ones."""
+    """Returns what blocks a mirror, and what it does not copy. `now` is in UTC. `in_status` leaves
+    out the datasets that have their own line in `nsync status`: the unreadable and the kept
+    ones."""
     if mirror.is_ending:
         return [MirrorProblem("ending", "its removal has not finished", f"run 'nsync mirror remove {mirror.name}'")]
-    held_up = _held_up(tx, mirror, now, in_status)
+    blocked = _blocked_rules(tx, mirror, now, in_status)
     if mirror.is_left_behind:
-        return [*held_up, _of_move(tx, mirror)]
-    return [*held_up, *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror, in_status)]
+        return [*blocked, _of_move(tx, mirror)]
+    return [*blocked, *_refused(tx, mirror), *_of_budget(tx, mirror), *_notes(tx, mirror, in_status)]
 
 
 def given_up(tx: RucioTransaction, mirror: Mirror) -> int:
@@ -134,8 +139,8 @@ def bad_files(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
     if row is None:
         return []
     count, scope, name = row
-    found = f"{counted(count, 'copied file')} {'is' if count == 1 else 'are'} found bad, such as {scope}:{name}"
-    return [MirrorProblem("bad-file", found, "'nsync verify' says why it is not repaired")]
+    text = f"{counted(count, 'copied file')} {'is' if count == 1 else 'are'} found bad, such as {scope}:{name}"
+    return [MirrorProblem("bad-file", text, "'nsync verify' says why it is not repaired")]
 
 
 def unconfirmed(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
@@ -143,26 +148,27 @@ def unconfirmed(tx: RucioTransaction, mirror: Mirror) -> list[MirrorProblem]:
     if not replica_marks.has_unconfirmed(tx.connection):
         return []
     count = tx.connection.execute(_UNCONFIRMED, {"mirror": mirror.name}).scalar_one()
-    found = f"the rows of {counted(count, 'file')} were restored from a backup or a log, and the bytes may be gone"
-    return [MirrorProblem("unconfirmed", found, "'nsync verify' verifies and repairs them")] if count else []
+    text = f"the rows of {counted(count, 'file')} were restored from a backup or a log, and the bytes may be gone"
+    return [MirrorProblem("unconfirmed", text, "'nsync verify' verifies and repairs them")] if count else []
 
 
-def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime, in_status: bool) -> Iterator[MirrorProblem]:
-    """Examines the rules of public datasets. The mirror owes no copy of the others."""
-    names = (MIRRORED.scope + ":" + MIRRORED.name).label("dataset")
-    unfinished = _with_rules(mirror, RULES, names).where(~_IS_DONE, IS_PUBLIC)
+def _blocked_rules(tx: RucioTransaction, mirror: Mirror, now: datetime, in_status: bool) -> Iterator[MirrorProblem]:
+    """Yields one problem for each cause that blocks rules. Only the rules of public datasets are
+    examined, since the mirror owes no copy of the others."""
+    dataset_name = (MIRRORED.scope + ":" + MIRRORED.name).label("dataset")
+    unfinished = _with_rules(mirror, RULES, dataset_name).where(~_IS_DONE, IS_PUBLIC)
     unfinished = unfinished.order_by(RULES.c.updated_at).limit(EXAMINED_MAX)
-    found: dict[str, list[tuple[str, RuleCause]]] = defaultdict(list)
-    for kind in (_IS_STUCK, ~_IS_STUCK):
+    datasets_by_code: dict[str, list[str]] = defaultdict(list)
+    first_by_code: dict[str, RuleCause] = {}
+    for kind in (_IS_STUCK, ~_IS_STUCK):  # each has its own limit, so that neither hides the other
         for rule in tx.connection.execute(unfinished.where(kind)).all():
             if in_status and causes.waits_for_unreadable(tx, rule):
                 continue
             if (cause := causes.cause(tx, rule, now)) is not None:
-                found[cause.code].append((rule.dataset, cause))
-    for code, held_up in found.items():
-        datasets = [dataset for dataset, _ in held_up]
-        _, first_cause = held_up[0]
-        yield MirrorProblem(code, f"{some_of(datasets, 1)}: {first_cause.text}", first_cause.fix)
+                datasets_by_code[cause.code].append(rule.dataset)
+                first_by_code.setdefault(cause.code, cause)
+    for code, cause in first_by_code.items():
+        yield MirrorProblem(code, f"{some_of(datasets_by_code[code], 1)}: {cause.text}", cause.fix)
     stuck = tx.connection.execute(_with_rules(mirror, func.count()).where(_IS_STUCK, IS_PUBLIC)).scalar_one()
     if stuck > EXAMINED_MAX:
         text = f"{stuck} rules are stuck in all, and {EXAMINED_MAX} of them were examined"
@@ -170,6 +176,7 @@ def _held_up(tx: RucioTransaction, mirror: Mirror, now: datetime, in_status: boo
 
 
 def _refused(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
+    """Yields one problem for each reason for which datasets have got no rule."""
     whys = select(MIRRORED.why, MIRRORED.cause).where(
         MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED, MIRRORED.why != ""
     )
@@ -184,6 +191,7 @@ def _refused(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
 
 
 def _of_budget(tx: RucioTransaction, mirror: Mirror) -> Iterator[MirrorProblem]:
+    """Reports that a mirror exceeds its budget, and which datasets the budget leaves out."""
     if mirror.budget is None:
         return
     fix = f"raise it with 'nsync mirror add --name {mirror.name} --budget SIZE'"
@@ -201,9 +209,13 @@ def _of_move(tx: RucioTransaction, old: Mirror) -> MirrorProblem:
     new = moves.moved_to(tx.connection, old)
     if new is None:
         return MirrorProblem("left-behind", "it copies no more data", f"{removal} ends its rules", is_note=True)
-    there = schema.mirrored.alias().c
-    is_same = (there.mirror == new.name) & (there.scope == MIRRORED.scope) & (there.name == MIRRORED.name)
-    has_arrived = exists().where(is_same, RULES.c.id == there.rule_id, _IS_DONE).correlate(schema.mirrored)
+    of_new_mirror = schema.mirrored.alias().c
+    is_same = (
+        (of_new_mirror.mirror == new.name)
+        & (of_new_mirror.scope == MIRRORED.scope)
+        & (of_new_mirror.name == MIRRORED.name)
+    )
+    has_arrived = exists().where(is_same, RULES.c.id == of_new_mirror.rule_id, _IS_DONE).correlate(schema.mirrored)
     if named := _named(tx, old, _IS_RULED & ~has_arrived):
         text = f"mirror {new.name} moves to {new.rse_expression}, and does not have all files of {named} there"
         fix = f"see 'nsync mirror list {new.name}'. Kept files and data that are not public do not move"
@@ -214,10 +226,13 @@ def _of_move(tx: RucioTransaction, old: Mirror) -> MirrorProblem:
 
 
 def _notes(tx: RucioTransaction, mirror: Mirror, in_status: bool) -> Iterator[MirrorProblem]:
+    """Yields notes about rules that somebody has moved, deleted or given a lifetime, and about
+    datasets that are not public any more."""
     again = f"'nsync mirror add --name {mirror.name}'"
     has_child = exists().where(RULES.c.id == MIRRORED.rule_id, RULES.c.child_rule_id.is_not(None))
     replaced = [row.rule_id for row in moves.moved_rules(tx, mirror)]
     is_moving = has_child.correlate(schema.mirrored) | MIRRORED.rule_id.in_(replaced)
+    # A rule that is being moved also expires or is gone. It gets this note, and not the next two.
     if named := _named(tx, mirror, is_moving):
         fix = "the mirror adopts the new rule when that rule has all files"
         yield MirrorProblem("moved", f"somebody has moved the rule for {named}", fix, is_note=True)
@@ -230,7 +245,9 @@ def _notes(tx: RucioTransaction, mirror: Mirror, in_status: bool) -> Iterator[Mi
         fix = f"when it has ended, {again} makes a new one"
         yield MirrorProblem("expires", f"the rule for {named} was given a lifetime", fix, is_note=True)
     is_private = _IS_RULED & ~IS_PUBLIC
-    if named := _named(tx, mirror, is_private & ~is_parked(MIRRORED.scope, MIRRORED.name) if in_status else is_private):
+    if in_status:  # kept datasets have their own line there
+        is_private = is_private & ~is_parked(MIRRORED.scope, MIRRORED.name)
+    if named := _named(tx, mirror, is_private):
         text = f"not public any more: {named}. Any copies stay, and count against the budget"
         fix = (
             "'nsync log DID' shows who changed it. 'nsync did release DID' releases kept files, and 'nsync mirror"
@@ -245,6 +262,7 @@ def _with_rules(mirror: Mirror, *columns: Any) -> Select[Any]:
 
 
 def _sum(tx: RucioTransaction, mirror: Mirror, where: ColumnElement[bool]) -> MirrorAmount:
+    """Sums up the datasets of a mirror that meet a condition, without their shared files."""
     own = (MIRRORED.files - MIRRORED.shared_files, MIRRORED.bytes - MIRRORED.shared_bytes)
     query = select(func.count(), *map(func.sum, own)).where(MIRRORED.mirror == mirror.name, where)
     return MirrorAmount._make(int(total or 0) for total in tx.connection.execute(query).one())

@@ -13,6 +13,7 @@ a dataset, and so it never runs under the write lock.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import cache
 from typing import Optional
@@ -51,39 +52,44 @@ ones."""
 
 
 def of_datasets(tx: RucioTransaction, mirror: Mirror, rows: Iterable[MirroredDataset]) -> dict[Did, MirrorProblem]:
-    """Returns the datasets that are refused. Raises ConfigError if the mirror has no RSE."""
+    """Returns the datasets that are refused, each with its first problem. Raises ConfigError if the
+    mirror has no RSE."""
     storage = _Storage(tx, targets.rses(tx, mirror.rse_expression))
-    sums, refused = Sums(tx), {}
+    sums = Sums(tx)
+    refused = {}
     with using_indexes(tx.connection):
         for row in rows:
-            if problem := hidden_files(sums, row.did) or storage.problem(row) or _denial(tx, mirror, row):
+            problem = hidden_files(sums, row.did) or storage.problem(row) or _denial(tx, mirror, row)
+            if problem is not None:
                 refused[row.did] = problem
     return refused
 
 
-def in_words(problem: MirrorProblem) -> str:
-    """Returns a refusal with its fix."""
+def describe(problem: MirrorProblem) -> str:
+    """Returns the text of a refusal with its fix."""
     return f"{problem.text}; {adapt_commands(problem.fix)}"
 
 
 class _Storage:
     """Compares the RSEs of datasets with those of the mirror. Many datasets have the same ones."""
 
-    def __init__(self, tx: RucioTransaction, at: Sequence[LocalRse]) -> None:
-        self._tx, self._targets = tx, at
+    def __init__(self, tx: RucioTransaction, target_rses: Sequence[LocalRse]) -> None:
+        self._tx, self._targets = tx, target_rses
         self._rses = {rse.id: rse for rse in tx.rows.all_rses() if not rse.deleted}
         self._routes = TransferRoutes(tx)
         self._overlap, self._no_route = cache(self._find_overlap), cache(self._find_no_route)
 
     def problem(self, row: MirroredDataset) -> Optional[MirrorProblem]:
-        found = self._tx.connection.execute(_REPLICAS, {"scope": internal(row.did.scope), "name": row.did.name})
-        available = {rse_id: files for rse_id, files in found if rse_id in self._rses}
-        for rse_id in available:
+        """Returns why the storage forbids the rule of a dataset: an overlap, or a missing route."""
+        counts = self._tx.connection.execute(_REPLICAS, {"scope": internal(row.did.scope), "name": row.did.name})
+        available_at = {rse_id: files for rse_id, files in counts if rse_id in self._rses}
+        # An overlap comes first: files that seem to be at the target already may be the originals.
+        for rse_id in available_at:
             if problem := self._overlap(rse_id):
                 return problem
-        if any(available.get(target.id, 0) >= row.files for target in self._targets):  # Rucio chooses that one
-            return None
-        return self._no_route(frozenset(rse_id for rse_id, files in available.items() if files))
+        if any(available_at.get(target.id, 0) >= row.files for target in self._targets):
+            return None  # Rucio chooses the target that has all files, so it needs no route
+        return self._no_route(frozenset(rse_id for rse_id, files in available_at.items() if files))
 
     def _find_overlap(self, source_id: str) -> Optional[MirrorProblem]:
         source = self._rses[source_id]
@@ -110,14 +116,17 @@ class _Storage:
 
 def hidden_files(sums: Sums, did: Did) -> Optional[MirrorProblem]:
     """Refuses a dataset that lists hidden files of another home. A rule would take those too."""
-    files = sums.as_readers_see(files_in(sums.of({did: fields.DATASET})[did]))
-    hidden = [(spread.scope, amount.files) for spread, amount in files if spread.visibility == NOT_PUBLIC]
-    if not hidden:
+    hidden_by_scope = Counter[str]()
+    ranges = sums.of({did: fields.DATASET})[did]
+    for placement, amount in sums.as_readers_see(files_in(ranges)):
+        if placement.visibility == NOT_PUBLIC:
+            hidden_by_scope[placement.scope] += amount.files
+    if not hidden_by_scope:
         return None
-    scopes, count = sorted({scope for scope, _ in hidden}), sum(files for _, files in hidden)
+    files = counted(sum(hidden_by_scope.values()), "file")
     return MirrorProblem(
         "not-public",
-        f"it lists {counted(count, 'file')} of {some_of(scopes)} that their home has not made public",
+        f"it lists {files} of {some_of(sorted(hidden_by_scope))} that their home has not made public",
         "ask their home to publish them, or the home of the dataset to detach them",
     )
 
@@ -126,14 +135,14 @@ def _denial(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Optio
     """Asks the permissions of the site, as Rucio's server does if the account adds this rule."""
     from rucio.gateway.permission import has_permission  # only a node with a mirror needs that part of a policy
 
-    asked = {
+    arguments = {
         "dids": [{"scope": swapped(row.did.scope), "name": row.did.name}],
         "account": mirror.account,
         "rse_expression": mirror.rse_expression,
         **rule_options(mirror, row),
     }
     try:
-        answer = has_permission(mirror.account, "add_rule", asked, session=tx.session)
+        answer = has_permission(mirror.account, "add_rule", arguments, session=tx.session)
         is_allowed, reason = answer.allowed, answer.message
     except RucioException as error:
         is_allowed, reason = False, str(error)

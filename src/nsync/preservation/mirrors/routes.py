@@ -1,4 +1,4 @@
-"""Tells whether Rucio's conveyor has a way from some RSEs to another one, and what is missing.
+"""Tells whether Rucio's conveyor has a route from some RSEs to another one, and what is missing.
 
 It follows rucio/core/topology.py. Each hop needs a transfer tool that both ends have, a distance,
 and a protocol for third-party copies. It asks no storage, so it knows nothing of credentials.
@@ -32,13 +32,13 @@ _DISTANCE = models.Distance.__table__.c
 
 
 class TransferRoutes:
-    """Knows the ways between RSEs within one transaction."""
+    """Finds the routes between RSEs within one transaction."""
 
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
 
     def problem(self, sources: Sequence[LocalRse], target: LocalRse) -> Optional[MirrorProblem]:
-        """Says what a direct transfer lacks; None if a source has a way, also by other RSEs."""
+        """Says what a direct transfer lacks; None if a source has a route, also by other RSEs."""
         direct = self._problem_of_hop(sources, target)
         if direct is None or self._problem_of_hop(self._with_stopovers(sources), target) is None:
             return None
@@ -61,6 +61,10 @@ class TransferRoutes:
         return [rse for rse in self._tx.rows.all_rses() if rse.id in ids]
 
     def _problem_of_hop(self, sources: Sequence[LocalRse], target: LocalRse) -> Optional[MirrorProblem]:
+        """Says what a direct transfer to `target` lacks; None if one of the sources has all.
+
+        Each test narrows the sources, since the same source must pass them all.
+        """
         tools = [tool for tool in _TOOLS if target.attributes.get(tool)]
         if not tools:
             return MirrorProblem("no-fts", f"{target.name} has no attribute fts", _set_fts(target))
@@ -93,9 +97,9 @@ class TransferRoutes:
         if not offered:
             text = f"no source ({_names(sources)}) has a protocol for third-party copies"
             return MirrorProblem("no-protocol", text, f"{sources[0].fact.instance} must allow them")
-        taken = {row.scheme for row in protocols[target.id] if row.third_party_copy_write is not None}
-        similar = {other for scheme in taken for other in release.similar_schemes().get(scheme, ())}
-        if offered & (taken | similar):
+        accepted = {row.scheme for row in protocols[target.id] if row.third_party_copy_write is not None}
+        similar = {other for scheme in accepted for other in release.similar_schemes().get(scheme, ())}
+        if offered & (accepted | similar):
             return None
         text = (
             f"the sources ({_names(sources)}) offer third-party copies by {' or '.join(sorted(offered))}, which"

@@ -57,13 +57,13 @@ class PendingRule(NamedTuple):
 
 
 def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random] = None) -> list[Did]:
-    """Returns the public datasets that wait for a rule, in the order of the mirror. With `retry`,
-    some that were refused follow."""
+    """Returns the public datasets that wait for a rule, in the order of the mirror. With `retry`, a
+    random sample of those that were refused follows."""
     public = schema.dataset.c
     is_same = (public.scope == MIRRORED.scope) & (public.name == MIRRORED.name)
     query = select(MIRRORED.scope, MIRRORED.name, MIRRORED.why != "").join(schema.dataset, is_same)
     query = query.where(MIRRORED.mirror == mirror.name, MIRRORED.state == WANTED)
-    rarity = (public.copies == 0, public.copies) if mirror.is_rare_first else ()
+    rarity = (public.copies == 0, public.copies) if mirror.is_rare_first else ()  # without any copy last
     rows = connection.execute(query.order_by(*rarity, MIRRORED.scope, MIRRORED.name)).all()
     dids = [Did(scope, name) for scope, name, is_refused in rows if not is_refused]
     if retry is not None:
@@ -73,8 +73,8 @@ def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random
 
 
 def settled(tx: RucioTransaction, dids: list[Did]) -> list[Did]:
-    """Leaves out the datasets that a lagging log has filled or made public, since its rest may take
-    that back (R7.21)."""
+    """Leaves out the datasets that a log has filled or made public while this node is behind with
+    it, since the rest of that log may take that back (R7.21)."""
     if not dids or not tx.backlog.lags:
         return dids
     with in_effect(tx.connection):
@@ -84,47 +84,61 @@ def settled(tx: RucioTransaction, dids: list[Did]) -> list[Did]:
 
 
 def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> deque[PendingRule]:
-    """Finds which of these datasets must not get their rule. It only reads."""
+    """Returns these datasets for `make_some`, each with the reason if it must not get its rule. It
+    only reads, since it is too slow to run under the write lock."""
     with database.reading() as tx:
-        rows = [row for did in dids for row in tables.datasets(tx.connection, mirror.name, tables.is_row(did))]
+        rows = []
+        for did in dids:
+            rows += tables.datasets(tx.connection, mirror.name, tables.is_row(did))
         try:
             refused = refusals.of_datasets(tx, mirror, rows)
-        except ConfigError as error:
+        except ConfigError as error:  # the mirror has no usable RSE
             return deque(PendingRule(did, str(error)) for did in dids)
-    reasons = {did: refusals.in_words(problem) for did, problem in refused.items()}
+    reasons = {did: refusals.describe(problem) for did, problem in refused.items()}
     return deque(PendingRule(row.did, reasons.get(row.did, "")) for row in rows)
 
 
 def make_some(database: RucioDatabase, mirror: Mirror, pending: deque[PendingRule]) -> int:
     """Makes or refuses the first of `pending` in one transaction, and takes these out. Returns how
     many rules it has made."""
-    done, made = _make_some(database, mirror, pending)
-    for _ in range(done):  # only after the commit, since the transaction may be repeated
+    handled, made = _make_some(database, mirror, pending)
+    for _ in range(handled):  # only after the commit, since the transaction may be repeated
         pending.popleft()
     return made
 
 
 @retried
 def _make_some(database: RucioDatabase, mirror: Mirror, pending: deque[PendingRule]) -> tuple[int, int]:
-    done = made = 0
+    """Handles pending rules until the write lock is due to be freed, but at least one. Returns how
+    many it has handled, and how many rules it has made."""
+    handled = made = 0
     with database.writing_known_rucio("no rule is made", snapshot=False) as tx:
         if not tables.is_at_work(tx.connection, mirror):
             return len(pending), 0
-        end = time.monotonic() + HOLD_MS_MAX / 1000
-        refusal_of_all = _refusal_of_rses(tx, mirror)
-        while done < len(pending) and (not done or time.monotonic() < end):
-            did, refusal = pending[done].did, refusal_of_all or pending[done].refusal
-            for row in tables.datasets(tx.connection, mirror.name, tables.is_row(did), MIRRORED.state == WANTED):
-                new = row.refused(refusal) if refusal else _with_rule(tx, mirror, row)
-                tables.replace(tx.connection, mirror.name, [row], [new])
-                if new.state == RULED:
-                    made += 1
-                if row.why and not new.why:  # the cause is gone, so all that it has held up are wanted again
-                    is_refused = (MIRRORED.mirror == mirror.name) & (MIRRORED.why == row.why)
-                    tx.connection.execute(update(schema.mirrored).where(is_refused).values(why="", cause=""))
-            done += 1
+        deadline_s = time.monotonic() + HOLD_MS_MAX / 1000
+        refusal_of_all = _refusal_of_rses(tx, mirror)  # the RSEs may have changed since `examined`
+        for did, refusal in pending:
+            if _make_or_refuse(tx, mirror, did, refusal_of_all or refusal):
+                made += 1
+            handled += 1
+            if time.monotonic() >= deadline_s:
+                break
         failpoint("mirror-rules")
-    return done, made
+    return handled, made
+
+
+def _make_or_refuse(tx: RucioTransaction, mirror: Mirror, did: Did, refusal: str) -> bool:
+    """Makes the rule of one dataset, or stores why it gets none. Tells whether it has made one."""
+    rows = tables.datasets(tx.connection, mirror.name, tables.is_row(did), MIRRORED.state == WANTED)
+    if not rows:  # another process has made the rule, or a new plan has dropped the dataset
+        return False
+    (before,) = rows
+    after = before.refused(refusal) if refusal else _with_rule(tx, mirror, before)
+    tables.replace(tx.connection, mirror.name, [before], [after])
+    if before.why and not after.why:  # the cause is gone, so all that it has blocked are tried again
+        has_same_cause = (MIRRORED.mirror == mirror.name) & (MIRRORED.why == before.why)
+        tx.connection.execute(update(schema.mirrored).where(has_same_cause).values(why="", cause=""))
+    return after.state == RULED
 
 
 def _refusal_of_rses(tx: RucioTransaction, mirror: Mirror) -> str:
@@ -139,8 +153,8 @@ def _with_rule(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Mi
     """Returns the row with its new rule, or with the reason why Rucio makes none."""
     scope = InternalScope(swapped(row.did.scope))
     try:
-        with tx.session.begin_nested():
-            (made,) = rule.add_rule(
+        with tx.session.begin_nested():  # a refusal must not roll back the other rules
+            (rule_id,) = rule.add_rule(
                 dids=[{"scope": scope, "name": row.did.name}],
                 account=InternalAccount(mirror.account),
                 rse_expression=_unused_expression(tx, mirror, scope, row.did.name),
@@ -158,18 +172,18 @@ def _with_rule(tx: RucioTransaction, mirror: Mirror, row: MirroredDataset) -> Mi
         if isinstance(error, OperationalError):
             raise
         return row.refused(" ".join(str(error).split()))
-    is_locked = tx.session.execute(select(RULES.c.locked).where(RULES.c.id == made)).scalar_one()
-    return row._replace(state=RULED, rule_id=made, is_made_locked=bool(is_locked)).without_cause()
+    is_locked = tx.session.execute(select(RULES.c.locked).where(RULES.c.id == rule_id)).scalar_one()
+    return row._replace(state=RULED, rule_id=rule_id, is_made_locked=bool(is_locked)).without_cause()
 
 
 def _unused_expression(tx: RucioTransaction, mirror: Mirror, scope: InternalScope, name: str) -> str:
     """Returns the expression, in as many parentheses as make it differ from the rules that exist.
 
-    Rucio refuses a second rule of the same words. But the mirror must not rely on the first one,
-    which somebody else may end.
+    Rucio refuses a second rule with the same expression. But the mirror must not rely on the first
+    one, which somebody else may end.
     """
-    there = select(RULES.c.rse_expression).where(RULES.c.scope == scope, RULES.c.name == name)
-    used = set(tx.session.execute(there.where(RULES.c.account == InternalAccount(mirror.account))).scalars())
+    on_dataset = select(RULES.c.rse_expression).where(RULES.c.scope == scope, RULES.c.name == name)
+    used = set(tx.session.execute(on_dataset.where(RULES.c.account == InternalAccount(mirror.account))).scalars())
     expression = mirror.rse_expression
     while expression in used:
         expression = f"({expression})"
@@ -196,26 +210,30 @@ def end(database: RucioDatabase, name: str) -> EndedRules:
 
 @retried
 def _end_some(database: RucioDatabase, name: str) -> Optional[EndedRules]:
+    """Ends some rules of a mirror in one transaction. If none is left, it deletes the mirror and
+    returns None."""
     with database.writing_known_rucio("no rule is ended", snapshot=False) as tx:
         mirror = tables.mirrors(tx.connection).get(name)
         rows = tables.datasets(tx.connection, name, MIRRORED.state == RULED, most=PAGE_ROWS)
         if mirror is None or not rows:
             tables.forget(tx.connection, name)
             return None
-        tables.save(tx.connection, mirror._replace(is_ending=True))
-        until = time.monotonic() + HOLD_MS_MAX / 1000
-        ended, locked = 0, []
+        tables.save(tx.connection, mirror._replace(is_ending=True))  # or the node would make the rules again
+        deadline_s = time.monotonic() + HOLD_MS_MAX / 1000
+        ended = 0
+        locked_ids = []
         for row in rows:
-            found = tx.session.execute(select(RULES.c.id, RULES.c.locked).where(RULES.c.id == row.rule_id)).first()
-            if found is not None and found.locked and not row.is_made_locked:
-                locked.append(found.id)
-            elif found is not None:
-                _expire(tx, found.id)
-                ended += 1
+            its_rule = tx.session.execute(select(RULES.c.id, RULES.c.locked).where(RULES.c.id == row.rule_id)).first()
+            if its_rule is not None:
+                if its_rule.locked and not row.is_made_locked:  # somebody has locked it on purpose
+                    locked_ids.append(its_rule.id)
+                else:
+                    _expire(tx, its_rule.id)
+                    ended += 1
             tables.replace(tx.connection, name, [row], [])
-            if time.monotonic() > until:
+            if time.monotonic() > deadline_s:
                 break
-    return EndedRules(ended, tuple(locked))
+    return EndedRules(ended, tuple(locked_ids))
 
 
 def end_emptied(tx: RucioTransaction, rule_ids: Collection[str]) -> None:
@@ -231,6 +249,7 @@ def end_emptied(tx: RucioTransaction, rule_ids: Collection[str]) -> None:
 
 
 def _expire(tx: RucioTransaction, rule_id: str) -> None:
+    """Unlocks a rule and gives it the lifetime 0, so that Rucio's judge deletes it."""
     rule.update_rule(rule_id, {"locked": False}, session=tx.session)
     try:
         rule.update_rule(rule_id, {"lifetime": 0}, session=tx.session)

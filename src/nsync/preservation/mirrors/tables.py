@@ -27,7 +27,7 @@ AT_ONCE_FILES_MAX = 20
 """Up to how many files a rule gets its locks at once. Rucio's judge-injector makes those of a
 larger one, so that nsync does not hold its write lock meanwhile: a file takes 3 ms."""
 ACTIVITY = "User Subscriptions"
-"""Rucio's default activity. Release 38 does not put it in the place of None."""
+"""Rucio's default activity. Release 38 does not substitute it for None."""
 
 RULES = models.ReplicationRule.__table__
 LOCKS = models.ReplicaLock.__table__
@@ -57,7 +57,7 @@ class MirrorChoice(NamedTuple):
 
 
 class Mirror(NamedTuple):
-    """Holds what the operator has asked for."""
+    """What the operator has asked for."""
 
     name: str
     choice: MirrorChoice
@@ -65,7 +65,7 @@ class Mirror(NamedTuple):
     account: str = "root"
     activity: Optional[str] = None
     budget: Optional[int] = None
-    """Limits the bytes; None for no limit."""
+    """The limit in bytes; None for no limit."""
     is_rare_first: bool = False
     is_ending: bool = False
     """Tells whether its removal has begun. It then gets no more rules."""
@@ -74,7 +74,7 @@ class Mirror(NamedTuple):
 
     @property
     def is_left_behind(self) -> bool:
-        """Tells whether it only keeps the rules from before a move."""
+        """Tells whether it only has the rules from before a move."""
         return OLD in self.name
 
     @property

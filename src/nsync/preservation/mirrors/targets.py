@@ -1,8 +1,8 @@
-"""Finds the RSEs at which a mirror keeps its copies, and the quota that it has there."""
+"""Finds the RSEs at which a mirror stores its copies, and the quota that it has there."""
 
 from __future__ import annotations
 
-import math
+from collections.abc import Mapping
 
 from rucio.common.exception import InsufficientAccountLimit
 from rucio.common.types import InternalAccount
@@ -28,53 +28,70 @@ def rses(tx: RucioTransaction, expression: str) -> list[LocalRse]:
 
     Foreign RSEs are closed for writing, so Rucio passes them over unless somebody has opened one.
     """
+    matching = _matching(tx, expression)
+    all_rses = sorted((rse for rse in tx.rows.all_rses() if not rse.deleted), key=lambda rse: rse.name)
+    writable_ids = set(tx.session.execute(select(RSES.c.id).where(RSES.c.availability_write == true())).scalars())
+    own_names = [rse.name for rse in all_rses if rse.fact.instance == tx.me.name]
+    selected = [rse for rse in all_rses if rse.id in matching]
+    writable = [rse for rse in selected if rse.id in writable_ids]
+    _require_own(expression, selected, own_names, sorted(matching.values()))
+    _refuse_foreign(expression, writable, own_names)
+    if not writable:
+        closed = [rse.name for rse in selected if rse.name in own_names]
+        raise ConfigError(
+            f"{some_of(closed)} cannot be written to; select another RSE, or run"
+            f" 'rucio rse update {closed[0]} --key availability_write --value True'"
+        )
+    return writable
+
+
+def _matching(tx: RucioTransaction, expression: str) -> Mapping[str, str]:
+    """Returns the names of the RSEs that an expression selects, by their ids."""
     try:
-        ids = shared_rses.matching(tx.session, expression)
+        return shared_rses.matching(tx.session, expression)
     except ConfigError as error:
         raise ConfigError(
             f"{expression!r} is not an RSE expression; write the name of an RSE, or attributes as"
             " 'tier=1&type=DATADISK'"
         ) from error
-    every = sorted((rse for rse in tx.rows.all_rses() if not rse.deleted), key=lambda rse: rse.name)
-    own = [rse.name for rse in every if rse.fact.instance == tx.me.name]
-    writable_ids = set(tx.session.execute(select(RSES.c.id).where(RSES.c.availability_write == true())).scalars())
-    selected = [rse for rse in every if rse.id in ids]
-    found = [rse for rse in selected if rse.id in writable_ids]
-    if not any(rse.name in own for rse in selected):
-        what = f"only RSEs of other instances ({some_of(sorted(ids.values()))})" if selected else "no RSE"
-        raise ConfigError(f"{expression!r} selects {what}; this instance has {choices(expression, own)}")
-    if foreign := [rse.name for rse in found if rse.name not in own]:
+
+
+def _require_own(expression: str, selected: list[LocalRse], own_names: list[str], matching_names: list[str]) -> None:
+    """Raises ConfigError unless an RSE of this instance is selected."""
+    if not any(rse.name in own_names for rse in selected):
+        what = f"only RSEs of other instances ({some_of(matching_names)})" if selected else "no RSE"
+        raise ConfigError(f"{expression!r} selects {what}; this instance has {choices(expression, own_names)}")
+
+
+def _refuse_foreign(expression: str, writable: list[LocalRse], own_names: list[str]) -> None:
+    """Raises ConfigError if a rule could write to the RSE of another instance."""
+    foreign = [rse.name for rse in writable if rse.name not in own_names]
+    if foreign:
         raise ConfigError(
             f"{expression!r} selects {some_of(foreign)} of another instance, and somebody has opened that for writing;"
             f" select only your own RSEs, or run 'rucio rse update {foreign[0]} --key availability_write --value False'"
         )
-    if not found:
-        closed = [rse.name for rse in selected if rse.name in own]
-        raise ConfigError(
-            f"{some_of(closed)} cannot be written to; select another RSE, or run"
-            f" 'rucio rse update {closed[0]} --key availability_write --value True'"
-        )
-    return found
 
 
-def quota_left(tx: RucioTransaction, mirror: Mirror, at: list[LocalRse]) -> float:
-    """Returns how many more bytes Rucio allows the account at these RSEs. Raises ConfigError if it
-    has no such account."""
+def quota_left(tx: RucioTransaction, mirror: Mirror, targets: list[LocalRse]) -> float:
+    """Returns how many more bytes Rucio allows the mirror's account at these RSEs together. Raises
+    ConfigError if it has no such account."""
     active = select(models.Account.account).where(models.Account.status == AccountStatus.ACTIVE)
-    known = [account.external for account in tx.session.execute(active).scalars()]
-    if mirror.account not in known:
+    accounts = [account.external for account in tx.session.execute(active).scalars()]
+    if mirror.account not in accounts:
         raise ConfigError(
             f"there is no active account {mirror.account!r} here; name the owner of the rules with"
-            f" --account{hint(mirror.account, map(str, known))}"
+            f" --account{hint(mirror.account, map(str, accounts))}"
         )
-    described = [get_rse(rse.id, session=tx.session) for rse in at]
+    described = [get_rse(rse.id, session=tx.session) for rse in targets]
     try:
         selector = RSESelector(InternalAccount(mirror.account), described, None, 1, session=tx.session)
     except InsufficientAccountLimit:
         return 0.0
-    return float(
-        sum(min(rse["quota_left"], *rse.get("global_quota_left", {}).values(), math.inf) for rse in selector.rses)
-    )
+    total = 0
+    for rse in selector.rses:  # the limit for the RSE and each global limit that covers it all apply
+        total += min([rse["quota_left"], *rse.get("global_quota_left", {}).values()])
+    return float(total)
 
 
 def more_quota(account: str, rse: str = "RSE") -> str:

@@ -30,40 +30,55 @@ def problems(
 
 
 def _ungranted(tx: RucioTransaction, dids: Iterable[Did], now_ms: int) -> Iterator[MirrorProblem]:
-    me, by_home = tx.me, defaultdict(set)
-    for did in dids:
-        for column, *ends in tx.connection.execute(_ENDS, {"scope": internal(did.scope), "name": did.name}):
-            scope = external(column)
-            is_granted = all(tx.catalogue.rulings.may(me, scope, name, "replica", now_ms).effective for name in ends)
-            if not is_granted and (home := tx.charter.home(scope)) is not None:
-                by_home[home.name].add(scope)
-    for name, scopes in sorted(by_home.items()):
-        fix = (
-            f"only {name} can change that. Ask its operator to add {me.organisation} to '[nsync] mirrors', or to run"
-            f" 'nsync grant add {me.name} {min(scopes)} replica'"
-        )
-        if (home := tx.charter.organisation(name)) is not None and home.has_left:
-            fix = f"nobody can change that, since {name} has left the federation. The copies still serve readers here"
+    """Yields a problem for each home that does not let this instance state replicas of the
+    files."""
+    me = tx.me
+    for home_name, scopes in sorted(_scopes_without_grant(tx, dids, now_ms).items()):
+        home = tx.charter.organisation(home_name)
+        if home is not None and home.has_left:
+            fix = (
+                f"nobody can change that, since {home_name} has left the federation. The copies still serve readers"
+                " here"
+            )
+        else:
+            fix = (
+                f"only {home_name} can change that. Ask its operator to add {me.organisation} to '[nsync] mirrors', or"
+                f" to run 'nsync grant add {me.name} {min(scopes)} replica'"
+            )
         yield MirrorProblem(
             "no-grant",
-            f"others do not see or count the copies here of {some_of(sorted(scopes))}: {name} does not grant"
+            f"others do not see or count the copies here of {some_of(sorted(scopes))}: {home_name} does not grant"
             f" {me.name} the verb replica there",
             fix,
             is_note=True,
         )
 
 
+def _scopes_without_grant(tx: RucioTransaction, dids: Iterable[Did], now_ms: int) -> dict[str, set[str]]:
+    """Returns by their home the scopes in which these datasets have files that no grant covers."""
+    by_home = defaultdict(set)
+    for did in dids:
+        for rucio_scope, first, last in tx.connection.execute(_ENDS, {"scope": internal(did.scope), "name": did.name}):
+            scope = external(rucio_scope)
+            if all(tx.catalogue.rulings.may(tx.me, scope, name, "replica", now_ms).effective for name in (first, last)):
+                continue
+            if (home := tx.charter.home(scope)) is not None:
+                by_home[home.name].add(scope)
+    return by_home
+
+
 def _unshared(tx: RucioTransaction, mirror: Mirror, expression: str) -> Iterator[MirrorProblem]:
+    """Yields a problem for each RSE of the mirror that this instance does not offer to others."""
     try:
-        rses, selected = targets.rses(tx, mirror.rse_expression), shared_rses.selected(tx.session, expression)
+        rses, shared_ids = targets.rses(tx, mirror.rse_expression), shared_rses.selected(tx.session, expression)
     except ConfigError:  # a refused rule tells of the one expression, and `nsync doctor` of the other
         return
-    known = offers.stored(tx.connection)
+    offer_of = offers.stored(tx.connection)
     for rse in rses:
         unseen = f"others do not see or count the copies at {rse.name}"
-        if rse.id not in selected:
+        if rse.id not in shared_ids:
             why = f"'[nsync] rse_expression = {expression}' does not select it"
             fix = f"share it with '{shared_rses.how_to_share(rse.name, expression)}'"
             yield MirrorProblem("unshared-rse", f"{unseen}: {why}", fix, is_note=True)
-        elif rse.id in known and (reason := known[rse.id].reason) is not None:
+        elif rse.id in offer_of and (reason := offer_of[rse.id].reason) is not None:
             yield MirrorProblem("unshared-rse", f"{unseen}: {reason}", "see 'nsync doctor'", is_note=True)
