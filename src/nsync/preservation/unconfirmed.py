@@ -1,5 +1,5 @@
 """Reports the own replicas whose rows came back from a log or a backup, and looks for their bytes
-(R7.17). `nsync verify` confirms those that it finds right, too."""
+(R7.17). `nsync verify` confirms those that it finds intact, too."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _FIRST = text(
 
 
 def faults(subject: Subject) -> Iterator[Fault]:
-    """Tells `nsync status` of such replicas."""
+    """Reports the unconfirmed replicas to `nsync status`."""
     if not replica_marks.has_unconfirmed(subject.connection):
         return
     for count, scope, name, rse in subject.connection.execute(_FIRST):
@@ -56,24 +56,24 @@ class Confirmation(NamedTuple):
 def confirm(
     database: RucioDatabase, dialogue: Dialogue, tapes: Collection[str] = (), outside: Optional[Outside] = None
 ) -> Confirmation:
-    """Opens each such replica, and lets the right ones count. Those at the RSEs `tapes` count by
-    the word of the operator. Raises ConfigError."""
+    """Opens each unconfirmed replica, and lets the intact ones count. Those at the RSEs `tapes`
+    count because the operator says so. Raises ConfigError."""
     with database.reading() as tx:
         database.require_known(tx, "nothing is confirmed")
         _require_tapes(tx, tapes)
     confirmed = unconfirmed = 0
     with (outside or Outside(database)).storages(lambda: None) as ask:
         for files in _pages(database):
-            right = []
+            intact = []
             for file, fault in zip(files, ask(files, False)):
                 if not fault or file.rse.name in tapes:
-                    right.append(file)
+                    intact.append(file)
                     continue
                 unconfirmed += 1
                 if unconfirmed <= NAMED_MAX:
                     dialogue.warn(f"{file.copy.did}: {fault}")
-            _store(database, right)
-            confirmed += len(right)
+            _store(database, intact)
+            confirmed += len(intact)
             if len(files) == PAGE_FILES:
                 dialogue.note(f"{confirmed + unconfirmed} replicas done")
     return Confirmation(confirmed, unconfirmed)
@@ -88,6 +88,7 @@ def _require_tapes(tx: RucioTransaction, names: Collection[str]) -> None:
 
 
 def _pages(database: RucioDatabase) -> Iterator[list[AddressedCopy]]:
+    """Yields the unconfirmed replicas with their addresses, one transaction for each page."""
     after: Optional[MarkedReplica] = None
     while True:
         with database.reading() as tx:
@@ -103,7 +104,7 @@ def _pages(database: RucioDatabase) -> Iterator[list[AddressedCopy]]:
 
 
 @retried
-def _store(database: RucioDatabase, right: Sequence[AddressedCopy]) -> None:
+def _store(database: RucioDatabase, intact: Sequence[AddressedCopy]) -> None:
     with database.writing_rucio() as tx:
-        for rse_id in {file.rse.id for file in right}:
-            replica_marks.confirm(tx.connection, rse_id, [file.copy.did for file in right if file.rse.id == rse_id])
+        for rse_id in {file.rse.id for file in intact}:
+            replica_marks.confirm(tx.connection, rse_id, [file.copy.did for file in intact if file.rse.id == rse_id])

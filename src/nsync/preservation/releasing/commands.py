@@ -60,11 +60,13 @@ def remove_mirror(
         dialogue.confirm(f"End the rules of mirror {name}?")
 
     guard = CopyGuard(database, dialogue, AllowedLoss(second_too, last_too), "nothing is removed", outside)
-    guarded = _rules_to_end(database, name)
-    loss = guard.prepare(map(LockChoice, guarded.values()), confirm)
-    if any(guarded.get(did, rule_id) != rule_id for did, rule_id in _rules_to_end(database, name).items()):
-        guard.marks.cancel()
-        raise ConfigError(f"nothing is removed: a rule of mirror {name} was moved meanwhile; run this again")
+    guarded_rules = _rules_to_end(database, name)
+    loss = guard.prepare(map(LockChoice, guarded_rules.values()), confirm)
+    # The guard takes long. It has not seen the locks of a rule that has replaced another meanwhile.
+    for did, rule_id in _rules_to_end(database, name).items():
+        if did in guarded_rules and guarded_rules[did] != rule_id:
+            guard.marks.cancel()
+            raise ConfigError(f"nothing is removed: a rule of mirror {name} was moved meanwhile; run this again")
     return RemovedMirror(rules.end(database, name), loss)
 
 
@@ -92,13 +94,14 @@ def release_kept(
     A mirror's rule ends if nothing remains of its dataset. Raises ConfigError, and then releases
     nothing."""
     refusal = "nothing is released"
-    guard = CopyGuard(database, dialogue, AllowedLoss(True, last_too), refusal, outside)
+    guard = CopyGuard(database, dialogue, AllowedLoss(second_copies=True, last_copies=last_too), refusal, outside)
 
     @retried
     def release() -> int:
         with database.writing_known_rucio(refusal) as tx:
             locks = keeping.locks_of(tx.session, dids)
-            if guard.marks.add_within(tx.connection, locks) and not last_too:
+            unguarded_locks = guard.marks.add_within(tx.connection, locks)  # those that came after `prepare`
+            if unguarded_locks and not last_too:
                 raise ConfigError(f"{refusal}: more files were taken out of the collection meanwhile; run this again")
             files = keeping.release(tx.session, dids)
             rules.end_emptied(tx, {choice.rule_id for choice in locks})

@@ -1,7 +1,7 @@
 """Makes sure that other copies remain before locks are ended (R7.18).
 
 Each instance signs that its copy is ending, and only then learns what the others have signed. So of
-two that let go at the same moment, at least one knows of the other.
+two that release their copies at the same moment, at least one knows of the other.
 """
 
 from __future__ import annotations
@@ -33,8 +33,10 @@ SIGNING_S_MAX = 600.0
 """How long the node may take for each step of signing. It reads the files of the datasets again."""
 DATASETS_AT_ONCE = 50
 FRESH_S_MAX = 60.0
-"""After how long a reading its first answers are too old, and a quick look follows."""
+"""If reading the other copies takes longer, the first answers are too old, and a quick look
+follows."""
 PROGRESS_S = 15.0
+"""The time between two messages about the progress."""
 
 
 class AllowedLoss(NamedTuple):
@@ -61,84 +63,106 @@ class CopyGuard:
         self.marks = ReleaseMarks(database)
 
     def prepare(self, choices: Iterable[LockChoice], confirm: Callable[[CopyLoss], None] = lambda _: None) -> CopyLoss:
-        """Does all steps, with `confirm` after the first look. The caller must then end the locks,
-        or cancel `marks`."""
+        """Makes sure that these locks may be ended, and returns what is lost by that. The caller
+        must then end the locks, or cancel `marks`.
+
+        `confirm` is called with the result of the first look, and may raise to stop the release.
+        """
         try:
             self.marks.add(choices)
-            found = self._look()
-            confirm(found.loss)
-            self.marks.renew()
-            began_ms = wall_ms()
+            # The first look only informs the operator. Nothing is announced until they agree.
+            remaining = self._look()
+            confirm(remaining.loss)
+            self.marks.renew()  # the operator may have taken long
+            announced_ms = wall_ms()
             self.marks.announce()
             failpoint("release-announced")
-            if found.files_seen and not self._allowed.last_copies:
-                found = self._look_again(found, began_ms)
+            # The look that decides follows the announcement, or two holders could each rely on the
+            # copy that the other is releasing.
+            if remaining.files_seen and not self._allowed.last_copies:
+                remaining = self._look_again(remaining, announced_ms)
             self.marks.renew(ENDED_LEASE_MS)
         except BaseException:
             self.marks.cancel()
             raise
-        return found.loss
+        return remaining.loss
 
-    def _look_again(self, first: RemainingCopies, announced_ms: int) -> RemainingCopies:
+    def _look_again(self, first_look: RemainingCopies, announced_ms: int) -> RemainingCopies:
+        """Exchanges logs with the other holders, and then reads another copy of each file. Only
+        the copies of holders that took part in the exchange count."""
         heard: set[str] = set()
-        if first.loss.files:
-            self._dialogue.note(f"notifying {', '.join(sorted(first.instances))} that the copy here will be removed")
-            self._await_signing(first.datasets)
+        if first_look.loss.files:  # otherwise all files stay at another RSE here
+            holders = ", ".join(sorted(first_look.instances))
+            self._dialogue.note(f"notifying {holders} that the copy here will be removed")
+            # An exchange before the hold states are signed would not tell the others of them.
+            self._await_signing(first_look.datasets)
             self.marks.renew()
-            heard = self._outside.exchange(first.instances, announced_ms)
-        self._dialogue.note(f"reading another copy of {counted(first.files_seen, 'file')}, {size(first.bytes_seen)}")
+            heard = self._outside.exchange(first_look.instances, announced_ms)
+        amount = f"{counted(first_look.files_seen, 'file')}, {size(first_look.bytes_seen)}"
+        self._dialogue.note(f"reading another copy of {amount}")
         began_s = time.monotonic()
-        found = self._look(must_read=True, heard=heard)
-        return found if time.monotonic() - began_s < FRESH_S_MAX else self._look(heard=heard)
+        remaining = self._look(must_read=True, heard=heard)
+        if time.monotonic() - began_s < FRESH_S_MAX:
+            return remaining
+        return self._look(heard=heard)
 
     def _look(self, must_read: bool = False, heard: Optional[Collection[str]] = None) -> RemainingCopies:
-        told_s = time.monotonic()
+        """Asks the storages for other copies of all marked replicas. See `RemainingCopies` for the
+        arguments."""
+        reported_s = time.monotonic()
 
         def tick() -> None:
-            nonlocal told_s
+            nonlocal reported_s
             self.marks.keep_alive()
-            if time.monotonic() - told_s > PROGRESS_S:
-                told_s = time.monotonic()
-                self._dialogue.note(f"asking the other storages: {counted(found.files_seen, 'file')} done")
+            if time.monotonic() - reported_s > PROGRESS_S:
+                reported_s = time.monotonic()
+                self._dialogue.note(f"asking the other storages: {counted(remaining.files_seen, 'file')} done")
 
         with self._outside.storages(tick) as ask:
-            found = RemainingCopies(self._database, ask, must_read, heard)
+            remaining = RemainingCopies(self._database, ask, must_read, heard)
             for page in self.marks.pages():
-                found.look_at(page)
-        self._require_allowed(found.loss)
-        return found
+                remaining.look_at(page)
+        self._require_allowed(remaining.loss)
+        return remaining
 
     def _require_allowed(self, loss: CopyLoss) -> None:
-        if self._allowed.last_copies or not (loss.last or (loss.second and not self._allowed.second_copies)):
+        """Raises ConfigError, which names the missing option, if the loss is not allowed."""
+        if self._allowed.last_copies:
             return
-        option = (
-            "--last-copies to accept that they may be lost"
-            if loss.last
-            else "--second-copies to accept that only one copy remains"
-        )
+        if loss.last:
+            option = "--last-copies to accept that they may be lost"
+        elif loss.second and not self._allowed.second_copies:
+            option = "--second-copies to accept that only one copy remains"
+        else:
+            return
         raise ConfigError(
             f"{self._refusal}: {risk(loss)}. Let another organisation mirror the data first, give them a rule of your"
             f" own without a lifetime ('rucio rule add'), or add {option}"
         )
 
     def _await_signing(self, datasets: Collection[Did]) -> None:
+        """Waits until the node has signed the new hold states of these datasets."""
+        outbox = schema.outbox.c
+        with self._database.quick_read() as tx:
+            newest_id = tx.connection.scalar(select(func.max(outbox.id))) or 0
+
         def is_drained() -> bool:
             with self._database.quick_read() as tx:
-                return tx.connection.scalar(select(box.id).where(box.id <= newest).limit(1)) is None
+                return tx.connection.scalar(select(outbox.id).where(outbox.id <= newest_id).limit(1)) is None
 
         def is_signed(some: Collection[Did]) -> bool:
             with self._database.reading() as tx:
                 return not own_holds.changes(Sums(tx), some)
 
-        box = schema.outbox.c
-        with self._database.quick_read() as tx:
-            newest = tx.connection.scalar(select(func.max(box.id))) or 0
-        self._await(is_drained)  # only then the stored sums are marked as old
+        # The drain comes first, since it marks the stored sums as old. Until then they agree with
+        # the old hold states, and `is_signed` would be true too early.
+        self._await(is_drained)
         for some in chunks(datasets, DATASETS_AT_ONCE):
             self._await(partial(is_signed, some))
 
     def _await(self, is_done: Callable[[], bool]) -> None:
-        end_s = time.monotonic() + SIGNING_S_MAX
+        """Waits for the node to do something. Raises ConfigError if it stops, or takes too long."""
+        deadline_s = time.monotonic() + SIGNING_S_MAX
         while not is_done():
             self.marks.keep_alive()
             if not self._outside.let_node_work():
@@ -146,7 +170,7 @@ class CopyGuard:
                     f"{self._refusal}: the node must tell the other holders first, and is not running; start it with"
                     " 'nsync serve'"
                 )
-            if time.monotonic() > end_s:
+            if time.monotonic() > deadline_s:
                 raise ConfigError(f"{self._refusal}: the node has not told the other holders; 'nsync status' says why")
 
 

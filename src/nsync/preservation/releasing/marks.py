@@ -1,7 +1,8 @@
 """Marks the locks that a command would end (`rucio_access.tables.replica_marks`).
 
-A run has a lease, which its command renews. So if the command is killed, the copies soon count
-again. Once the rules have ended, the marks stay until Rucio's judge has removed the locks.
+The marks of one release share an id, which is stored in the column `run`. They have a lease, which
+the command renews. So if the command is killed, the copies soon count again. Once the rules have
+ended, the marks stay until Rucio's judge has removed the locks.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ TIDY_S, TIDY_REST_TIMES = 10.0, 20
 """How often the node looks for marks that are over, and how many times as long it then rests."""
 
 _LEASE = "letting go "
+"""The stored prefix of the named value that says until when the marks of a release last."""
 _IS_ITS_LOCK = f"{is_about('{mark}', 'l')} AND {{mark}}.rule_id = {plain_id('l.rule_id')}"
 
 IS_LASTING_LOCK = f"""
@@ -58,14 +60,17 @@ _MARK_LOCKS = f"""
     AND NOT {has_row("rse_attr_map", "a", f"a.rse_id = k.rse_id AND a.key = '{ORIGIN}'")}
     ON CONFLICT DO NOTHING
     """
+"""Marks those locks of a rule whose files have arrived at an own RSE."""
 _IS_OVER = f"""
     CASE WHEN t.run = '' THEN NOT {replica_marks.is_available_sql("t")}
     ELSE NOT {has_row("locks", "l", _IS_ITS_LOCK.format(mark="t"))} END
     """
+"""The condition for a mark `t` whose lock is gone. The mark of an unconfirmed replica belongs to no
+release, and is over when the replica is not available any more."""
 
 
 class ReleaseMarks:
-    """Holds the marks of one command."""
+    """The marks of one release of copies."""
 
     def __init__(self, database: RucioDatabase) -> None:
         self._database = database
@@ -136,9 +141,10 @@ class ReleaseMarks:
             capture.request_publication(tx.connection)
 
 
-def _forget(connection: Connection, run: str) -> None:
-    replica_marks.remove(connection, "t.run = :run", run=run)
-    connection.execute(delete(schema.kept).where(schema.kept.c.name == _LEASE + run))
+def _forget(connection: Connection, release_id: str) -> None:
+    """Removes the marks and the lease of a release."""
+    replica_marks.remove(connection, "t.run = :run", run=release_id)
+    connection.execute(delete(schema.kept).where(schema.kept.c.name == _LEASE + release_id))
 
 
 # ---- the node's part
@@ -147,6 +153,7 @@ def _forget(connection: Connection, run: str) -> None:
 @retried
 def tidy(database: RucioDatabase, now_ms: int) -> None:
     """Removes the marks whose replica, lock or lease has ended."""
+    # There is seldom anything to remove, so two cheaper looks come before the write lock.
     with single_statements.connect(database.engine) as connection:
         if connection.execute(select(schema.replica_mark.c.run).limit(1)).first() is None:
             return
@@ -154,21 +161,21 @@ def tidy(database: RucioDatabase, now_ms: int) -> None:
         if not database.is_known(tx):
             return
         is_over = tx.connection.scalar(text(f"SELECT 1 FROM nsync_replica_mark t WHERE {_IS_OVER} LIMIT 1"))
-        if not is_over and not _expired_runs(tx.connection, now_ms):
+        if not is_over and not _expired_releases(tx.connection, now_ms):
             return
     with database.writing() as tx, using_indexes(tx.connection):
-        for run in _expired_runs(tx.connection, now_ms):
-            _forget(tx.connection, run)
+        for release_id in _expired_releases(tx.connection, now_ms):
+            _forget(tx.connection, release_id)
         replica_marks.remove(tx.connection, _IS_OVER)
 
 
-def _expired_runs(connection: Connection, now_ms: int) -> list[str]:
+def _expired_releases(connection: Connection, now_ms: int) -> list[str]:
     leases = connection.execute(select(schema.kept).where(schema.kept.c.name.startswith(_LEASE)))
     return [name.removeprefix(_LEASE) for name, until_ms in leases if int(until_ms) < now_ms]
 
 
 def job(database: RucioDatabase, threads: JobThreads) -> Job:
-    """Returns the job that does so."""
+    """Returns the node's job that calls `tidy` again and again."""
 
     async def step() -> Pause:
         began_s = time.monotonic()

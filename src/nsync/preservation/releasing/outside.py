@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import NamedTuple
 
 from nsync.clocks import wall_ms
@@ -45,49 +46,56 @@ with it, and an empty text if it is right."""
 
 
 class Outside:
-    """Does so for one instance."""
+    """Connects one instance's release of copies with storages and peers. Tests replace it."""
 
     def __init__(self, database: RucioDatabase) -> None:
         self._database = database
 
     @contextmanager
     def storages(self, tick: Callable[[], None]) -> Iterator[AskStorage]:
-        """Asks storages as `nsync verify` does. `tick` is called while an answer takes long."""
+        """Provides a function that asks storages as `nsync verify` does. `tick` is called while an
+        answer takes long."""
         me = self._database.me
         access = operator_access(me.url)
-
-        def ask(files: Sequence[AddressedCopy], must_read: bool) -> list[str]:
-            asked = [None if local_copies.never_asked(rse) else pool.ask(rse, copy, must_read) for rse, copy in files]
-            faults = []
-            for (rse, copy), question in zip(files, asked):
-                if question is None:
-                    faults.append(f"{rse.name} was not asked: {NEVER_ASKED[local_copies.never_asked(rse) or '']}")
-                elif (answer := pool.answer(question)) is None:
-                    faults.append(pool.halts[rse.id].text)
-                elif answer.outcome in FINDINGS:
-                    faults.append(self._note_bad(rse, copy, answer))
-                else:
-                    faults.append("" if answer.outcome == probe.RIGHT else answer.text or answer.outcome)
-                tick()
-            return faults
-
         with (
             Prober(False, access) as quick,
             Prober(True, access) as reading,
             closing(ProbePool((quick, reading), me.name, VerifyRequest(threads=THREADS), tick)) as pool,
         ):
-            yield ask
+            yield partial(self._ask, pool, tick)
+
+    def _ask(
+        self, pool: ProbePool, tick: Callable[[], None], files: Sequence[AddressedCopy], must_read: bool
+    ) -> list[str]:
+        """Does what `AskStorage` describes."""
+        # All questions are queued before the first answer is awaited, so they run in parallel.
+        questions = [None if local_copies.never_asked(rse) else pool.ask(rse, copy, must_read) for rse, copy in files]
+        faults = []
+        for (rse, copy), question in zip(files, questions):
+            if question is None:
+                faults.append(f"{rse.name} was not asked: {NEVER_ASKED[local_copies.never_asked(rse) or '']}")
+            elif (answer := pool.answer(question)) is None:
+                faults.append(pool.halts[rse.id].text)
+            elif answer.outcome in FINDINGS:
+                faults.append(self._note_bad(rse, copy, answer))
+            elif answer.outcome == probe.RIGHT:
+                faults.append("")
+            else:
+                faults.append(answer.text or answer.outcome)
+            tick()
+        return faults
 
     @retried
-    def _note_bad(self, rse: LocalRse, copy: FileCopy, found: Probed) -> str:
-        """Remembers an own bad replica. Returns what the operator is told of any."""
+    def _note_bad(self, rse: LocalRse, copy: FileCopy, answer: Probed) -> str:
+        """Returns what the operator is told of a bad replica. An own one is also stored as bad,
+        unless its row has changed since it was read."""
         if rse.fact.instance != self._database.me.name:
-            return f"{found.text}; it is counted until {rse.fact.instance} runs 'nsync verify --read', so tell them"
+            return f"{answer.text}; it is counted until {rse.fact.instance} runs 'nsync verify --read', so tell them"
         with self._database.writing_rucio(snapshot=False) as tx:
             if copy.is_like(local_copies.of_files(tx.session, [copy.did]).get((rse.id, copy.did))):
-                bad = BadCopy(rse.id, copy.did, FINDINGS[found.outcome], found.text, wall_ms(), wall_ms())
+                bad = BadCopy(rse.id, copy.did, FINDINGS[answer.outcome], answer.text, wall_ms(), wall_ms())
                 bad_copies.note_found(tx, bad)
-        return f"{found.text}; run 'nsync verify'"
+        return f"{answer.text}; run 'nsync verify'"
 
     def let_node_work(self) -> bool:
         """Waits for a moment. Tells whether a node runs."""
@@ -101,7 +109,8 @@ class Outside:
 
     @retried
     def _ask_to_exchange(self, peers: Collection[str]) -> int:
-        """Returns how many ops this instance has signed."""
+        """Asks the node to contact these peers now. Returns how many ops this instance has
+        signed."""
         with self._database.writing() as tx:
             for name in peers:
                 peer_table.ask_reset(tx.connection, name, wall_ms())
@@ -111,20 +120,20 @@ class Outside:
     def exchange(self, peers: Collection[str], since_ms: int) -> set[str]:
         """Waits until these peers have all that this instance has signed, and all that they had
         signed by then is applied here. Returns those for which that has happened in time."""
-        signed = self._ask_to_exchange(peers)
-        began_s, done = time.monotonic(), set[str]()
-        answers: dict[str, PeerRecord] = {}
+        signed_ops = self._ask_to_exchange(peers)
+        began_s = time.monotonic()
+        first_answers: dict[str, PeerRecord] = {}
+        done: set[str] = set()
         while self.let_node_work():
             with self._database.quick_read() as tx:
                 records = [record for record in peer_table.load(tx.connection) if record.name in peers]
                 for record in records:
-                    if (record.heads_ms or 0) >= since_ms and _has_own_ops(tx, record, signed):
-                        answers.setdefault(record.name, record)  # the first one, since a busy peer stays ahead
-                done = {name for name, record in answers.items() if _is_applied(tx, record)}
-            awaited, took_s = set(peers) - done, time.monotonic() - began_s
-            if took_s > FAILING_S_MAX:
-                awaited -= {record.name for record in records if record.failures}
-            if not awaited or took_s > EXCHANGE_S_MAX:
+                    if (record.heads_ms or 0) >= since_ms and _has_own_ops(tx, record, signed_ops):
+                        # Only the first such answer is awaited, since a busy peer always stays
+                        # ahead.
+                        first_answers.setdefault(record.name, record)
+                done = {name for name, record in first_answers.items() if _is_applied(tx, record)}
+            if not _is_worth_waiting(set(peers) - done, records, waited_s=time.monotonic() - began_s):
                 break
         return done
 
@@ -141,5 +150,15 @@ def _has_own_ops(tx: RucioTransaction, peer: PeerRecord, seq: int) -> bool:
 
 
 def _is_applied(tx: RucioTransaction, peer: PeerRecord) -> bool:
+    """Tells whether this database has the peer's own log up to the heads that the peer has sent."""
     its_heads = (head for head in peer.heads or () if tx.charter.name_of(head.author) == peer.name)
     return all(tx.branches.find(head.author, Place(head.seq, head.hash)) is not None for head in its_heads)
+
+
+def _is_worth_waiting(awaited: set[str], records: Sequence[PeerRecord], waited_s: float) -> bool:
+    """Tells whether to wait longer for these peers. Failing ones are given up sooner."""
+    if waited_s > EXCHANGE_S_MAX:
+        return False
+    if waited_s > FAILING_S_MAX:
+        awaited = awaited - {record.name for record in records if record.failures}
+    return bool(awaited)

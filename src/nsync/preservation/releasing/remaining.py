@@ -1,7 +1,7 @@
-"""Finds out who would still have a right copy of the files that lose their protection here.
+"""Finds out who would still have an intact copy of the files that lose their protection here.
 
-Rows only say whom to ask. A copy remains if it counts (`copies.definition`), and its storage has
-just answered rightly.
+Rucio's rows only say whom to ask. A copy remains if it counts (`copies.definition`), and its
+storage has just confirmed it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from nsync.rucio_access.tables.replica_marks import MarkedReplica, plain_id
 from nsync.rucio_bridge.sums import Sums
 
 ENOUGH = 2
-"""With how many other organisations a copy here may go without an option."""
+"""How many other organisations must have a file, so that its release needs no option."""
 
 
 class CopyLoss(NamedTuple):
@@ -35,7 +35,7 @@ class CopyLoss(NamedTuple):
 
     files: int = 0
     last: int = 0
-    """For how many of them no other right copy was found."""
+    """For how many of them no other intact copy was found."""
     second: int = 0
     """For how many of them only one other organisation has one."""
     example: Optional[Did] = None
@@ -43,7 +43,7 @@ class CopyLoss(NamedTuple):
     why: str = ""
     """Why its other replicas are no copies."""
     replaced: int = 0
-    """How many further ones have a right copy under a lasting rule at another RSE here."""
+    """How many further ones have an intact copy under a lasting rule at another RSE here."""
 
 
 @dataclass
@@ -52,13 +52,16 @@ class _Search:
 
     did: Did
     unasked: deque[AddressedCopy] = field(default_factory=deque)
+    """The replicas that count by Rucio's rows, and whose storage was not asked yet."""
     holders: set[str] = field(default_factory=set)
-    """The organisations whose other instances have answered rightly."""
+    """The organisations in which another instance has confirmed an intact copy."""
     stays_here: bool = False
-    """Whether a lasting rule protects a right copy at another RSE of this instance."""
+    """Whether a lasting rule protects an intact copy at another RSE of this instance."""
     faults: list[str] = field(default_factory=list)
+    """Why other replicas are no copies."""
 
     def next_to_ask(self) -> Optional[AddressedCopy]:
+        """Takes the next replica that could add a holder; None if the search is over."""
         while self.unasked and not self.stays_here and len(self.holders) < ENOUGH:
             other = self.unasked.popleft()
             if organisation_of(other.rse.fact.instance) not in self.holders:
@@ -74,7 +77,10 @@ class RemainingCopies:
     ) -> None:
         """With `must_read`, all bytes of one other copy of each file are read. If `heard` is given,
         only the copies of these instances count."""
-        self._database, self._ask, self._must_read, self._heard = database, ask, must_read, heard
+        self._database = database
+        self._ask = ask
+        self._must_read = must_read
+        self._heard = heard
         self.loss = CopyLoss()
         self.files_seen = self.bytes_seen = 0
         self.datasets: set[Did] = set()
@@ -86,17 +92,28 @@ class RemainingCopies:
         """Adds some replicas to `loss`. No transaction is open while storages are asked."""
         with self._database.reading() as tx:
             searches = self._searches(tx, page)
-        while questions := [(search, other) for search in searches if (other := search.next_to_ask()) is not None]:
-            first = [(search, other) for search, other in questions if not search.holders]
-            further = [(search, other) for search, other in questions if search.holders]
-            self._ask_about(first, self._must_read)
-            self._ask_about(further, must_read=False)
+        while self._ask_one_more_each(searches):
+            pass
         for search in searches:
-            if search.stays_here:
-                self.loss = self.loss._replace(replaced=self.loss.replaced + 1)
-            else:
-                self._add(search)
+            self._add(search)
         self.files_seen += len(page)
+
+    def _ask_one_more_each(self, searches: Sequence[_Search]) -> bool:
+        """Asks for one more replica of each file that needs it. Returns False if none does."""
+        for_first_copy = []
+        for_further_copy = []
+        for search in searches:
+            if (other := search.next_to_ask()) is None:
+                continue
+            if search.holders:
+                for_further_copy.append((search, other))
+            else:
+                for_first_copy.append((search, other))
+        if not for_first_copy and not for_further_copy:
+            return False
+        self._ask_about(for_first_copy, self._must_read)
+        self._ask_about(for_further_copy, must_read=False)  # R7.18 demands that one copy is read
+        return True
 
     def _ask_about(self, questions: Sequence[tuple[_Search, AddressedCopy]], must_read: bool) -> None:
         faults = self._ask([other for _, other in questions], must_read)
@@ -109,80 +126,116 @@ class RemainingCopies:
                 search.holders.add(organisation_of(other.rse.fact.instance))
 
     def _add(self, search: _Search) -> None:
-        loss = self.loss._replace(files=self.loss.files + 1)
+        """Adds a finished search to `loss`. The example is the first last copy, or else the first
+        second copy."""
+        loss = self.loss
+        if search.stays_here:
+            self.loss = loss._replace(replaced=loss.replaced + 1)
+            return
+        is_example = False
         if not search.holders:
-            is_example, loss = not loss.last, loss._replace(last=loss.last + 1)
+            is_example = loss.last == 0
+            loss = loss._replace(last=loss.last + 1)
         elif len(search.holders) < ENOUGH:
-            is_example, loss = loss.example is None, loss._replace(second=loss.second + 1)
-        else:
-            is_example = False
-        self.loss = loss._replace(example=search.did, why=some_of(search.faults)) if is_example else loss
+            is_example = loss.example is None
+            loss = loss._replace(second=loss.second + 1)
+        if is_example:
+            loss = loss._replace(example=search.did, why=some_of(search.faults))
+        self.loss = loss._replace(files=loss.files + 1)
 
     # ---- whom to ask
 
     def _searches(self, tx: RucioTransaction, page: Sequence[MarkedReplica]) -> list[_Search]:
+        """Reads all replicas of the marked files, and begins a search for each marked one that
+        still exists."""
         files = {replica.did for replica in page}
-        rows = local_copies.with_addresses(tx.session, list(local_copies.of_files(tx.session, files).values()))
-        rses = tx.rows.rses({copy.rse_id for copy in rows})
-        stored: dict[Did, dict[str, AddressedCopy]] = defaultdict(dict)
-        for copy in rows:
-            stored[copy.did][copy.rse_id] = AddressedCopy(rses[copy.rse_id], copy)
-        judged, protected = Counting(Sums(tx)).of_files(files), _protected(tx, files)
+        replicas_of = _replicas_by_file(tx, files)
+        judged = Counting(Sums(tx)).of_files(files)
+        protected = _protected(tx, files)
         searches = []
         for did, rse_id in page:
-            if (own := stored[did].get(rse_id)) is not None:
-                others = [other for other in stored[did].values() if other is not own and other.copy.is_available]
-                others.sort(key=lambda other: (other.rse.fact.instance != tx.me.name, other.rse.name))
-                searches.append(self._search(own, others, judged[did], protected))
-                self.datasets.update(judged[did].datasets)
-                self.bytes_seen += own.copy.bytes
+            released = replicas_of[did].get(rse_id)
+            if released is None:
+                continue
+            others = [other for other in replicas_of[did].values() if other is not released and other.copy.is_available]
+            # Own RSEs come first, since a copy that stays here ends the search.
+            others.sort(key=lambda other: (other.rse.fact.instance != tx.me.name, other.rse.name))
+            searches.append(self._search(released, others, judged[did], protected))
+            self.datasets.update(judged[did].datasets)
+            self.bytes_seen += released.copy.bytes
         return searches
 
     def _search(
         self,
-        own: AddressedCopy,
+        released: AddressedCopy,
         others: Sequence[AddressedCopy],
         judged: JudgedFile,
         protected: Collection[MarkedReplica],
     ) -> _Search:
-        search, seen = _Search(own.copy.did), normal_addresses(own.copy.pfns)
+        """Sorts the other replicas of a file into those to ask for, and those that do not count."""
+        search = _Search(released.copy.did)
+        seen_addresses = normal_addresses(released.copy.pfns)
+        # If another RSE has the very same file, the reaper would delete that too. Then no replica
+        # is asked for, and the release counts as that of a last copy.
         for other in others:
-            if not seen.isdisjoint(normal_addresses(other.copy.pfns)):
+            if not seen_addresses.isdisjoint(normal_addresses(other.copy.pfns)):
                 search.faults.append(f"it is the same file as at {other.rse.name}, which the reaper would delete too")
                 return search
-        if judged.reasons.get(own.rse.id) == SAME_ADDRESS:  # known also where no address can be made
+        if judged.reasons.get(released.rse.id) == SAME_ADDRESS:  # known also where no address can be made
             search.faults.append(REASONS[SAME_ADDRESS])
             return search
+
         for other in others:
             addresses = normal_addresses(other.copy.pfns)
             if other.rse.fact.instance == self._database.me.name:
-                is_held = MarkedReplica(search.did, other.rse.id) in protected and not is_cache(other.rse)
-                why = "" if is_held else "no permanent rule protects them"
+                why = _why_not_here(other, protected)
             else:
                 why = self._why_not_at(other, judged)
-            if not why and not seen.isdisjoint(addresses):
+            if not why and not seen_addresses.isdisjoint(addresses):
                 why = REASONS[SAME_ADDRESS]
             if why:
                 search.faults.append(f"the files at {other.rse.name} do not count: {why}")
             else:
                 search.unasked.append(other)
-                seen |= addresses
+                seen_addresses |= addresses
         return search
 
     def _why_not_at(self, other: AddressedCopy, judged: JudgedFile) -> str:
-        """Says why the replica of another instance must not be relied on; empty if it may."""
-        instance, reason = other.rse.fact.instance, judged.reasons.get(other.rse.id)
+        """Says why the replica of another instance must not be relied on; empty if it may. It adds
+        the instance to `instances` if the replica counts by the rows."""
+        instance = other.rse.fact.instance
+        reason = judged.reasons.get(other.rse.id)
         if reason is None:
             return "the RSE is closed for reading, or their holder has retracted them"
         if reason:
             return REASONS[reason]
         home = self._database.charter.home(other.copy.did.scope)
-        if not judged.datasets and (home is None or home.name != organisation_of(instance)):
+        is_at_home = home is not None and home.name == organisation_of(instance)
+        if not judged.datasets and not is_at_home:
             return "they are in no shared dataset, so their holder may be deleting them without notice"
         self.instances.add(instance)
         if self._heard is not None and instance not in self._heard:
             return f"there was no exchange with the node of {instance}, so it may be deleting them too"
         return ""
+
+
+def _why_not_here(other: AddressedCopy, protected: Collection[MarkedReplica]) -> str:
+    """Says why a replica at another own RSE must not be relied on; empty if it may."""
+    if MarkedReplica(other.copy.did, other.rse.id) in protected and not is_cache(other.rse):
+        return ""
+    return "no permanent rule protects them"
+
+
+def _replicas_by_file(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, dict[str, AddressedCopy]]:
+    """Returns all replicas of these files, by file and RSE id."""
+    copies = local_copies.with_addresses(tx.session, list(local_copies.of_files(tx.session, files).values()))
+    rses = tx.rows.rses({copy.rse_id for copy in copies})
+    by_file: dict[Did, dict[str, AddressedCopy]] = defaultdict(dict)
+    for copy in copies:
+        by_file[copy.did][copy.rse_id] = AddressedCopy(rses[copy.rse_id], copy)
+    return by_file
+
+    # ---- whom to ask
 
 
 def _protected(tx: RucioTransaction, files: Collection[Did]) -> set[MarkedReplica]:
