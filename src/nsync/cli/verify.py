@@ -7,7 +7,7 @@ import re
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Optional
 
 import click
@@ -23,9 +23,9 @@ from nsync.preservation.verify.request import BadReplicaReport, VerifyReport, Ve
 from nsync.wording import size
 
 CONTINUOUS_BYTES_PER_S = 50_000_000
-"""Sets the rate of a continuous run if none is given: 130 TB a month, which users hardly notice."""
+"""The default rate of a continuous verification: 130 TB a month, which users hardly notice."""
 EVERY_S = 7 * 86_400.0
-"""How often a continuous run checks a dataset if nothing else is given."""
+"""How often a continuous verification checks a dataset by default."""
 THREADS_MAX = 64
 """Limits the files that are checked at a time. Each has a connection and a buffer."""
 PRINTED_MAX = 20
@@ -33,15 +33,15 @@ PRINTED_MAX = 20
 
 
 def _share(text: str) -> float:
-    if (found := re.fullmatch(r"([0-9]{1,3}(?:\.[0-9]+)?) ?%", text.strip())) is None or float(found[1]) > 100:
+    if (match := re.fullmatch(r"([0-9]{1,3}(?:\.[0-9]+)?) ?%", text.strip())) is None or float(match[1]) > 100:
         raise ValueError("is not a percentage; write a value from 0% to 100%")
-    return float(found[1]) / 100
+    return float(match[1]) / 100
 
 
 def _period(text: str) -> float:
-    if (found := re.fullmatch(r"([1-9][0-9]{0,5}) ?(s|min|h|d)", text.strip())) is None:
+    if (match := re.fullmatch(r"([1-9][0-9]{0,5}) ?(s|min|h|d)", text.strip())) is None:
         raise ValueError("is not a valid period; write a number and its unit, such as 30d, 12h, 10min or 5s")
-    return float(int(found[1]) * request.UNITS_S[found[2]])
+    return float(int(match[1]) * request.UNITS_S[match[2]])
 
 
 _RATE = param_types.Form("size", lambda text: param_types.bytes_in(text.strip().removesuffix("/s")))
@@ -123,35 +123,46 @@ def verify(
     Exit codes: 0 all files are intact, 1 failed, 3 files were not verified, 4 files are bad, 5 a
     storage system is down, 130 interrupted.
     """
-    if (every is not None or print_unit) and not continuous:
+    if continuous:
+        rate = rate or CONTINUOUS_BYTES_PER_S
+        every = every or EVERY_S
+    elif every is not None or print_unit:
         raise click.UsageError("--every and --print-unit need --continuous")
-    if repair_limit is not None and not continuous:
+    elif repair_limit is not None:
         raise click.UsageError("--repair-limit needs --continuous")
     if print_unit and (yes or restart or json_):
         raise click.UsageError("--print-unit does not go with --yes, --restart or --json")
-    if continuous:
-        rate, every = rate or CONTINUOUS_BYTES_PER_S, every or EVERY_S
-    wanted = VerifyRequest(data, rses, read, rate, threads, max_bad, yes, every, restart)
+    options = VerifyRequest(data, rses, read, rate, threads, max_bad, yes, every, restart)
     if repair_after is not None:
-        wanted = wanted._replace(repair_after_s=repair_after)
+        options = options._replace(repair_after_s=repair_after)
     if repair_limit is not None:
-        wanted = wanted._replace(repair_bytes=repair_limit)
+        options = options._replace(repair_bytes=repair_limit)
     if print_unit:
-        click.echo(library.verifying.unit_text(wanted), nl=False)
-        return
+        click.echo(library.verifying.unit_text(options), nl=False)
+    elif continuous:
+        _verify_continuously(options, json_)
+    else:
+        _verify_once(options, json_)
+
+
+@contextmanager
+def _rounds(options: VerifyRequest) -> Iterator[Iterator[VerifyReport]]:
+    """Provides the reports of a verification's rounds, with a progress bar while they run."""
+    with (
+        _ended_by_sigterm(),
+        _bar() as bar,
+        closing(library.verifying.verify(options, _Watcher(bar, options.is_continuous))) as rounds,
+    ):
+        yield rounds
+
+
+def _verify_once(options: VerifyRequest, json_: bool) -> None:
+    """Prints the report of one round, and exits with its code."""
     try:
-        with (
-            _ended_by_sigterm(),
-            _bar() as bar,
-            closing(library.verifying.verify(wanted, _Watcher(bar, continuous))) as rounds,
-        ):
-            if continuous:
-                _follow(rounds, json_)
+        with _rounds(options) as rounds:
             report = next(rounds)
     except KeyboardInterrupt:
-        if continuous:
-            return
-        click.echo(f"Interrupted. To resume: {wanted.command}", err=True)
+        click.echo(f"Interrupted. To resume: {options.command}", err=True)
         sys.exit(exit_codes.INTERRUPTED)
     if json_:
         as_json(_json(report))
@@ -160,17 +171,19 @@ def verify(
     sys.exit(_exit_code(report))
 
 
-def _follow(rounds: Iterator[VerifyReport], json_: bool) -> None:
-    """Prints the rounds that have checked something, or differ from the one before."""
-    before = None
-    for report in rounds:
-        state = (report.bad_files, report.unchecked, report.stopped)
-        if report.files or state != before:
-            if json_:
-                click.echo(json.dumps(_json(report)))
-            else:
-                _print(report._replace(bad=()))
-        before = state
+def _verify_continuously(options: VerifyRequest, json_: bool) -> None:
+    """Prints the rounds that have checked something or differ from the one before, until the
+    command is interrupted."""
+    with suppress(KeyboardInterrupt), _rounds(options) as rounds:
+        last_problems = None
+        for report in rounds:
+            problems = (report.bad_files, report.unchecked, report.stopped)
+            if report.files or problems != last_problems:
+                if json_:
+                    click.echo(json.dumps(_json(report)))
+                else:
+                    _print(report._replace(bad=()))  # the watcher has logged each bad file
+            last_problems = problems
 
 
 def _exit_code(report: VerifyReport) -> int:
@@ -206,7 +219,8 @@ def _bar() -> progress.Progress:
 
 
 class _Watcher(VerifyWatcher, Terminal):
-    """Shows the progress at a terminal. A continuous run asks nothing, and logs each bad file."""
+    """Shows the progress at a terminal. A continuous verification asks nothing, and logs each bad
+    file."""
 
     def __init__(self, bar: progress.Progress, is_continuous: bool) -> None:
         Terminal.__init__(self, yes=is_continuous)
@@ -253,31 +267,38 @@ def _json(report: VerifyReport) -> dict[str, Any]:
 
 
 def _print(report: VerifyReport) -> None:
+    """Prints the first bad files, those that need the operator before the declared ones, and then
+    what was not verified, and a summary."""
     named = sorted(report.bad, key=lambda replica: replica.declared)[:PRINTED_MAX]
     lines = []
     for replica in named:
-        is_told_below = replica.why in report.stop_reasons
-        lines.append(str(replica._replace(why="not declared") if is_told_below else replica))
+        # The line "stopped" gives the long reason once for all postponed files.
+        lines.append(str(replica._replace(why="not declared") if replica.is_postponed else replica))
     if named and (more := report.bad_files - len(named)):
         lines.append(f"and {more} more bad files (--json lists more)")
     lines += [str(unchecked) for unchecked in report.unchecked]
-    lines += [f"stopped: {report.stopped}"] if report.stopped else []
-    click.echo("\n".join(map(_plain, [*lines, _summary(report)])))
+    if report.stopped:
+        lines.append(f"stopped: {report.stopped}")
+    lines.append(_summary(report))
+    click.echo("\n".join(map(_plain, lines)))
 
 
 def _summary(report: VerifyReport) -> str:
-    unchecked = sum(unchecked.files for unchecked in report.unchecked)
-    if not (report.files or report.bad_files or unchecked):
+    """Returns the last line, with the numbers of intact, bad and unverified files."""
+    unchecked_files = sum(unchecked.files for unchecked in report.unchecked)
+    if not (report.files or report.bad_files or unchecked_files):
         return "there is no copy of public data to verify here"
-    how = "by the storage's checksums and one byte of each (--read reads all)" if report.by_checksum else "by reading"
     counts = {
         "right": report.right,
         "bad": max(report.bad_files, report.files - report.right),
-        "not verified": unchecked,
+        "not verified": unchecked_files,
     }
-    told = ", ".join(f"{count} {word}" for word, count in counts.items() if count)
-    checked = f"verified {report.files} {'file' if report.files == 1 else 'files'}"
-    return f"{checked} ({size(report.bytes)}) {how}: {told}" if report.files else f"{checked}: {told}"
+    outcome = ", ".join(f"{count} {label}" for label, count in counts.items() if count)
+    verified = f"verified {report.files} {'file' if report.files == 1 else 'files'}"
+    if not report.files:
+        return f"{verified}: {outcome}"
+    how = "by the storage's checksums and one byte of each (--read reads all)" if report.by_checksum else "by reading"
+    return f"{verified} ({size(report.bytes)}) {how}: {outcome}"
 
 
 def _plain(text: str) -> str:

@@ -264,7 +264,7 @@ _ROWS = (
                 fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="bad files",
                 advice="Another instance could not read an intact copy of a file from your storage. Run `nsync"
                        " verify`."),
-    HealthCheck("verify-stopped", QUICK, fixity.stopped_runs,
+    HealthCheck("verify-stopped", QUICK, fixity.stopped,
                 "a verification of files has stopped", "{} verifications of files have stopped",
                 fix="nsync verify", needs=Needs.KNOWN_RUCIO, doctor="checks of files",
                 advice="A verification found [too many bad files](verifying.md#too-many-bad-files), or did not"

@@ -1,9 +1,12 @@
-"""Checks this instance's own copies of public data, and has Rucio repair the bad ones.
+"""Verifies this instance's own copies of public data, and has Rucio repair the bad ones.
 
-    run ──► plan: which datasets at which RSEs are due, the longest unchecked first
-        ──► pages: which files no other of the workers has
-        ──► scan ──► probe_pool ──► probe ──► the storage, which its references judge
-             └─► unless too many are bad ──► repair: is another copy right? ──► declare_bad
+    verification ──► suspects: the single files that are known or reported to be bad
+                 ──► plan: which datasets at which RSEs are due, the longest unchecked first
+                 ──► pages: which files no other worker has claimed
+                 ──► scan ──► probe_pool ──► probe ──► the storage
+                      └─► unless too many are bad ──► repair ──► declare_bad
 
-One thread uses the database, in short transactions. Only the storages are asked by several.
+A *verification* is one `nsync verify`, which several workers may share. A *check* is its work on
+one dataset at one RSE. One thread uses the database, in short transactions. Only the storages are
+asked by several.
 """

@@ -1,7 +1,9 @@
-"""Stores the local replicas that were found bad, until they are right again.
+"""Stores the local replicas that were found bad, until they are intact again.
 
-FOUND ──┬── too many ──► HELD ──consent──┐
-        ├────────────────────────────────┴─► DECLARED: Rucio fetches the file
+Each has a state, which is stored in the column `standing`:
+
+FOUND ──┬── too many ──► POSTPONED ──consent──┐
+        ├─────────────────────────────────────┴─► DECLARED: Rucio fetches the file
         └──► UNREPAIRED: `repair` or `declare_bad` is against it; no row of Rucio has changed
 """
 
@@ -24,7 +26,8 @@ from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import KeyedSql, are_among
 from nsync.store.sql.queries import chunks, using_indexes
 
-FOUND, HELD, UNREPAIRED, DECLARED = "found", "held", "unrepaired", "declared"
+FOUND, UNREPAIRED, DECLARED = "found", "unrepaired", "declared"
+POSTPONED = "held"  # the stored value, which has nothing to do with hold states
 
 _TABLE = schema.bad_copy
 _KEY = (_TABLE.c.rse_id, _TABLE.c.scope, _TABLE.c.name)
@@ -41,7 +44,7 @@ class BadCopy(NamedTuple):
     checked_ms: int
     since_ms: int
     """Since when each check has found it bad."""
-    standing: str = FOUND
+    state: str = FOUND
     why: str = "the verification has not repaired it yet; run 'nsync verify'"
     """From where it is repaired, or why it is not and what to do."""
     also_bad: tuple[tuple[str, str], ...] = ()
@@ -69,24 +72,26 @@ def page(connection: Connection, after: Optional[BadCopy], most: int) -> list[Ba
     return list(map(_bad_copy, connection.execute(select(_TABLE).where(*later).order_by(*_KEY).limit(most))))
 
 
-def standing(connection: Connection, wanted: Sequence[str], most: int) -> list[BadCopy]:
-    """Returns some bad replicas of these standings."""
-    query = select(_TABLE).where(_TABLE.c.standing.in_(wanted)).limit(most)
+def in_states(connection: Connection, states: Sequence[str], most: int) -> list[BadCopy]:
+    """Returns up to `most` bad replicas that have one of these states."""
+    query = select(_TABLE).where(_TABLE.c.standing.in_(states)).limit(most)
     return sorted(map(_bad_copy, connection.execute(query)))
 
 
 def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> BadInDataset:
-    """Returns the bad files of a public dataset at an RSE. Those that others must know of come
-    first."""
+    """Counts the bad files of a public dataset at an RSE, and names up to `most`. Those that others
+    must know of come first: the undeclared ones, and those that are bad elsewhere too."""
     if tx.connection.execute(select(_TABLE.c.name).where(_TABLE.c.rse_id == rse_id).limit(1)).first() is None:
         return BadInDataset()
+    # The DID itself is among the files, since it can be a PUBLIC file.
     source = f"""
         (SELECT child_scope, child_name FROM contents WHERE scope = :scope AND name = :name
          UNION ALL SELECT CAST(:scope AS VARCHAR), CAST(:name AS VARCHAR)) k
         CROSS JOIN nsync_bad_copy b WHERE b.rse_id = :rse AND b.scope = k.child_scope AND b.name = k.child_name
         AND {local_copies.is_shared_sql("b")}
         """
-    values = dict(zip(("scope", "name"), names_of(did)), rse=rse_id, declared=DECLARED, most=most)
+    scope, name = names_of(did)
+    values = {"scope": scope, "name": name, "rse": rse_id, "declared": DECLARED, "most": most}
     is_unreadable = f"CASE WHEN b.finding = '{checks.UNREADABLE}' THEN 1 END"
     counts = f"SELECT count(*), count(nullif(b.standing, :declared)), count({is_unreadable}) FROM {source}"
     first = f"SELECT b.* FROM {source} ORDER BY b.standing = :declared, b.also_bad = '[]', b.scope, b.name LIMIT :most"
@@ -97,24 +102,25 @@ def in_dataset(tx: RucioTransaction, rse_id: str, did: Did, most: int) -> BadInD
 
 
 def datasets_of(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[Did]]:
-    """Returns for each file the datasets that hold it and that `verify` checks."""
-    held = tx.rows.ancestors_of(files)
-    public = progress.known(tx.connection, {*files, *held})
-    found = {did: {did} & public for did in files}
-    for parent in public & held.keys():
-        for child in held[parent] & found.keys():
-            found[child].add(parent)
-    return found
+    """Returns for each file the datasets that contain it and are verified. A file that is verified
+    under its own name is among its datasets."""
+    children_of = tx.rows.ancestors_of(files)
+    verified = progress.verified_among(tx.connection, {*files, *children_of})
+    datasets = {file: {file} & verified for file in files}
+    for parent in verified & children_of.keys():
+        for file in children_of[parent] & datasets.keys():
+            datasets[file].add(parent)
+    return datasets
 
 
-def places(connection: Connection) -> set[tuple[Did, str]]:
+def with_undeclared(connection: Connection) -> set[tuple[Did, str]]:
     """Returns each dataset with an undeclared bad file, and each such file that is open data, with
     the id of its RSE."""
     sql = KeyedSql.of(connection)
     collation = ' COLLATE "default"' if sql.is_postgresql else ""  # that of Rucio's index
-    holders = sql.join("contents", "c", f"c.child_scope = b.scope{collation} AND c.child_name = b.name{collation}")
+    parents = sql.join("contents", "c", f"c.child_scope = b.scope{collation} AND c.child_name = b.name{collation}")
     query = f"""
-        SELECT c.scope, c.name, b.rse_id FROM nsync_bad_copy b {holders} WHERE b.standing <> '{DECLARED}'
+        SELECT c.scope, c.name, b.rse_id FROM nsync_bad_copy b {parents} WHERE b.standing <> '{DECLARED}'
         UNION SELECT CAST(d.scope AS text), CAST(d.name AS text), b.rse_id FROM nsync_bad_copy b
         JOIN dids_opendata d ON d.scope = b.scope AND d.name = b.name WHERE b.standing <> '{DECLARED}'
         """
@@ -147,8 +153,19 @@ def _among(connection: Connection, rse_id: str, files: Collection[Did]) -> Colum
 
 
 def _row(copy: BadCopy) -> dict[str, Any]:
-    row = {**copy._asdict(), "also_bad": json.dumps(copy.also_bad), **dict(zip(("scope", "name"), names_of(copy.did)))}
-    return {column.name: row[column.name] for column in _TABLE.c}
+    scope, name = names_of(copy.did)
+    return {
+        "rse_id": copy.rse_id,
+        "scope": scope,
+        "name": name,
+        "finding": copy.finding,
+        "standing": copy.state,
+        "text": copy.text,
+        "why": copy.why,
+        "also_bad": json.dumps(copy.also_bad),
+        "checked_ms": copy.checked_ms,
+        "since_ms": copy.since_ms,
+    }
 
 
 def _bad_copy(row: Row[Any]) -> BadCopy:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from shlex import quote
+from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
@@ -16,8 +17,8 @@ from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
-from nsync.preservation.verify.bad_copies import DECLARED, FOUND, HELD, UNREPAIRED, BadCopy
-from nsync.preservation.verify.local_copies import FileCopy
+from nsync.preservation.verify.bad_copies import DECLARED, FOUND, POSTPONED, UNREPAIRED, BadCopy
+from nsync.preservation.verify.local_copies import BAD, COPYING, UNAVAILABLE, FileCopy
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
 from nsync.wording import age
@@ -28,32 +29,43 @@ NAMED_MAX = 5
 REPORTED_MAX = 20
 """Limits the datasets whose reports are read."""
 SILENT_MS = 600_000
-"""After how long a run that has not ended is taken for stopped. It notes thrice a minute that
-it is at work."""
+"""After how long a verification that has not ended is taken for stopped. It notes three times a
+minute that it is at work."""
 
-_Listed = list[tuple[BadCopy, FileCopy]]
+
+class _BadReplica(NamedTuple):
+    """A stored finding, with the present row of its replica in Rucio."""
+
+    bad: BadCopy
+    row: FileCopy
+
+
+class _Listing(NamedTuple):
+    replicas: list[_BadReplica]
+    is_cut: bool
+    """Whether the limit READ_MAX was reached, so that there may be more."""
 
 
 def unrepaired(subject: Subject) -> Iterator[Fault]:
     """Finds the bad replicas that Rucio does not repair: they are not declared, or the transfer has
     failed."""
-    waiting, is_cut = _read(subject, FOUND, UNREPAIRED)
-    listed = [pair for pair in waiting if not pair[1].is_being_repaired]
+    undeclared = _read(subject, FOUND, UNREPAIRED)
+    bad_replicas = [bad for bad, row in undeclared.replicas if not row.is_being_repaired]
     stuck = "Rucio could not fetch it, so there is a STUCK rule; 'nsync verify' says what to do"
-    listed += [(bad._replace(why=stuck), row) for bad, row in _read(subject, DECLARED)[0] if row.state == "U"]
-    return _faults(subject, listed, is_cut, "are bad")
+    for bad, row in _read(subject, DECLARED).replicas:
+        if row.state == UNAVAILABLE:
+            bad_replicas.append(bad._replace(why=stuck))
+    return _faults(subject, bad_replicas, undeclared.is_cut, "are bad")
 
 
 def being_repaired(subject: Subject) -> Iterator[Fault]:
-    """Finds the bad replicas that Rucio is fetching again."""
-    declared, is_cut = _read(subject, DECLARED)
-    by_hand = [
-        (bad._replace(why="declared bad by somebody else"), row) for bad, row in _read(subject, FOUND, UNREPAIRED)[0]
-    ]
-    listed = [pair for pair in declared if pair[1].state in "CD"] + [
-        pair for pair in by_hand if pair[1].is_being_repaired
-    ]
-    return _faults(subject, listed, is_cut, "were declared bad")
+    """Finds the bad replicas that Rucio is fetching again, whoever has declared them."""
+    declared = _read(subject, DECLARED)
+    bad_replicas = [bad for bad, row in declared.replicas if row.state in (COPYING, BAD)]
+    for bad, row in _read(subject, FOUND, UNREPAIRED).replicas:
+        if row.is_being_repaired:
+            bad_replicas.append(bad._replace(why="declared bad by somebody else"))
+    return _faults(subject, bad_replicas, declared.is_cut, "were declared bad")
 
 
 def reported(subject: Subject) -> Iterator[Fault]:
@@ -61,11 +73,11 @@ def reported(subject: Subject) -> Iterator[Fault]:
     if not (datasets := copies.reported(subject.connection, REPORTED_MAX)):
         return
     with scope_names.in_effect(subject.connection):
-        found = list(signed_results.open_reports(subject.connection, _transaction(subject).rows, datasets))
-    for did, _, report in found[:NAMED_MAX]:
+        reports = list(signed_results.open_reports(subject.connection, _transaction(subject).rows, datasets))
+    for did, _, report in reports[:NAMED_MAX]:
         text = f"{report.by} has found {Did(report.scope, report.name)} of {did} missing or damaged at {report.rse}"
         yield Fault(f"{text}, and its own copy too", f"nsync verify {quote(str(did))}")
-    if (more := len(found) - NAMED_MAX) > 0:
+    if (more := len(reports) - NAMED_MAX) > 0:
         yield Fault(f"others have found at least {more} more files bad here", things=more, is_rest=True)
 
 
@@ -79,44 +91,62 @@ def unchecked_storage(subject: Subject) -> Iterator[Fault]:
             yield Fault(f"files of {datasets} at {rse.name} were not verified: {why}", f"nsync verify --rse {rse.name}")
 
 
-def stopped_runs(subject: Subject) -> Iterator[Fault]:
-    """Finds the RSEs at which too many files were bad, and the runs that were not ended."""
-    held = [bad for bad, row in _read(subject, HELD)[0] if not row.is_being_repaired]
-    whys = {bad.rse_id: bad.why for bad in held}
-    for rse_id, count in Counter(bad.rse_id for bad in held).items():
-        yield Fault(f"the repair has stopped with {count} bad files: {whys[rse_id]}")
-    for run in progress.open_runs(subject.connection):
-        if (silent_ms := subject.now_ms - run.seen_ms) > SILENT_MS:
-            yield Fault(f"'{run.command}' stopped {age(silent_ms // 1000)} ago without finishing", run.command)
+def stopped(subject: Subject) -> Iterator[Fault]:
+    """Finds the RSEs at which too many files were bad, and the verifications that have stopped
+    without finishing."""
+    postponed = [bad for bad, row in _read(subject, POSTPONED).replicas if not row.is_being_repaired]
+    why_at = {bad.rse_id: bad.why for bad in postponed}
+    for rse_id, count in Counter(bad.rse_id for bad in postponed).items():
+        yield Fault(f"the repair has stopped with {count} bad files: {why_at[rse_id]}")
+    for verification in progress.open_verifications(subject.connection):
+        if (silent_ms := subject.now_ms - verification.seen_ms) > SILENT_MS:
+            yield Fault(
+                f"'{verification.command}' stopped {age(silent_ms // 1000)} ago without finishing", verification.command
+            )
 
 
-def _read(subject: Subject, *standings: str) -> tuple[_Listed, bool]:
-    """Returns bad replicas with their rows, and whether there are more. One that is deleted, or
-    that Rucio has fetched again, is left out."""
-    if not bad_copies.standing(subject.connection, standings, 1):
-        return [], False
+def _read(subject: Subject, *states: str) -> _Listing:
+    """Returns the bad replicas in these states with their rows. One that is deleted, or on its way
+    out, is left out."""
+    if not bad_copies.in_states(subject.connection, states, 1):  # the usual case, which needs no map of scopes
+        return _Listing([], is_cut=False)
     with scope_names.in_effect(subject.connection):
-        listed = bad_copies.standing(subject.connection, standings, READ_MAX)
-        rows = local_copies.of_files(Session(bind=subject.connection), {copy.did for copy in listed})
-    pairs = ((copy, rows.get((copy.rse_id, copy.did))) for copy in listed)
-    return [(copy, row) for copy, row in pairs if row and not row.is_leaving], len(listed) == READ_MAX
+        findings = bad_copies.in_states(subject.connection, states, READ_MAX)
+        rows = local_copies.of_files(Session(bind=subject.connection), {bad.did for bad in findings})
+    replicas = []
+    for bad in findings:
+        row = rows.get((bad.rse_id, bad.did))
+        if row is not None and not row.is_leaving:
+            replicas.append(_BadReplica(bad, row))
+    return _Listing(replicas, is_cut=len(findings) == READ_MAX)
 
 
-def _faults(subject: Subject, listed: Sequence[tuple[BadCopy, FileCopy]], is_cut: bool, words: str) -> Iterator[Fault]:
-    named = [bad for bad, _ in listed[:NAMED_MAX]]
+def _faults(subject: Subject, bad_replicas: Sequence[BadCopy], is_cut: bool, predicate: str) -> Iterator[Fault]:
+    """Names the first bad replicas, and counts the rest in a sentence: "5 more files
+    `predicate`"."""
+    named = bad_replicas[:NAMED_MAX]
     if named:
-        with scope_names.in_effect(subject.connection):
-            tx = _transaction(subject)
-            datasets = bad_copies.datasets_of(tx, {copy.did for copy in named})
-        rses = tx.rows.rses({copy.rse_id for copy in named})
-        for copy in named:
-            holders = sorted(map(str, datasets[copy.did] - {copy.did}))
-            of = f" of {some_of(holders)}" if holders else ""
-            yield Fault(f"{copy.did}{of} is {copy.finding} at {rses[copy.rse_id].name}: {copy.why}")
-    more = len(listed) - len(named)
-    if more or is_cut:
-        counted = f"at least {more} more" if is_cut and more else str(more) + " more" if more else "many more"
-        yield Fault(f"{counted} files {words}; 'nsync verify' verifies and lists them", things=more or 1, is_rest=True)
+        yield from _named_faults(subject, named)
+    more = len(bad_replicas) - len(named)
+    if more:
+        amount = f"at least {more} more" if is_cut else f"{more} more"
+    elif is_cut:
+        amount = "many more"
+    else:
+        return
+    yield Fault(f"{amount} files {predicate}; 'nsync verify' verifies and lists them", things=more or 1, is_rest=True)
+
+
+def _named_faults(subject: Subject, bad_replicas: Sequence[BadCopy]) -> Iterator[Fault]:
+    """Yields a fault for each bad replica, with the datasets of its file."""
+    with scope_names.in_effect(subject.connection):
+        tx = _transaction(subject)
+        datasets_of = bad_copies.datasets_of(tx, {bad.did for bad in bad_replicas})
+    rses = tx.rows.rses({bad.rse_id for bad in bad_replicas})
+    for bad in bad_replicas:
+        parents = sorted(map(str, datasets_of[bad.did] - {bad.did}))
+        file = f"{bad.did} of {some_of(parents)}" if parents else str(bad.did)
+        yield Fault(f"{file} is {bad.finding} at {rses[bad.rse_id].name}: {bad.why}")
 
 
 def _transaction(subject: Subject) -> RucioTransaction:

@@ -33,7 +33,7 @@ _log = logging.getLogger("nsync.storage")
 
 @dataclass(frozen=True)
 class StorageAccess:
-    """Holds the credentials for storage."""
+    """The credentials for storage."""
 
     x509: Optional[X509Files] = None
     token_for: Optional[Callable[[str], Optional[str]]] = None
@@ -104,16 +104,21 @@ def _given_token() -> Optional[str]:
 
 
 class RseTokens:
-    """Keeps the token of each own RSE for a short time. Threads can share it."""
+    """Caches the token of each own RSE for a short time. Threads can share it."""
 
     def __init__(
         self, ask: Callable[[str], Optional[str]] = _rucios_token, now_s: Callable[[], float] = time.monotonic
     ) -> None:
         self._ask, self._now_s, self._lock = ask, now_s, threading.Lock()
-        self._kept: dict[str, tuple[float, Optional[str]]] = {}
+        self._cached: dict[str, tuple[float, Optional[str]]] = {}
 
     def __call__(self, rse: str) -> Optional[str]:
         with self._lock:
-            if rse not in self._kept or self._now_s() >= self._kept[rse][0]:
-                self._kept[rse] = (self._now_s() + TOKEN_S, self._ask(rse))
-            return self._kept[rse][1]
+            if rse in self._cached:
+                expires_s, token = self._cached[rse]
+                if self._now_s() < expires_s:
+                    return token
+            expires_s = self._now_s() + TOKEN_S
+            token = self._ask(rse)
+            self._cached[rse] = (expires_s, token)
+            return token

@@ -45,7 +45,7 @@ _TOOLS = (RseAttr.FTS, RseAttr.GLOBUS_ENDPOINT_ID)
 """The attributes of which both ends of a transfer need one."""
 
 
-def hold(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:
+def lock_rows(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:
     """Keeps others from changing these replicas, their locks and their rules until the transaction
     ends. Raises OperationalError at once if somebody is changing them."""
     lock, rule = models.ReplicaLock, models.ReplicationRule
@@ -56,29 +56,32 @@ def hold(tx: RucioTransaction, did: Did, rse_ids: Collection[str]) -> None:
         tx.session.execute(select(table.rse_id).where(*named).with_for_update(nowait=True)).all()
 
 
-def why_not_at(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> Optional[str]:
+def why_not_at(tx: RucioTransaction, bad: FileCopy, target: LocalRse) -> Optional[str]:
     """Says why Rucio would not bring a new copy to this RSE, and what to do; None if it would."""
     if is_sidecar():
         return "a sidecar cannot declare files bad or copy them"
     # These two come first: the advice below would then be refused, or lead nowhere.
-    if not _is_fetched_in_place(tx, bad, at):
+    if not _is_fetched_to_same_path(tx, bad, target):
         return (
-            f"{at.name} is not deterministic, and Rucio would write the file to another address than the published one"
+            f"{target.name} is not deterministic, and Rucio would write the file to another address than the published"
+            " one"
         )
-    if not tx.session.execute(select(models.RSE.availability_write).where(models.RSE.id == at.id)).scalar():
-        return f"{at.name} is closed for writing"
-    accounts, name = _lockers(tx, bad), Did(swapped(bad.did.scope), bad.did.name)
+    if not tx.session.execute(select(models.RSE.availability_write).where(models.RSE.id == target.id)).scalar():
+        return f"{target.name} is closed for writing"
+    accounts, name = _locking_accounts(tx, bad), Did(swapped(bad.did.scope), bad.did.name)
     if not accounts:
         return (
             "no rule locks it, so Rucio would delete it and fetch nothing; add one, best on its dataset:"
-            f" 'rucio rule add {name} --copies 1 --rses {at.name}'"
+            f" 'rucio rule add {name} --copies 1 --rses {target.name}'"
         )
     if not bad.agrees:
         return "its row in Rucio has another size or checksum than the file; correct the table replicas"
-    if at.attributes.get(RseAttr.RESTRICTED_WRITE) and not _are_admins(tx, accounts):
-        return f"{at.name} has restricted_write, and a rule of an account without the attribute admin locks the file"
-    if not any(map(at.attributes.get, _TOOLS)):
-        return f"{at.name} has no FTS server; run 'rucio rse attribute set {at.name} --key fts --value URL'"
+    if target.attributes.get(RseAttr.RESTRICTED_WRITE) and not _are_admins(tx, accounts):
+        return (
+            f"{target.name} has restricted_write, and a rule of an account without the attribute admin locks the file"
+        )
+    if not any(map(target.attributes.get, _TOOLS)):
+        return f"{target.name} has no FTS server; run 'rucio rse attribute set {target.name} --key fts --value URL'"
     return None
 
 
@@ -93,30 +96,41 @@ def why_distrusted(tx: RucioTransaction, bad: FileCopy, source: LocalRse) -> Opt
     return f"its grant is revoked, and a checksum cannot detect a forgery; if the home trusts it, it runs '{grant}'"
 
 
-def why_not_from(tx: RucioTransaction, bad: FileCopy, at: LocalRse, source: LocalRse) -> Optional[str]:
-    """Says why Rucio's conveyor would not copy from `source`, and what to do; None if it would."""
+def why_not_from(tx: RucioTransaction, bad: FileCopy, target: LocalRse, source: LocalRse) -> Optional[str]:
+    """Says why Rucio's conveyor would not copy from `source` to `target`, and what to do; None if
+    it would."""
     if why := why_distrusted(tx, bad, source):
         return why
-    is_local = source.fact.instance == tx.me.name
-    if source.attributes.get(RseAttr.RESTRICTED_READ) and not _are_admins(tx, _lockers(tx, bad)):
+    if source.attributes.get(RseAttr.RESTRICTED_READ) and not _are_admins(tx, _locking_accounts(tx, bad)):
         return "it has restricted_read, and a rule of an account without the attribute admin locks the file"
-    if not any(source.attributes.get(key) and at.attributes.get(key) for key in _TOOLS):
-        fix = f"run 'rucio rse attribute set {source.name} --key fts --value URL'"
-        return f"it has no attribute fts; {fix if is_local else 'set [nsync] fts in rucio.cfg, and restart the node'}"
-    ends = (models.Distance.src_rse_id == source.id, models.Distance.dest_rse_id == at.id)
+    if not any(source.attributes.get(tool) and target.attributes.get(tool) for tool in _TOOLS):
+        if source.fact.instance == tx.me.name:
+            return f"it has no attribute fts; run 'rucio rse attribute set {source.name} --key fts --value URL'"
+        return "it has no attribute fts; set [nsync] fts in rucio.cfg, and restart the node"
+    ends = (models.Distance.src_rse_id == source.id, models.Distance.dest_rse_id == target.id)
     if tx.session.execute(select(models.Distance.distance).where(*ends)).scalar() is None:
-        return f"it has no distance; run 'rucio rse distance set {source.name} {at.name} --distance 1'"
-    protocols, alike = rse_rows.protocol_rows(tx.session, [source.id, at.id]), release.similar_schemes()
-    offered = {row.scheme for row in protocols[source.id] if row.third_party_copy_read is not None}
-    taken = {row.scheme for row in protocols[at.id] if row.third_party_copy_write is not None}
-    if offered.isdisjoint(taken.union(*(alike.get(scheme, ()) for scheme in taken))):
-        return f"it and {at.name} have no protocol for third-party copies in common; add one"
+        return f"it has no distance; run 'rucio rse distance set {source.name} {target.name} --distance 1'"
+    if not _have_common_protocol(tx, source, target):
+        return f"it and {target.name} have no protocol for third-party copies in common; add one"
     return None
 
 
+def _have_common_protocol(tx: RucioTransaction, source: LocalRse, target: LocalRse) -> bool:
+    """Tells whether `source` offers third-party copies by a scheme that `target` accepts, or by one
+    that Rucio takes for compatible."""
+    protocols = rse_rows.protocol_rows(tx.session, [source.id, target.id])
+    similar_schemes = release.similar_schemes()
+    offered = {row.scheme for row in protocols[source.id] if row.third_party_copy_read is not None}
+    accepted = set()
+    for row in protocols[target.id]:
+        if row.third_party_copy_write is not None:
+            accepted.update([row.scheme, *similar_schemes.get(row.scheme, ())])
+    return not offered.isdisjoint(accepted)
+
+
 def declare(tx: RucioTransaction, bad: FileCopy, finding: str) -> None:
-    """Declares a replica bad, and requests its transfer. Call it after `hold`, and only if nothing
-    above has a reason against it."""
+    """Declares a replica bad, and requests its transfer. Call it after `lock_rows`, and only if
+    nothing above has a reason against it."""
     named = {"scope": _scope(bad.did), "name": bad.did.name, "rse_id": bad.rse_id}
     reason, issuer = f"nsync verify: {finding}", InternalAccount(ISSUER)
     declare_bad_file_replicas([dict(named)], reason, issuer, BadFilesStatus.BAD, force=True, session=tx.session)
@@ -140,14 +154,14 @@ def locking_rules(tx: RucioTransaction, copy: FileCopy) -> list[str]:
     return sorted(tx.session.execute(select(lock.rule_id).where(*named)).scalars())
 
 
-def _is_fetched_in_place(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> bool:
+def _is_fetched_to_same_path(tx: RucioTransaction, bad: FileCopy, target: LocalRse) -> bool:
     """Tells whether the conveyor would write to the present path of a replica. At an RSE that is
     not deterministic, it makes a path from the name of a rule's DID (rucio/core/transfer.py)."""
-    if at.deterministic:
+    if target.deterministic:
         return True
     rule = models.ReplicationRule
     collections = tx.session.execute(select(rule.name).where(rule.id.in_(locking_rules(tx, bad)))).scalars().all()
-    scope, convention = swapped(bad.did.scope), at.attributes.get(RseAttr.NAMING_CONVENTION)
+    scope, convention = swapped(bad.did.scope), target.attributes.get(RseAttr.NAMING_CONVENTION)
     try:
         paths = {
             construct_non_deterministic_pfn(name, scope, bad.did.name, convention).lstrip("/") for name in collections
@@ -157,7 +171,7 @@ def _is_fetched_in_place(tx: RucioTransaction, bad: FileCopy, at: LocalRse) -> b
     return paths == {(bad.path or "").lstrip("/")}
 
 
-def _lockers(tx: RucioTransaction, copy: FileCopy) -> set[Any]:
+def _locking_accounts(tx: RucioTransaction, copy: FileCopy) -> set[Any]:
     """Returns the accounts whose rules lock a replica, and have not expired."""
     lock, rule = models.ReplicaLock, models.ReplicationRule
     named = (lock.scope == _scope(copy.did), lock.name == copy.did.name, lock.rse_id == copy.rse_id)

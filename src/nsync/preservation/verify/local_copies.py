@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from operator import itemgetter
 from typing import Any, NamedTuple, Optional
 
 from rucio.core.credential import get_signed_url
@@ -33,6 +34,9 @@ NEVER_ASKED = {
 }
 """Why the storage of an RSE is asked nothing."""
 
+AVAILABLE, BAD, COPYING, UNAVAILABLE, TEMPORARY_UNAVAILABLE = "A", "D", "C", "U", "T"
+"""The letters by which Rucio stores these states of a replica."""
+
 _COPY = (
     f"c.scope, c.name, {RSE_ID} AS rse, c.state, c.lock_cnt, CAST(c.updated_at AS VARCHAR(40)) AS version,"
     " c.path, d.bytes, d.adler32, d.md5, c.bytes AS its_bytes, c.adler32 AS its_adler32, c.md5 AS its_md5"
@@ -41,7 +45,8 @@ _COUNTS = f"""
     (c.state = 'A' OR (SELECT 1 FROM nsync_bad_copy b
                        WHERE b.rse_id = {RSE_ID} AND b.scope = c.scope AND b.name = c.name) = 1)
     """
-"""Holds for the replicas that a check covers: those in use, and those that are being repaired."""
+"""The condition for the replicas that a check covers: those in use, and those that are being
+repaired."""
 
 
 class FileCopy(NamedTuple):
@@ -66,20 +71,21 @@ class FileCopy(NamedTuple):
     @property
     def is_being_repaired(self) -> bool:
         """Tells whether the replica is declared bad, or Rucio tries to fetch it for a rule."""
-        return self.state == "D" or (self.state in "CU" and self.locks > 0)
+        return self.state == BAD or (self.state in (COPYING, UNAVAILABLE) and self.locks > 0)
 
     @property
     def is_given_up(self) -> bool:
         """Tells whether Rucio's transfer has failed, so that a rule is STUCK."""
-        return self.state == "U" and self.locks > 0
+        return self.state == UNAVAILABLE and self.locks > 0
 
     @property
     def is_leaving(self) -> bool:
         """Tells whether the replica is out of use, and will not come back."""
-        return self.state not in "AT" and not self.is_being_repaired
+        return self.state not in (AVAILABLE, TEMPORARY_UNAVAILABLE) and not self.is_being_repaired
 
     def is_like(self, other: Optional[FileCopy]) -> bool:
-        """Tells whether this replica is in use, and was not changed until `other` was read."""
+        """Tells whether this replica was available, and its row is unchanged in `other`, which was
+        read later."""
         if not self.is_available or other is None:
             return False
         return self == other._replace(pfns=self.pfns)
@@ -93,7 +99,7 @@ class Share(NamedTuple):
 
 
 def never_asked(rse: LocalRse) -> Optional[str]:
-    """Returns the key of NEVER_ASKED that holds for an RSE; None if its files can be checked."""
+    """Returns the key of NEVER_ASKED that applies to an RSE; None if its files can be checked."""
     if storage.TAPE in rse.columns or any(rse.attributes.get(key) for key in ("istape", "staging_required")):
         return TAPE
     if storage.DOWN in rse.columns:
@@ -106,7 +112,7 @@ def shares(tx: RucioTransaction, did: Did, did_type: str) -> dict[str, Share]:
     source, where = _files_of(did_type)
     query = f"SELECT {RSE_ID}, count(*), sum(c.bytes) FROM {source} WHERE {where} GROUP BY c.rse_id"
     with using_indexes(tx.connection):
-        rows = tx.connection.execute(text(query), dict(zip(("scope", "name"), names_of(did)))).all()
+        rows = tx.connection.execute(text(query), _parameters(did)).all()
     return {rse_id: Share(files, int(size or 0)) for rse_id, files, size in rows}
 
 
@@ -119,10 +125,11 @@ def page(
     most: int,
     last: Optional[Did] = None,
 ) -> list[Did]:
-    """Returns the next files of a dataset that lie at an RSE, up to and with `last`."""
+    """Returns up to `most` files of a dataset that lie at an RSE, by name: those after `after`, up
+    to and including `last`. None stands for that end of the dataset."""
     source, where = _files_of(did_type)
     order = ", ".join(_order_of(did_type))
-    values = dict(zip(("scope", "name"), names_of(did)), rse=rse_id)
+    values = _parameters(did, rse=rse_id)
     if after is not None:
         where += f" AND ({order}) > (:after_scope, :after_name)"
         values["after_scope"], values["after_name"] = names_of(after)
@@ -140,7 +147,7 @@ def last_file(tx: RucioTransaction, did: Did, did_type: str, rse_id: str) -> Opt
     order = ", ".join(f"{column} DESC" for column in _order_of(did_type))
     query = f"SELECT c.scope, c.name FROM {source} WHERE {where} AND {RSE_ID} = :rse ORDER BY {order} LIMIT 1"
     with using_indexes(tx.connection):
-        row = tx.connection.execute(text(query), dict(zip(("scope", "name"), names_of(did)), rse=rse_id)).first()
+        row = tx.connection.execute(text(query), _parameters(did, rse=rse_id)).first()
     return None if row is None else Did(external(row.scope), row.name)
 
 
@@ -148,6 +155,12 @@ def is_shared_sql(alias: str) -> str:
     """Returns the condition that the DID in a row of Rucio is in the catalogue."""
     is_same = f"e.scope = {swapped_sql(f'{alias}.scope')} AND e.name = {alias}.name"
     return f"((SELECT 1 FROM nsync_did e WHERE {is_same} AND e.type IS NOT NULL) IS NOT NULL)"
+
+
+def _parameters(did: Did, **others: str) -> dict[str, str]:
+    """Returns the parameters `:scope` and `:name` for a DID, by its names in Rucio's tables."""
+    scope, name = names_of(did)
+    return {"scope": scope, "name": name, **others}
 
 
 def _order_of(did_type: str) -> tuple[str, str]:
@@ -174,13 +187,30 @@ def of_files(session: Session, files: Collection[Did]) -> dict[tuple[str, Did], 
         "replicas c JOIN dids d ON d.scope = c.scope AND d.name = c.name JOIN rses r ON r.id = c.rse_id"
         " AND NOT r.deleted"
     )
-    found = {}
+    copies = {}
     for row in look_up(session, _COPY, source, ("c.scope", "c.name"), list(map(names_of, files))):
-        did, facts = Did(external(row.scope), row.name), (row.bytes, row.adler32, row.md5)
-        agrees = all(None in pair or str(pair[0]).lower() == str(pair[1]).lower() for pair in zip(facts, row[-3:]))
-        about = (row.state == "A", row.state, row.lock_cnt or 0, row.version, row.path)
-        found[row.rse, did] = FileCopy(did, row.rse, *about, row.bytes or 0, row.adler32, row.md5, agrees)
-    return found
+        did = Did(external(row.scope), row.name)
+        copies[row.rse, did] = FileCopy(
+            did,
+            row.rse,
+            is_available=row.state == AVAILABLE,
+            state=row.state,
+            locks=row.lock_cnt or 0,
+            version=row.version,
+            path=row.path,
+            bytes=row.bytes or 0,
+            adler32=row.adler32,
+            md5=row.md5,
+            agrees=_agree(row.bytes, row.its_bytes)
+            and _agree(row.adler32, row.its_adler32)
+            and _agree(row.md5, row.its_md5),
+        )
+    return copies
+
+
+def _agree(of_file: object, of_replica: object) -> bool:
+    """Tells whether two sizes or checksums are equal, or one of them is missing."""
+    return of_file is None or of_replica is None or str(of_file).lower() == str(of_replica).lower()
 
 
 def other_file_at(session: Session, copy: FileCopy) -> Optional[Did]:
@@ -220,24 +250,30 @@ class _Addresses:
         self._protocols = self._readers("wan") or self._readers("lan")
 
     def _readers(self, domain: str) -> list[Any]:
-        ranks = [
-            (release.priority(protocol["domains"][domain]["read"]), protocol)
-            for protocol in self._settings["protocols"]
-        ]
-        made = []
-        for _, protocol in sorted((pair for pair in ranks if pair[0] is not None), key=lambda pair: pair[0] or 0):
+        """Returns Rucio's objects for the protocols that can read in a domain, the best first."""
+        by_priority = []
+        for protocol in self._settings["protocols"]:
+            priority = release.priority(protocol["domains"][domain]["read"])
+            if priority is not None:
+                by_priority.append((priority, protocol))
+        readers = []
+        for _, protocol in sorted(by_priority, key=itemgetter(0)):
             with suppress(Exception):  # a class that is not installed; Rucio then lists no address either
-                made.append(
+                readers.append(
                     create_protocol(self._settings, "read", protocol["scheme"], domain, protocol_attr=dict(protocol))
                 )
-        return made
+        return readers
 
     def added(self, copy: FileCopy) -> FileCopy:
         """Returns a replica with its addresses."""
-        name, pfns = {"scope": swapped(copy.did.scope), "name": copy.did.name, "path": copy.path}, []
-        for protocol in self._protocols if copy.path or self._settings["deterministic"] else ():
+        if not copy.path and not self._settings["deterministic"]:
+            return copy._replace(pfns=())
+        lfn = {"scope": swapped(copy.did.scope), "name": copy.did.name, "path": copy.path}
+        pfns = []
+        for protocol in self._protocols:
             with suppress(Exception):  # of a policy package
-                (pfn,) = protocol.lfns2pfns(dict(name)).values()
-                service = protocol.attributes["scheme"] == "https" and self._settings["sign_url"]
-                pfns.append(get_signed_url(copy.rse_id, service, "read", pfn, SIGNED_S) if service else pfn)
+                (pfn,) = protocol.lfns2pfns(dict(lfn)).values()
+                if protocol.attributes["scheme"] == "https" and (service := self._settings["sign_url"]):
+                    pfn = get_signed_url(copy.rse_id, service, "read", pfn, SIGNED_S)
+                pfns.append(pfn)
         return copy._replace(pfns=tuple(pfns))

@@ -26,8 +26,8 @@ def datasets(tx: RucioTransaction) -> dict[Did, str]:
     of_mirrors = select(mirrored.scope, mirrored.name).where(mirrored.rule_id.is_not(None), ~is_listed)
     roots = {Did(*names) for query in (suspended, of_mirrors) for names in tx.connection.execute(query)}
     roots.update(Did(KEPT_SCOPE, keeping.container) for keeping in keepings(tx.connection))
-    found = _datasets_in(tx, roots)
-    return {did: found[did] for did in among(tx, found)}
+    types = _datasets_in(tx, roots)
+    return {did: types[did] for did in among(tx, types)}
 
 
 def among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
@@ -40,7 +40,7 @@ def among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
 
 
 def named(tx: RucioTransaction, typed: str, not_public: dict[Did, str]) -> dict[Did, str]:
-    """Returns those of `not_public` that SCOPE:NAME is, holds or lies in, or that are kept for
+    """Returns those of `not_public` that SCOPE:NAME is, contains or lies in, or that are kept for
     it."""
     scope, _, name = typed.partition(":")
     if not (name and not_public):
@@ -54,13 +54,13 @@ def named(tx: RucioTransaction, typed: str, not_public: dict[Did, str]) -> dict[
 
 
 def _datasets_in(tx: RucioTransaction, roots: Collection[Did]) -> dict[Did, str]:
-    """Returns these DIDs with their types, but in place of a container its datasets."""
+    """Returns these DIDs with their types, with each container replaced by its datasets."""
     columns, key = "d.scope, d.name, CAST(d.did_type AS TEXT)", ("d.scope", "d.name")
-    found = {}
+    types = {}
     for scope, name, did_type in list(look_up(tx.session, columns, "dids d", key, list(map(names_of, roots)))):
         did = Did(external(scope), name)
         if did_type == fields.CONTAINER:
-            found.update(dict.fromkeys(tx.visibility(Audience.OWN_USER).below(did), fields.DATASET))
+            types.update(dict.fromkeys(tx.visibility(Audience.OWN_USER).below(did), fields.DATASET))
         else:
-            found[did] = did_type
-    return found
+            types[did] = did_type
+    return types

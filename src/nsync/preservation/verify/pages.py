@@ -1,4 +1,4 @@
-"""Hands out the files of a check to the workers of a run, one page at a time (ADR 40).
+"""Hands out the files of a check to the workers of a verification, one page at a time (ADR 40).
 
 A stored check lists the ranges of files that are not counted yet. At first that is one range.
 
@@ -48,11 +48,11 @@ class PageClaim(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Holds replicas at one RSE that are stored together."""
+    """Replicas at one RSE whose outcomes are stored in one transaction."""
 
     rse: LocalRse
     copies: Sequence[FileCopy]
-    known: frozenset[Did] = frozenset()
+    known_bad: frozenset[Did] = frozenset()
     """Those that are known to be bad. They are not asked for again."""
     claim: Optional[PageClaim] = None
     """None for single files that are suspect."""
@@ -63,7 +63,7 @@ class Page(NamedTuple):
 class SharedChecks:
     """Claims and finishes pages for one worker in one round.
 
-    `usable` returns the stored check that counts for this run, or None to begin anew.
+    `usable` returns the stored check that counts for this verification, or None to begin anew.
     """
 
     def __init__(
@@ -105,7 +105,8 @@ class SharedChecks:
 
     @retried
     def _claim(self, job: VerifyJob, free: OpenRange, claimed: OpenRange) -> Optional[CheckProgress]:
-        """Claims the beginning of a free range. Returns None if it is not free any more."""
+        """Claims the beginning of a free range. Returns the check as it was before, or None if the
+        range is not free any more."""
         rest = [] if claimed.last == free.last else [OpenRange(claimed.last, free.last)]
         with self._database.writing() as tx:
             stored = _stored(tx, job)
@@ -116,43 +117,52 @@ class SharedChecks:
         return check
 
     def _claim_next(self, job: VerifyJob) -> Optional[Page]:
-        """Reads a page without the write lock, and claims it unless another worker was faster."""
+        """Claims and returns the next page of a job; None if no range is free.
+
+        It reads the page without the write lock, and starts again if another worker was faster.
+        """
         while True:
             with self._database.reading() as tx:
-                seen = self._seen[job.did, job.rse.id] = self._current(job, _stored(tx, job))
-                if (free := self._free_range(tx, seen)) is None:
+                seen = self._current(job, _stored(tx, job))
+                self._seen[job.did, job.rse.id] = seen
+                free = self._free_range(tx, seen)
+                if free is None:
                     return None
-                copies, last = _first_files(tx, job, free)
-            claimed = OpenRange(free.after, last, self._worker.name)
-            if (check := self._claim(job, free, claimed)) is not None:
+                copies, last_file = _first_files(tx, job, free)
+            claimed = OpenRange(free.after, last_file, self._worker.name)
+            check = self._claim(job, free, claimed)
+            if check is not None:
                 break
         with self._database.reading() as tx:  # after the claim, since signing addresses takes time
-            known = frozenset(bad_copies.of(tx.connection, job.rse.id, [copy.did for copy in copies]))
-            copies = local_copies.with_addresses(tx.session, copies)
-        return Page(job.rse, copies, known, PageClaim(job, check.began_ms, claimed))
+            known_bad = frozenset(bad_copies.of(tx.connection, job.rse.id, [copy.did for copy in copies]))
+            with_addresses = local_copies.with_addresses(tx.session, copies)
+        return Page(job.rse, with_addresses, known_bad, PageClaim(job, check.began_ms, claimed))
 
     def _current(self, job: VerifyJob, stored: Verified) -> CheckProgress:
-        """Returns the check to work on. One that this worker has joined never becomes too old."""
-        shared, joined = stored.by_run.get(self._worker.run_key), self.last_seen(job)
+        """Returns the check to work on: the one that this worker has joined, which never becomes
+        too old, or else another usable one, or else a new one."""
+        shared = stored.by_verification.get(self._worker.verification_key)
+        joined = self.last_seen(job)
         if shared is not None and joined is not None and shared.began_ms == joined.began_ms:
             return shared
         return self._usable(stored) or CheckProgress(self._now_ms(), is_opened=True)
 
     def _free_range(self, tx: RucioTransaction, check: CheckProgress) -> Optional[OpenRange]:
+        """Returns the first range that no living worker has claimed."""
         living = {self._worker.name}
-        if any(files.worker not in (None, self._worker.name) for files in check.ranges):
+        if any(files.worker not in (None, self._worker.name) for files in check.ranges):  # else spare the query
             living = self._worker.living(tx.session)
         return next((files for files in check.ranges if files.worker not in living), None)
 
     def _waiting_for(self, tx: RucioTransaction, claim: PageClaim) -> Optional[CheckProgress]:
         """Returns the check of a claim, if that has not counted its files yet."""
-        check = _stored(tx, claim.job).by_run.get(self._worker.run_key)
+        check = _stored(tx, claim.job).by_verification.get(self._worker.verification_key)
         if check is None or check.began_ms != claim.began_ms:
             return None
         return check if any(map(claim.files.has_same_files, check.ranges)) else None
 
     def _save(self, tx: RucioTransaction, job: VerifyJob, check: CheckProgress, trouble: Optional[str]) -> None:
-        progress.save(tx.connection, _stored(tx, job), self._worker.run_key, check, trouble, self._now_ms())
+        progress.save(tx.connection, _stored(tx, job), self._worker.verification_key, check, trouble, self._now_ms())
         self._seen[job.did, job.rse.id] = check
 
 
@@ -161,23 +171,26 @@ def _stored(tx: RucioTransaction, job: VerifyJob) -> Verified:
 
 
 def _first_files(tx: RucioTransaction, job: VerifyJob, free: OpenRange) -> tuple[list[FileCopy], Optional[Did]]:
-    """Returns the replicas of the first page in a range, and where that page ends."""
+    """Returns the replicas of the first page in a range, and where that page ends: at its last
+    file, or at the end of the range if no file follows."""
+    # One file more than a page has shows whether another page follows.
     files = local_copies.page(tx, job.did, job.did_type, job.rse.id, free.after, PAGE_FILES + 1, free.last)
     rows = local_copies.of_files(tx.session, files[:PAGE_FILES])
-    copies, size = list[FileCopy](), 0
-    for number, did in enumerate(files):
-        if number == PAGE_FILES or size >= PAGE_BYTES:
-            return copies, files[number - 1]
+    copies: list[FileCopy] = []
+    page_bytes = 0
+    for index, did in enumerate(files):
+        if index == PAGE_FILES or page_bytes >= PAGE_BYTES:
+            return copies, files[index - 1]
         if (copy := rows.get((job.rse.id, did))) is not None:
             copies.append(copy)
-            size += copy.bytes
+            page_bytes += copy.bytes
     return copies, free.last
 
 
-# ---- Keeps one worker of a run in Rucio's table of heartbeats, and tells which others are alive.
+# ---- The workers, which find each other in Rucio's table of heartbeats
 #
-# The workers of a run are the processes that were asked for the same (`VerifyRequest.key`). To take
-# a living one for dead costs only work that is done twice: `pages` counts each file once.
+# The workers of a verification are the processes with the same `VerifyRequest.key`. To take a
+# living one for dead costs only work that is done twice, since `finish` counts each file once.
 
 
 EXECUTABLE = "nsync-verify"
@@ -188,13 +201,13 @@ DEAD_S = 10 * BEAT_S
 
 
 class VerifyWorker:
-    """Stands for this process among the workers of a run."""
+    """Stands for this process among the workers of a verification."""
 
-    def __init__(self, run_key: str) -> None:
-        self.run_key = run_key
+    def __init__(self, verification_key: str) -> None:
+        self.verification_key = verification_key
         self.name = uuid.uuid4().hex[:16]
         """The payload of its heartbeat. A restarted container has the same host and process id."""
-        self._group = heartbeat.calc_hash(f"{EXECUTABLE} {run_key}")
+        self._group = heartbeat.calc_hash(f"{EXECUTABLE} {verification_key}")
         self._host = socket.getfqdn()
         self._process = (self._host, os.getpid(), threading.current_thread())
         self._number, self._workers = 0, 1
@@ -202,8 +215,8 @@ class VerifyWorker:
     def beat(self, session: Session) -> None:
         """Renews the heartbeat, and removes those of workers that have died on this machine."""
         heartbeat.sanity_check(EXECUTABLE, self._host, self._group, expiration_delay=0, session=session)
-        place = heartbeat.live(EXECUTABLE, *self._process, DEAD_S, self._group, self.name, session=session)
-        self._number, self._workers = place["assign_thread"], max(1, place["nr_threads"])
+        assignment = heartbeat.live(EXECUTABLE, *self._process, DEAD_S, self._group, self.name, session=session)
+        self._number, self._workers = assignment["assign_thread"], max(1, assignment["nr_threads"])
 
     def leave(self, database: RucioDatabase) -> None:
         """Removes the heartbeat, so that the others take over at once. If it cannot, that
@@ -212,7 +225,7 @@ class VerifyWorker:
             heartbeat.die(EXECUTABLE, *self._process, hash_executable=self._group, session=session)
 
     def living(self, session: Session) -> set[str]:
-        """Returns the names of the workers of this run that are alive."""
+        """Returns the names of the workers of this verification that are alive."""
         return {self.name, *heartbeat.list_payload_counts(EXECUTABLE, DEAD_S, self._group, session=session)}
 
     def is_assigned(self, did: Did) -> bool:

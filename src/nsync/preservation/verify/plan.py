@@ -35,21 +35,22 @@ FILES_AT_ONCE = 100_000
 
 
 class VerifyScope(NamedTuple):
-    """Holds the RSEs and datasets that a run is about."""
+    """The RSEs and datasets that a verification covers."""
 
     rses: dict[str, LocalRse]
     shared: Collection[str]
     """The ids of the shared RSEs."""
     named: dict[Did, str]
-    """Holds datasets with their types: those that were asked for, or else those of the containers
-    that the node has not listed yet, and `not_public`."""
+    """Datasets with their types: those that were asked for. If all data are verified, these are
+    the ones that the table of counts lacks: `not_public`, and those of containers that the node has
+    not listed yet."""
     is_all: bool
-    """Tells whether the run is about all data."""
+    """Whether the verification covers all data."""
     not_public: Collection[Did]
-    """All datasets that are checked although they are not public, also by other runs."""
+    """All datasets that are checked although they are not public, also by other verifications."""
 
     def covers(self, datasets: Collection[Did]) -> bool:
-        """Tells whether the run is about one of these datasets."""
+        """Tells whether the verification covers one of these datasets."""
         return self.is_all or not self.named.keys().isdisjoint(datasets)
 
 
@@ -64,17 +65,21 @@ class VerifyJob(NamedTuple):
     resumed: Optional[CheckProgress] = None
 
 
-def scope_of(tx: RucioTransaction, wanted: VerifyRequest) -> VerifyScope:
-    """Looks up what was typed. Raises ConfigError."""
-    local = {rse.name: rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted}
-    for name in wanted.rses:
-        if name not in local:
-            raise ConfigError(f"{name!r} is not an RSE of this instance; it has {choices(name, sorted(local))}")
-    held = not_public.datasets(tx)
-    public, datasets = _typed(tx, wanted.names, held) if wanted.names else (_unlisted(tx), dict(held))
-    datasets.update({dataset.did: dataset.did_type for dataset in selection.datasets(tx, public)})
-    rses = {local[name].id: local[name] for name in wanted.rses or local}
-    return VerifyScope(rses, tx.rows.shared_rse_ids(), datasets, not wanted.names, held)
+def scope_of(tx: RucioTransaction, request: VerifyRequest) -> VerifyScope:
+    """Looks up the RSEs and data that the operator has typed. Raises ConfigError."""
+    own_rses = {rse.name: rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted}
+    for name in request.rses:
+        if name not in own_rses:
+            raise ConfigError(f"{name!r} is not an RSE of this instance; it has {choices(name, sorted(own_rses))}")
+    all_not_public = not_public.datasets(tx)
+    if request.names:
+        public, datasets = _typed(tx, request.names, all_not_public)
+    else:
+        public, datasets = _unlisted(tx), dict(all_not_public)
+    for dataset in selection.datasets(tx, public):
+        datasets[dataset.did] = dataset.did_type
+    rses = {own_rses[name].id: own_rses[name] for name in request.rses or own_rses}
+    return VerifyScope(rses, tx.rows.shared_rse_ids(), datasets, is_all=not request.names, not_public=all_not_public)
 
 
 def parts_left_out(tx: RucioTransaction, names: Collection[str]) -> list[str]:
@@ -87,85 +92,92 @@ def parts_left_out(tx: RucioTransaction, names: Collection[str]) -> list[str]:
 
 
 def _typed(
-    tx: RucioTransaction, names: Collection[str], held: dict[Did, str]
+    tx: RucioTransaction, names: Collection[str], all_not_public: dict[Did, str]
 ) -> tuple[list[NamedData], dict[Did, str]]:
-    """Returns the public data that these names stand for, and the datasets of `held`."""
-    public, others = [], {}
+    """Returns the public data that these names stand for, and their datasets in `all_not_public`.
+    Raises ConfigError for a name that stands for neither."""
+    public = []
+    named_not_public = {}
     for name in names:
-        found = not_public.named(tx, name, held)
-        others.update(found)
+        its_not_public = not_public.named(tx, name, all_not_public)
+        named_not_public.update(its_not_public)
         try:
             public += selection.resolve(tx, [name])
         except ConfigError:
-            if not found:
+            if not its_not_public:
                 raise
-    return public, others
+    return public, named_not_public
 
 
 def _unlisted(tx: RucioTransaction) -> list[NamedData]:
+    """Returns the PUBLIC containers whose datasets the node has yet to list."""
     row = schema.dataset.c
     query = select(row.scope, row.name).where(text("due > 0"), row.type == fields.CONTAINER)
-    found = []
-    for did in [Did(*names) for names in tx.connection.execute(query)]:
-        try:
-            found += selection.resolve(tx, [str(did)])
-        except ConfigError:  # it is due because it is not public any more
-            continue
-    return found
+    containers = []
+    for scope, name in tx.connection.execute(query).all():
+        with suppress(ConfigError):  # it is due because it is not public any more
+            containers += selection.resolve(tx, [str(Did(scope, name))])
+    return containers
 
 
-def first(jobs: Iterator[VerifyJob], reported: Collection[tuple[Did, str]]) -> list[VerifyJob]:
-    """Returns the most urgent jobs: what others report, what was interrupted, and then what has
-    waited longest."""
+def most_urgent(jobs: Iterator[VerifyJob], reported: Collection[tuple[Did, str]]) -> list[VerifyJob]:
+    """Returns up to JOBS_MAX jobs in their order: what others have reported, what was interrupted,
+    and then what has waited longest."""
 
-    def urgency(job: VerifyJob) -> tuple[bool, bool, int, Did, str]:
+    def order(job: VerifyJob) -> tuple[bool, bool, int, Did, str]:
+        is_reported = (job.did, job.rse.id) in reported
         was_interrupted = job.resumed is not None and job.stored.trouble is None
-        return (job.did, job.rse.id) not in reported, not was_interrupted, job.stored.tried_ms, job.did, job.rse.name
+        return not is_reported, not was_interrupted, job.stored.tried_ms, job.did, job.rse.name
 
-    return heapq.nsmallest(JOBS_MAX, jobs, key=urgency)
+    return heapq.nsmallest(JOBS_MAX, jobs, key=order)
 
 
 def all_jobs(
     database: RucioDatabase, scope: VerifyScope, is_every_rse: bool, tick: Callable[[], None]
 ) -> Iterator[VerifyJob]:
-    """Yields a job for each dataset and RSE that has some of it. On the way it notes the stored
-    results that no longer hold."""
-    for listed in _datasets(database, scope):
-        while listed:
+    """Yields a job for each dataset and each RSE that has some of it. On the way it marks the
+    stored results that are no longer true."""
+    for unplanned in _datasets(database, scope):
+        while unplanned:
             with database.reading() as tx:
-                shares = _shares(tx, listed)
+                shares = _shares(tx, unplanned)  # perhaps only of the first few
                 stored = progress.of(tx.connection, shares)
             _correct(database, scope, is_every_rse, shares, stored)
-            for did, at in shares.items():
-                did_type = listed.pop(did)
-                for rse_id in at.keys() & scope.rses.keys():
-                    yield VerifyJob(
-                        did, did_type, scope.rses[rse_id], at[rse_id], stored[did].get(rse_id, Verified(did, rse_id))
-                    )
+            for did, share_at in shares.items():
+                did_type = unplanned.pop(did)
+                for rse_id in share_at.keys() & scope.rses.keys():
+                    verified = stored[did].get(rse_id, Verified(did, rse_id))
+                    yield VerifyJob(did, did_type, scope.rses[rse_id], share_at[rse_id], verified)
             tick()
 
 
 def _datasets(database: RucioDatabase, scope: VerifyScope) -> Iterator[dict[Did, str]]:
+    """Yields the datasets of a scope with their types, in batches, each dataset once."""
     named = iter(scope.named.items())
-    while some := dict(islice(named, DATASETS_AT_ONCE)):
-        yield some
+    while batch := dict(islice(named, DATASETS_AT_ONCE)):
+        yield batch
+    if not scope.is_all:
+        return
     after = None
-    while scope.is_all:
+    while True:
         with database.reading() as tx:
-            listed = list(islice(copies.each(tx.connection, after=after), DATASETS_AT_ONCE))
-        if not listed:
+            page = list(islice(copies.each(tx.connection, after=after), DATASETS_AT_ONCE))
+        if not page:
             return
-        after = listed[-1].did
-        yield {dataset.did: dataset.did_type for dataset in listed if dataset.did not in scope.named}
+        after = page[-1].did
+        yield {dataset.did: dataset.did_type for dataset in page if dataset.did not in scope.named}
 
 
 def _shares(tx: RucioTransaction, datasets: dict[Did, str]) -> dict[Did, dict[str, Share]]:
-    found, files = {}, 0
+    """Returns what each RSE has of the first datasets: of as many as FILES_AT_ONCE allows."""
+    shares = {}
+    replicas = 0
     for did, did_type in datasets.items():
-        found[did] = local_copies.shares(tx, did, did_type)
-        if (files := files + sum(share.files for share in found[did].values())) >= FILES_AT_ONCE:
+        shares[did] = local_copies.shares(tx, did, did_type)
+        replicas += sum(share.files for share in shares[did].values())
+        if replicas >= FILES_AT_ONCE:
             break
-    return found
+    return shares
 
 
 @retried
@@ -176,27 +188,33 @@ def _correct(
     shares: dict[Did, dict[str, Share]],
     stored: dict[Did, dict[str, Verified]],
 ) -> None:
-    """Notes the RSEs that hold nothing of a dataset any more, and those that were renamed, shared
-    or made private since they signed."""
-    rows = [
-        verified for at in stored.values() for verified in at.values() if is_every_rse or verified.rse_id in scope.rses
-    ]
-    gone = [
-        verified
-        for verified in rows
-        if verified.rse_id not in shares[verified.did] or verified.rse_id not in scope.rses
-    ]
-    names = {rse.id: rse.name for rse in scope.rses.values() if rse.id in scope.shared}
-    misnamed = [
-        verified
-        for verified in rows
-        if verified.did not in scope.not_public
-        and (verified.whole or verified.signed_as)
-        and verified.signed_as != names.get(verified.rse_id)
-    ]
+    """Forgets the checks at RSEs that have nothing of a dataset any more. Marks those to be signed
+    again whose RSE was renamed, shared or made private since."""
+    gone = []
+    misnamed = []
+    for did, by_rse in stored.items():
+        for rse_id, verified in by_rse.items():
+            is_in_scope = rse_id in scope.rses
+            # An RSE outside the scope is gone only if the scope has all RSEs.
+            if not is_in_scope and not is_every_rse:
+                continue
+            if not is_in_scope or rse_id not in shares[did]:
+                gone.append(verified)
+            if _is_signed_under_wrong_name(verified, scope):
+                misnamed.append(verified)
     if gone or misnamed:
         with database.writing() as tx:
             for verified in misnamed:
                 progress.mark_changed(tx.connection, verified.rse_id, [verified.did])
             for verified in gone:
                 progress.forget(tx.connection, verified.did, verified.rse_id)
+
+
+def _is_signed_under_wrong_name(verified: Verified, scope: VerifyScope) -> bool:
+    """Tells whether the result for a public dataset is signed otherwise than its RSE demands: under
+    the present name of a shared RSE, and not at all for any other."""
+    if verified.did in scope.not_public or not (verified.whole or verified.signed_as):
+        return False
+    rse = scope.rses.get(verified.rse_id)
+    right_name = rse.name if rse is not None and rse.id in scope.shared else None
+    return verified.signed_as != right_name

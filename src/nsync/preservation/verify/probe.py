@@ -43,21 +43,20 @@ RIGHT = "right"
 MISSING = "missing"
 DAMAGED = "damaged"
 UNREADABLE = "unreadable"
-"""Says that the storage works, and does not send this file."""
+"""The storage works, but does not send this file."""
 DOWN = "down"
-"""Says that the storage gives no answer that can be believed."""
+"""The storage gives no answer that can be believed."""
 REFUSED = "refused"
-"""Says that the storage does not let us in, or cannot prove who it is."""
+"""The storage does not let us in, or cannot prove who it is."""
 UNCHECKABLE = "uncheckable"
-"""Says that trying again will not help: there is no protocol or checksum, or the file is on
-tape."""
+"""Trying again will not help: there is no protocol or checksum, or the file is on tape."""
 
 BY_CHECKSUM, BY_READING = "checksum", "read"
 
 
 @dataclass(frozen=True)
 class Probed:
-    """Holds what was found out about one replica."""
+    """What was found out about one replica."""
 
     outcome: str
     method: str
@@ -77,7 +76,7 @@ READ_BYTES = 1 << 20
 FSTAB = Path("/etc/fstab")
 
 
-class StorageDoor(Protocol):
+class ProtocolClient(Protocol):
     """Stands for one protocol of an RSE. All methods raise ReplicaFailed."""
 
     def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
@@ -90,7 +89,7 @@ class StorageDoor(Protocol):
         """Opens a file on its disk."""
 
 
-class NetworkDoor(NamedTuple):
+class NetworkClient(NamedTuple):
     """Reaches an RSE by HTTP, WebDAV or XRootD."""
 
     client: StorageClient
@@ -109,7 +108,7 @@ class NetworkDoor(NamedTuple):
         self.client.read_one_byte({"rse": self.rse, "pfn": pfn}, size)
 
 
-class FileDoor(NamedTuple):
+class FileSystemClient(NamedTuple):
     """Reaches an RSE that is mounted on this machine."""
 
     rse: str
@@ -117,8 +116,8 @@ class FileDoor(NamedTuple):
     def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
         """Returns the size of a file. A file system has no checksums."""
         with self._path(pfn) as path:
-            found = path.stat()
-        return FileFacts(found.st_size if stat.S_ISREG(found.st_mode) else None, {})
+            status = path.stat()
+        return FileFacts(status.st_size if stat.S_ISREG(status.st_mode) else None, {})
 
     def read(self, pfn: str) -> Generator[bytes, None, None]:
         """Yields all bytes of a file: those on the disk, and not those in the kernel's cache."""
@@ -153,23 +152,31 @@ class FileDoor(NamedTuple):
 
 def why_unmounted(path: Path, fstab: Path) -> Optional[str]:
     """Returns why the file system of an absent path seems not to be mounted; None if it is."""
-    there = next(candidate for candidate in (path, *path.parents) if os.path.lexists(candidate))
-    if not there.exists():
-        return f"the link {there} is broken; is its file system mounted?"
-    listed = _mount_points(fstab)
-    for folder in (real := there.resolve(), *real.parents):
-        if str(folder) in listed and not os.path.ismount(folder):
+    nearest = next(candidate for candidate in (path, *path.parents) if os.path.lexists(candidate))
+    if not nearest.exists():
+        return f"the link {nearest} is broken; is its file system mounted?"
+    mount_points = _mount_points(fstab)
+    for folder in (real := nearest.resolve(), *real.parents):
+        if str(folder) in mount_points and not os.path.ismount(folder):
             return f"{folder} is in {fstab}, but is not mounted"
     return None
 
 
 def _mount_points(fstab: Path) -> set[str]:
+    """Returns the mount points in an fstab, without bind mounts, which `ismount` may not see."""
     try:
-        rows = [line.split() for line in fstab.read_text(encoding="utf-8", errors="replace").splitlines()]
+        lines = fstab.read_text(encoding="utf-8", errors="replace").splitlines()
     except OSError:
         return set()
-    whole = (row for row in rows if len(row) > 3 and row[0][0] != "#" and not re.search(r"\br?bind\b", row[3]))
-    return {row[1].replace("\\040", " ").rstrip("/") for row in whole}  # `ismount` may not see a bind mount
+    mount_points = set()
+    for line in lines:
+        columns = line.split()
+        if len(columns) < 4:
+            continue
+        device, mount_point, _, options = columns[:4]
+        if not device.startswith("#") and not re.search(r"\br?bind\b", options):
+            mount_points.add(mount_point.replace("\\040", " ").rstrip("/"))
+    return mount_points
 
 
 # ---- Decides what the answers of a storage mean for one replica.
@@ -196,11 +203,13 @@ AGAIN_S = 0.5
 HEAD_BYTES = 1024
 """Limits the first bytes in which a web page is recognised."""
 NO_SUCH_FILE = ".nsync-no-such-file"
-"""Ends a name that no storage should have."""
+"""The suffix that makes the name of a file which no storage should have."""
 
 _ORDER = (RIGHT, DAMAGED, UNCHECKABLE, UNREADABLE, MISSING, DOWN, REFUSED)
-"""Orders the outcomes of several protocols. The first counts: what one has is not missing."""
+"""If protocols disagree, the earliest of these outcomes counts. For example, a file that one of
+them finds is not missing."""
 _OFFLINE = "the storage does not have the file on disk, and nothing is recalled from tape"
+_NO_CHECKSUM = "its size is right, but Rucio has no checksum of it"
 _LOST = "the storage lists the file, but reports that no working disk has it"
 _HTML = re.compile(rb"<(!doctype html|html|head|body|title)[\s>]", re.IGNORECASE)
 _TEXT = re.compile(r"text/.*|.*[/+](json|xml)")
@@ -221,200 +230,241 @@ class Examination:
     def __init__(
         self,
         rse: str,
-        wanted: ExpectedFile,
+        expected: ExpectedFile,
         may_read: bool,
         on_bytes: Optional[Callable[[int], None]],
         again_s: float,
     ) -> None:
-        self._rse, self._wanted = rse, wanted
+        self._rse, self._expected = rse, expected
         self._may_read, self._on_bytes, self._again_s = may_read, on_bytes, again_s
         self._method, self._bytes_read = BY_CHECKSUM, 0
 
-    def run(self, doors: Sequence[tuple[StorageDoor, str]], by_reading: bool) -> Probed:
-        """Returns the outcome. A checksum from any protocol is tried before bytes are read."""
-        asks = not (by_reading and self._may_read)
-        self._method = BY_CHECKSUM if asks else BY_READING
-        found: list[Probed] = []
-        left: list[tuple[StorageDoor, str, Optional[FileFacts]]] = []
-        for door, pfn in doors:
+    def run(self, addresses: Sequence[tuple[ProtocolClient, str]], by_reading: bool) -> Probed:
+        """Returns the outcome for a replica with these addresses. All of them are asked for a
+        checksum before any is read, since reading costs far more."""
+        trusts_checksum = not (by_reading and self._may_read)
+        self._method = BY_CHECKSUM if trusts_checksum else BY_READING
+        outcomes: list[Probed] = []
+        undecided: list[tuple[ProtocolClient, str, Optional[FileFacts]]] = []
+        for client, pfn in addresses:
             try:
-                facts = self._facts(door, pfn) if asks else door.stat(pfn)
+                facts = self._first_facts(client, pfn, trusts_checksum)
             except StorageDown as error:
-                found.append(replace(self._failed(error), is_silent=True))
+                outcomes.append(replace(self._failed(error), is_silent=True))
                 continue
-            except ReplicaFailed:  # it may still send the file
-                facts = None
-            if facts and facts.is_offline and self._may_read:  # no other protocol may recall it either
-                return self._found(UNCHECKABLE, _OFFLINE)
-            if facts and facts.is_lost:
-                return self._found(UNREADABLE, _LOST)
             try:
-                if asks and facts and self._vouches(facts):
-                    if self._may_read:  # dCache and EOS give the checksum from their name space
-                        door.read_one_byte(pfn, self._wanted.size)
-                    return Probed(RIGHT, BY_CHECKSUM)
+                final = None if facts is None else self._judge_by_facts(client, pfn, facts, trusts_checksum)
             except StorageDown as error:
-                found.append(self._failed(error))
+                outcomes.append(self._failed(error))
                 continue
-            except ReplicaFailed:  # reading all of it tells more
-                pass
-            left.append((door, pfn, facts))
-        for door, pfn, facts in left:
-            try:
-                found.append(self._examine(door, pfn, facts))
-            except ReplicaFailed as error:
-                found.append(self._failed(error))
-            if found[-1].outcome == RIGHT:
-                break
-        return replace(_decisive(found), bytes_read=self._bytes_read)
+            if final is not None:
+                return final
+            undecided.append((client, pfn, facts))
 
-    def only_open(self, doors: Sequence[tuple[StorageDoor, str]]) -> Probed:
+        for client, pfn, facts in undecided:
+            try:
+                outcome = self._examine(client, pfn, facts)
+            except ReplicaFailed as error:
+                outcome = self._failed(error)
+            outcomes.append(outcome)
+            if outcome.outcome == RIGHT:
+                break
+        return replace(_decisive(outcomes), bytes_read=self._bytes_read)
+
+    def _first_facts(self, client: ProtocolClient, pfn: str, with_checksum: bool) -> Optional[FileFacts]:
+        """Returns what the storage says of a file, or None if it answers with an error: it may
+        still send the file. Raises StorageDown."""
+        try:
+            return self._facts(client, pfn) if with_checksum else client.stat(pfn)
+        except StorageDown:
+            raise
+        except ReplicaFailed:
+            return None
+
+    def _judge_by_facts(
+        self, client: ProtocolClient, pfn: str, facts: FileFacts, trusts_checksum: bool
+    ) -> Optional[Probed]:
+        """Returns the outcome for all addresses, if what the storage says decides it; None if the
+        file must be examined further. Raises StorageDown."""
+        if facts.is_offline and self._may_read:  # no other protocol may recall it either
+            return self._outcome(UNCHECKABLE, _OFFLINE)
+        if facts.is_lost:
+            return self._outcome(UNREADABLE, _LOST)
+        if not (trusts_checksum and self._vouches(facts)):
+            return None
+        if self._may_read:
+            try:
+                # dCache and EOS give the checksum from their name space, even if the disk is lost.
+                client.read_one_byte(pfn, self._expected.size)
+            except StorageDown:
+                raise
+            except ReplicaFailed:  # reading all of it tells more
+                return None
+        return Probed(RIGHT, BY_CHECKSUM)
+
+    def only_open(self, addresses: Sequence[tuple[ProtocolClient, str]]) -> Probed:
         """Returns RIGHT if the file has its size, and a byte of it comes."""
-        found = []
-        for door, pfn in doors:
+        failures = []
+        for client, pfn in addresses:
             facts = None
             try:
-                facts = door.stat(pfn)
-                if facts.is_offline or facts.is_lost or self._doubt(facts):
-                    return self._found(UNCHECKABLE, "the correct file is not on disk")
-                door.read_one_byte(pfn, self._wanted.size)
-                return self._found(RIGHT, "")
+                facts = client.stat(pfn)
+                if facts.is_offline or facts.is_lost or self._mismatch(facts):
+                    return self._outcome(UNCHECKABLE, "the correct file is not on disk")
+                client.read_one_byte(pfn, self._expected.size)
+                return self._outcome(RIGHT, "")
             except ReplicaFailed as error:
                 is_silent = facts is None and isinstance(error, StorageDown)
-                found.append(replace(self._failed(error), is_silent=is_silent))
-        return _decisive(found)
+                failures.append(replace(self._failed(error), is_silent=is_silent))
+        return _decisive(failures)
 
-    def _examine(self, door: StorageDoor, pfn: str, facts: Optional[FileFacts]) -> Probed:
-        """Judges a file, and does so once more if the storage answers with an error."""
+    def _examine(self, client: ProtocolClient, pfn: str, facts: Optional[FileFacts]) -> Probed:
+        """Judges a file, and does so once more if the storage answers with an error. Only the
+        second error makes it UNREADABLE or MISSING."""
         try:
-            return self._judge(door, pfn, facts)
+            return self._judge(client, pfn, facts)
         except (StorageDown, AccessRefused):
             raise
         except ReplicaFailed:
             time.sleep(self._again_s)
         try:
-            return self._judge(door, pfn, door.stat(pfn))
+            return self._judge(client, pfn, client.stat(pfn))
         except (StorageDown, AccessRefused):
             raise
         except ReplicaFailed as error:
-            if self._has(door, pfn):
-                self._check_honest(door, pfn)
+            if self._has(client, pfn):
+                self._check_honest(client, pfn)
                 why = str(error).removeprefix(f"{self._rse}: ")
-                return self._found(UNREADABLE, f"the storage lists the file, but does not send it: {why}")
+                return self._outcome(UNREADABLE, f"the storage lists the file, but does not send it: {why}")
             if not isinstance(error, FileAbsent):
                 raise
             return Probed(MISSING, self._method, str(error))
 
-    def _judge(self, door: StorageDoor, pfn: str, facts: Optional[FileFacts]) -> Probed:
-        wanted = self._wanted
-        if not (wanted.checksums and self._may_read):
-            facts = facts or door.stat(pfn)
-            if facts.size == wanted.size == 0:
-                self._check_honest(door, pfn)
-                return self._found(RIGHT, "")
-            if not self._may_read:
-                why = self._doubt(facts) or "there is no checksum to compare"
-                return self._found(UNCHECKABLE, f"{why}, and the file is not read from tape unless you ask")
-            if facts.size == wanted.size:
-                door.read_one_byte(pfn, wanted.size)
-                return self._found(UNCHECKABLE, "its size is right, but Rucio has no checksum of it")
-        reading = self._read(door, pfn)
-        if reading.size != wanted.size or reading.wrong:
-            return self._confirm(door, pfn, reading)
-        if not wanted.checksums:
-            self._check_honest(door, pfn)
-            if wanted.size:
-                return self._found(UNCHECKABLE, "its size is right, but Rucio has no checksum of it")
-        doubt = facts and self._doubt(facts)
-        return self._found(RIGHT, f"its bytes are right, but {doubt}" if doubt else "")
+    def _judge(self, client: ProtocolClient, pfn: str, facts: Optional[FileFacts]) -> Probed:
+        """Judges a file at one address, by reading it if that can tell. Raises ReplicaFailed."""
+        expected = self._expected
+        if not (expected.checksums and self._may_read):
+            facts = facts or client.stat(pfn)
+            if (outcome := self._judge_by_size(client, pfn, facts)) is not None:
+                return outcome
+        reading = self._read(client, pfn)
+        if reading.size != expected.size or reading.wrong:
+            return self._confirm_damage(client, pfn, reading)
+        if not expected.checksums:
+            self._check_honest(client, pfn)
+            if expected.size:
+                return self._outcome(UNCHECKABLE, _NO_CHECKSUM)
+        mismatch = None if facts is None else self._mismatch(facts)
+        return self._outcome(RIGHT, f"its bytes are right, but {mismatch}" if mismatch else "")
 
-    def _confirm(self, door: StorageDoor, pfn: str, reading: _Reading) -> Probed:
-        """Tells whether the wrong bytes that came are those that the storage holds."""
-        size, facts = self._wanted.size, self._facts(door, pfn)
-        self._check_honest(door, pfn)
+    def _judge_by_size(self, client: ProtocolClient, pfn: str, facts: FileFacts) -> Optional[Probed]:
+        """Judges a file that has no checksum or may not be read. Returns None if the storage gives
+        a wrong size or none, and reading can settle that."""
+        if facts.size == self._expected.size == 0:
+            self._check_honest(client, pfn)
+            return self._outcome(RIGHT, "")
+        if not self._may_read:
+            why = self._mismatch(facts) or "there is no checksum to compare"
+            return self._outcome(UNCHECKABLE, f"{why}, and the file is not read from tape unless you ask")
+        if facts.size == self._expected.size:
+            client.read_one_byte(pfn, self._expected.size)
+            return self._outcome(UNCHECKABLE, _NO_CHECKSUM)
+        return None
+
+    def _confirm_damage(self, client: ProtocolClient, pfn: str, reading: _Reading) -> Probed:
+        """Judges a file of which wrong bytes have come. It is DAMAGED only when every other
+        explanation is ruled out, and the storage has confirmed these bytes."""
+        size = self._expected.size
+        facts = self._facts(client, pfn)
+        self._check_honest(client, pfn)
         if facts.is_encoded:
-            return self._found(UNCHECKABLE, "the file is sent compressed; disable compression at the storage")
-        is_repeated = any(facts.checksums.get(name) == value for name, value in reading.wrong.items())
-        if not is_repeated and reading.size != size and _is_page(reading, facts):
-            return self._found(
+            return self._outcome(UNCHECKABLE, "the file is sent compressed; disable compression at the storage")
+        has_wrong_size = reading.size != size
+        is_confirmed = any(facts.checksums.get(name) == value for name, value in reading.wrong.items())
+        if not is_confirmed and has_wrong_size and _is_page(reading, facts):
+            return self._outcome(
                 UNCHECKABLE, f"the storage sends a web page in place of the file; look at {without_signature(pfn)}"
             )
-        if facts.size is None and reading.size != size:
-            return self._found(UNCHECKABLE, "the storage sends the wrong number of bytes, and reports no size")
-        if facts.size is not None and min(facts.size, size + 1) != reading.size:
-            return self._found(
+        if facts.size is None and has_wrong_size:
+            return self._outcome(UNCHECKABLE, "the storage sends the wrong number of bytes, and reports no size")
+        if facts.size is not None and min(facts.size, size + 1) != reading.size:  # `_read` stops at size + 1
+            return self._outcome(
                 DOWN, f"the storage reports that the file has {facts.size} bytes, but sends a different number"
             )
-        if not is_repeated and self._read(door, pfn) != reading:
-            return self._found(DOWN, "the storage sends different bytes each time")
-        if reading.size != size:
-            return self._found(DAMAGED, f"it has {facts.size} bytes, and should have {size}")
+        if not is_confirmed and self._read(client, pfn) != reading:  # last, since it reads the file again
+            return self._outcome(DOWN, "the storage sends different bytes each time")
+        if has_wrong_size:
+            return self._outcome(DAMAGED, f"it has {facts.size} bytes, and should have {size}")
         name, value = next(iter(reading.wrong.items()))
-        return self._found(DAMAGED, f"its {name} is {value}, and should be {self._wanted.checksums[name]}")
+        return self._outcome(DAMAGED, f"its {name} is {value}, and should be {self._expected.checksums[name]}")
 
     # ---- what the storage says
 
-    def _facts(self, door: StorageDoor, pfn: str) -> FileFacts:
+    def _facts(self, client: ProtocolClient, pfn: str) -> FileFacts:
         """Asks for one checksum after another, since XRootD takes no list."""
-        for algorithm in self._wanted.checksums or [None]:
-            facts = door.stat(pfn, algorithm, self._wanted.size)
-            if facts.checksums.keys() & self._wanted.checksums.keys():
+        for algorithm in self._expected.checksums or [None]:
+            facts = client.stat(pfn, algorithm, self._expected.size)
+            if facts.checksums.keys() & self._expected.checksums.keys():
                 break
         return facts
 
     def _vouches(self, facts: FileFacts) -> bool:
-        return bool(facts.checksums.keys() & self._wanted.checksums.keys()) and self._doubt(facts) is None
+        """Tells whether the storage gives an expected checksum, and nothing that is wrong."""
+        return bool(facts.checksums.keys() & self._expected.checksums.keys()) and self._mismatch(facts) is None
 
-    def _doubt(self, facts: FileFacts) -> Optional[str]:
-        if facts.size not in (None, self._wanted.size):
-            return f"the storage gives its size as {facts.size} and not {self._wanted.size}"
-        for name, right in self._wanted.checksums.items():
+    def _mismatch(self, facts: FileFacts) -> Optional[str]:
+        """Says which size or checksum of the storage is not the expected one; None if none is."""
+        if facts.size not in (None, self._expected.size):
+            return f"the storage gives its size as {facts.size} and not {self._expected.size}"
+        for name, right in self._expected.checksums.items():
             if facts.checksums.get(name, right) != right:
                 return f"the storage gives its {name} as {facts.checksums[name]} and not {right}"
         return None
 
-    def _has(self, door: StorageDoor, pfn: str) -> bool:
+    def _has(self, client: ProtocolClient, pfn: str) -> bool:
         try:
-            door.stat(pfn)
+            client.stat(pfn)
         except FileAbsent:
             return False
         return True
 
-    def _check_honest(self, door: StorageDoor, pfn: str) -> None:
+    def _check_honest(self, client: ProtocolClient, pfn: str) -> None:
         """Raises StorageDown for a storage that has every name, as a page for logging in does."""
         if is_signed(pfn):  # the signature is good for no other name
             return
         try:
-            door.stat(f"{pfn[: -len(NO_SUCH_FILE)] if _is_long(pfn) else pfn}{NO_SUCH_FILE}")
+            client.stat(f"{pfn[: -len(NO_SUCH_FILE)] if _is_long(pfn) else pfn}{NO_SUCH_FILE}")
         except (FileAbsent, AccessRefused):
             return
         raise StorageDown(f"{self._rse}: it gives an answer for any name, such as a login page; look at {pfn}")
 
-    def _read(self, door: StorageDoor, pfn: str) -> _Reading:
-        checksum, most, head = RunningChecksum(self._wanted), self._wanted.size + 1, b""
-        with closing(door.read(pfn)) as chunks:
-            for whole in chunks:
-                chunk = whole[: most - checksum.size]
+    def _read(self, client: ProtocolClient, pfn: str) -> _Reading:
+        """Reads a file and computes its checksums. It stops one byte after the expected size, which
+        is enough to know that the file is too long."""
+        checksum, bytes_max, head = RunningChecksum(self._expected), self._expected.size + 1, b""
+        with closing(client.read(pfn)) as chunks:
+            for received in chunks:
+                chunk = received[: bytes_max - checksum.size]
                 checksum.add(chunk)
                 head += chunk[: HEAD_BYTES - len(head)]
                 self._bytes_read += len(chunk)
                 if self._on_bytes:
                     self._on_bytes(len(chunk))
-                if checksum.size == most:
+                if checksum.size == bytes_max:
                     break
         self._method = BY_READING
         return _Reading(checksum.size, checksum.wrong(), head)
 
-    def _found(self, outcome: str, text: str) -> Probed:
+    def _outcome(self, outcome: str, text: str) -> Probed:
         return Probed(outcome, self._method, text and f"{self._rse}: {text}")
 
     def _failed(self, error: ReplicaFailed) -> Probed:
         return Probed(REFUSED if isinstance(error, AccessRefused) else DOWN, self._method, str(error))
 
 
-def _decisive(found: Sequence[Probed]) -> Probed:
+def _decisive(outcomes: Sequence[Probed]) -> Probed:
     """Returns the outcome that counts of those of several protocols."""
-    return min(found, key=lambda probed: (probed.is_silent, _ORDER.index(probed.outcome)))
+    return min(outcomes, key=lambda probed: (probed.is_silent, _ORDER.index(probed.outcome)))
 
 
 def _is_long(pfn: str) -> bool:
@@ -423,14 +473,15 @@ def _is_long(pfn: str) -> bool:
 
 
 def _is_page(reading: _Reading, facts: FileFacts) -> bool:
+    """Tells whether the bytes that came look like a web page or an error message of a server."""
     return bool(_HTML.search(reading.head) or (_TEXT.fullmatch(facts.media_type) and not facts.has_version))
 
 
-# ---- Chooses the door for each address.
+# ---- The choice of a client for each address
 
 
 class Prober:
-    """Checks replicas over kept connections. Threads can share it.
+    """Checks replicas over connections that stay open. Threads can share it.
 
     With `by_reading` it reads all bytes, also where the storage has a checksum. Without `access` it
     shows no credential. `again_s` is the wait before a missing file is asked for again.
@@ -456,7 +507,7 @@ class Prober:
         self.close()
 
     def close(self) -> None:
-        """Closes the kept connections."""
+        """Closes the connections."""
         for client in (self._with_token, self._own, self._foreign):
             client.close()
 
@@ -478,30 +529,34 @@ class Prober:
         no byte is asked for, so nothing is fetched from tape. `on_bytes` gets the number of new
         bytes as they come, and may sleep or raise.
         """
-        if not (doors := self._doors(rse, pfns, is_own)):
-            return _without_door(rse, pfns, is_own)
-        wanted = ExpectedFile.of(size, adler32, md5) if size else ExpectedFile(0, {})  # then the size says all
-        return Examination(rse, wanted, may_read, on_bytes, self._again_s).run(doors, self._by_reading)
+        if not (addresses := self._addresses(rse, pfns, is_own)):
+            return _without_address(rse, pfns, is_own)
+        expected = ExpectedFile.of(size, adler32, md5) if size else ExpectedFile(0, {})  # then the size says all
+        return Examination(rse, expected, may_read, on_bytes, self._again_s).run(addresses, self._by_reading)
 
     def only_open(self, rse: str, pfns: Sequence[str], size: int, *, is_own: bool) -> Probed:
         """Asks whether a storage serves a replica that is not empty. It compares no checksum."""
-        if not (doors := self._doors(rse, pfns, is_own)):
-            return _without_door(rse, pfns, is_own)
-        return Examination(rse, ExpectedFile(size, {}), True, None, self._again_s).only_open(doors)
+        if not (addresses := self._addresses(rse, pfns, is_own)):
+            return _without_address(rse, pfns, is_own)
+        return Examination(rse, ExpectedFile(size, {}), True, None, self._again_s).only_open(addresses)
 
-    def _doors(self, rse: str, pfns: Sequence[str], is_own: bool) -> list[tuple[StorageDoor, str]]:
-        return [(self._door(rse, pfn, is_own), pfn) for pfn in dict.fromkeys(pfns) if _why_closed(pfn, is_own) is None]
+    def _addresses(self, rse: str, pfns: Sequence[str], is_own: bool) -> list[tuple[ProtocolClient, str]]:
+        """Returns the addresses that can be checked from this machine, each with its client."""
+        return [
+            (self._client_for(rse, pfn, is_own), pfn) for pfn in dict.fromkeys(pfns) if _why_closed(pfn, is_own) is None
+        ]
 
-    def _door(self, rse: str, pfn: str, is_own: bool) -> StorageDoor:
+    def _client_for(self, rse: str, pfn: str, is_own: bool) -> ProtocolClient:
         scheme = scheme_of(pfn)
         if scheme == "file":
-            return FileDoor(rse)
+            return FileSystemClient(rse)
         if not is_own:
-            return NetworkDoor(self._foreign, rse)
-        return NetworkDoor(self._with_token if WEB_SCHEMES.get(scheme) == "https" else self._own, rse)
+            return NetworkClient(self._foreign, rse)
+        return NetworkClient(self._with_token if WEB_SCHEMES.get(scheme) == "https" else self._own, rse)
 
 
-def _without_door(rse: str, pfns: Sequence[str], is_own: bool) -> Probed:
+def _without_address(rse: str, pfns: Sequence[str], is_own: bool) -> Probed:
+    """Returns the outcome for a replica none of whose addresses can be checked."""
     whys = dict.fromkeys(str(_why_closed(pfn, is_own)) for pfn in pfns)
     return Probed(UNCHECKABLE, BY_CHECKSUM, f"{rse}: {'; '.join(whys) or 'it has no protocol for reading'}")
 

@@ -38,19 +38,23 @@ class Halt(NamedTuple):
 
 
 class _Ended(Exception):
-    """Ends the reading of a file when the run ends."""
+    """Ends the reading of a file when the pool is closed."""
+
+
+def ignore_progress(_bytes: int) -> None:
+    """Takes a number of checked bytes that nobody watches."""
 
 
 class ProbePool:
-    """Runs the probes of one run in its threads. `tick` is called while `answer` waits."""
+    """Runs the probes of one round in its threads. `tick` is called while `answer` waits."""
 
     def __init__(
-        self, probers: tuple[Prober, Prober], me: str, wanted: request.VerifyRequest, tick: Callable[[], None]
+        self, probers: tuple[Prober, Prober], me: str, options: request.VerifyRequest, tick: Callable[[], None]
     ) -> None:
         """Takes the prober that the operator has chosen, and one that reads all bytes."""
         self._chosen, self._reading = probers
-        self._me, self._rate, self._tick = me, wanted.bytes_per_s, tick
-        self._pool = ThreadPoolExecutor(wanted.threads, "verify")
+        self._me, self._rate, self._tick = me, options.bytes_per_s, tick
+        self._pool = ThreadPoolExecutor(options.threads, "verify")
         self._lock, self._ended = threading.Lock(), threading.Event()
         self._free_at = 0.0
         self._references: dict[str, ReferenceFiles] = {}
@@ -63,7 +67,7 @@ class ProbePool:
         self._pool.shutdown(cancel_futures=True)
 
     def ask(
-        self, rse: LocalRse, copy: FileCopy, must_read: bool, advance: Callable[[int], Any] = int
+        self, rse: LocalRse, copy: FileCopy, must_read: bool, advance: Callable[[int], Any] = ignore_progress
     ) -> Future[Optional[Probed]]:
         """Begins to check a replica. The answer is None if its RSE is asked no more."""
         self.references(rse).note_queued(copy)
@@ -87,31 +91,36 @@ class ProbePool:
         return asked.result()
 
     def _check(self, rse: LocalRse, copy: FileCopy, must_read: bool, advance: Callable[[int], Any]) -> Optional[Probed]:
+        """Checks one replica in a thread of the pool. `advance` gets exactly the size of the file
+        in all, however much of it is read."""
         if rse.id in self.halts:
             return None
-        read = 0
+        bytes_read = 0
 
         def on_bytes(count: int) -> None:
-            nonlocal read
-            advance(max(0, min(count, copy.bytes - read)))
-            read += count
+            nonlocal bytes_read
+            advance(max(0, min(count, copy.bytes - bytes_read)))
+            bytes_read += count
             self._pace(count)
 
         def probe_once() -> Probed:
-            prober, is_own = self._reading if must_read else self._chosen, rse.fact.instance == self._me
+            prober = self._reading if must_read else self._chosen
+            is_own = rse.fact.instance == self._me
             return prober.probe(rse.name, copy.pfns, copy.bytes, copy.adler32, copy.md5, on_bytes, is_own=is_own)
 
-        found = probe_once()
-        if found.outcome in FAILURES and self._serves_others(rse, copy, found):
-            found = probe_once()  # the storage may have come back just now
-            if found.outcome in FAILURES and self._serves_others(rse, copy, found):
-                found = replace(found, outcome=probe.UNREADABLE, text=f"{found.text}, while other files are read")
-        unread = max(0, copy.bytes - read)
+        # A failure is the file's own only if the storage serves another file right afterwards, and
+        # that twice: the first time, the storage may have come back just then (ADR 40).
+        answer = probe_once()
+        if answer.outcome in FAILURES and self._serves_others(rse, copy, answer):
+            answer = probe_once()
+            if answer.outcome in FAILURES and self._serves_others(rse, copy, answer):
+                answer = replace(answer, outcome=probe.UNREADABLE, text=f"{answer.text}, while other files are read")
+        unread = max(0, copy.bytes - bytes_read)
         advance(unread)
-        if found.outcome == probe.RIGHT:
+        if answer.outcome == probe.RIGHT:
             self.references(rse).note_right(copy)
             self._pace(unread)  # a storage may read the file to give its checksum
-        return found
+        return answer
 
     def _serves_others(self, rse: LocalRse, copy: FileCopy, failure: Probed) -> bool:
         """Tells whether the storage sends another file now. If it is out, it is asked no more."""
@@ -137,10 +146,10 @@ class ProbePool:
             raise _Ended
 
 
-# ---- Tells whether a storage works, by opening reference files: those that were right before.
+# ---- Whether a storage works, judged by opening reference files: those that were intact before
 #
-# A run of failures says nothing, since the files of one lost disk often follow each other. Nor do
-# directories: S3 has none, and those of dCache outlive its disks.
+# A series of failures says nothing, since the files of one lost disk often follow each other. Nor
+# do directories: S3 has none, and those of dCache outlive its disks.
 #
 # | the reference files                            | the storage                       |
 # |------------------------------------------------|-----------------------------------|
@@ -156,14 +165,14 @@ WORKS, OUT, FAILS, UNKNOWN = "works", "out", "fails", "unknown"
 REFERENCE_FILES_MAX = 4
 """Limits the reference files of each kind. Each may take a time-out."""
 PAUSE_FACTOR = 10
-"""How many times longer it holds that a storage FAILS than it took to find that out."""
+"""The verdict FAILS is reused for this many times as long as it took to reach it."""
 
 
 class ReferenceFiles:
-    """Holds the files by which one RSE is judged. Threads can share it.
+    """The files by which one RSE is judged. Threads can share it.
 
-    All that were right may have been on one disk, and the first run knows none. So files that were
-    not checked yet are tried after them.
+    All files that were intact may have been on one disk, and the first verification knows none. So
+    files that were not checked yet are tried after them.
     """
 
     def __init__(self, open_file: Callable[[FileCopy], Probed]) -> None:
@@ -171,9 +180,9 @@ class ReferenceFiles:
         self._right_now: deque[FileCopy] = deque(maxlen=REFERENCE_FILES_MAX)
         self._queued: deque[FileCopy] = deque(maxlen=REFERENCE_FILES_MAX)
         self.right_before: Sequence[FileCopy] = ()
-        """Files that earlier runs have found right."""
+        """Files that earlier verifications have found intact."""
         self.far_ahead: Sequence[FileCopy] = ()
-        """Files from all over the work of this run."""
+        """Files from all over the work of this round."""
         self._judging = threading.Lock()
         self._is_out, self._fails_until_s = False, 0.0
 
@@ -204,14 +213,11 @@ class ReferenceFiles:
             return state
 
     def _try_files(self, failed: Did) -> str:
-        right = [copy for copy in (*self._right_now.copy(), *self.right_before) if copy.did != failed]
-        copies = {
-            copy.did: copy
-            for copy in (*right, *self.far_ahead, *self._queued.copy())
-            if copy.did != failed and copy.bytes
-        }
+        """Opens reference files until one works. Returns the state by the table above."""
+        # The deques are copied, since other threads append to them.
+        known_intact = [copy for copy in (*self._right_now.copy(), *self.right_before) if copy.did != failed]
         answers = []
-        for copy in copies.values():
+        for copy in _usable_references([*known_intact, *self.far_ahead, *self._queued.copy()], failed):
             answer = self._open_file(copy)
             if answer.outcome == probe.RIGHT:
                 self.note_right(copy)
@@ -221,6 +227,13 @@ class ReferenceFiles:
             return UNKNOWN
         if all(answer.is_silent for answer in answers):
             return OUT
-        if right and all(answer.outcome == probe.REFUSED for answer in answers):
+        if known_intact and all(answer.outcome == probe.REFUSED for answer in answers):
             return OUT
         return FAILS
+
+
+def _usable_references(candidates: Sequence[FileCopy], failed: Did) -> list[FileCopy]:
+    """Returns each file once, in the given order, without empty ones and the one that has
+    failed."""
+    by_did = {copy.did: copy for copy in candidates if copy.did != failed and copy.bytes}
+    return list(by_did.values())

@@ -1,4 +1,4 @@
-"""Stores how far each dataset is checked at each local RSE, and which runs have not ended.
+"""Stores how far each dataset is checked at each local RSE, and which verifications have not ended.
 
 A worker writes the whole progress of a check with each page, together with the bad files of that
 page. So any stored progress is true, also if a worker is killed.
@@ -18,14 +18,14 @@ from nsync.store import schema
 from nsync.store.sql.bound_rows import among_dids
 
 FORGOTTEN = -1
-"""Stands for `tried_ms` where the RSE holds nothing of the dataset any more. The row goes
+"""Stands for `tried_ms` where the RSE has nothing of the dataset any more. The row goes
 when its signed result is retracted."""
-RUNS_MAX = 20
-"""Limits the runs that can go on. An older one begins anew."""
-RUNS_AT_ONCE = 4
-"""Limits the different runs whose checks of one dataset at one RSE are kept."""
+VERIFICATIONS_MAX = 20
+"""Limits the verifications that can be resumed. An older one begins anew."""
+CHECKS_MAX = 4
+"""Limits the verifications whose checks of one dataset at one RSE are stored."""
 
-_ROW, _RUN = schema.verified.c, schema.verify_run.c
+_ROW, _VERIFICATION = schema.verified.c, schema.verify_run.c
 
 
 class LeftOut(NamedTuple):
@@ -64,7 +64,7 @@ class CheckProgress(NamedTuple):
     is_opened: bool = False
     """Tells whether each right file was opened. In a check that nsync 0.3.0 began, it was not."""
     right_file: Optional[Did] = None
-    """One file that was right. Later runs judge the storage by it."""
+    """One file that was right. Later verifications judge the storage by it."""
 
     @property
     def is_done(self) -> bool:
@@ -72,37 +72,42 @@ class CheckProgress(NamedTuple):
         return not self.ranges
 
     def with_ranges(self, old: OpenRange, new: Sequence[OpenRange]) -> CheckProgress:
-        """Puts ranges in the place of one."""
+        """Replaces the range `old`, whoever has claimed it, by the ranges `new`."""
         ranges: list[OpenRange] = []
         for files in self.ranges:
             ranges += new if files.has_same_files(old) else [files]
         return self._replace(ranges=tuple(ranges))
 
-    def without(self, cause: str, why: str) -> CheckProgress:
-        """Counts one more file that was not checked."""
-        counts = {left_out.cause: left_out for left_out in self.left_out}
-        before = counts.get(cause, LeftOut(cause, 0, why))
-        return self._replace(left_out=tuple({**counts, cause: before._replace(files=before.files + 1)}.values()))
+    def with_left_out(self, cause: str, why: str) -> CheckProgress:
+        """Counts one more file that was not checked. Only the first `why` of a cause is stored."""
+        by_cause = {left_out.cause: left_out for left_out in self.left_out}
+        so_far = by_cause.get(cause, LeftOut(cause, 0, why))
+        by_cause[cause] = so_far._replace(files=so_far.files + 1)
+        return self._replace(left_out=tuple(by_cause.values()))
 
 
 class Verified(NamedTuple):
-    """Holds what is stored of one dataset at one RSE."""
+    """What is stored of one dataset at one RSE."""
 
     did: Did
     rse_id: str
     tried_ms: int = 0
+    """When a worker last stored progress, or FORGOTTEN."""
     latest: Optional[CheckProgress] = None
+    """The check that was stored last, done or not."""
     whole: Optional[CheckProgress] = None
     """The last check that left out no file."""
     trouble: Optional[str] = None
+    """Why files were left out."""
     signed_as: Optional[str] = None
-    by_run: Mapping[str, CheckProgress] = {}
-    """The last check of each run, by its key. Runs that were asked for different things do not
-    disturb each other."""
+    """The name of the RSE in the signed result; None if there is none."""
+    by_verification: Mapping[str, CheckProgress] = {}
+    """The last check of each verification, by its key, so that different verifications do not
+    disturb each other. The column is called `by_run`."""
 
 
-class OpenRun(NamedTuple):
-    """Describes a run that has not ended."""
+class OpenVerification(NamedTuple):
+    """Describes a verification that has not ended. The table is called `nsync_verify_run`."""
 
     key: str
     command: str
@@ -118,11 +123,11 @@ class OpenRun(NamedTuple):
 
 def of(connection: Connection, dids: Collection[Did]) -> dict[Did, dict[str, Verified]]:
     """Returns what is stored of these datasets, by the ids of the RSEs."""
-    found: dict[Did, dict[str, Verified]] = {did: {} for did in dids}
+    by_dataset: dict[Did, dict[str, Verified]] = {did: {} for did in dids}
     for named in among_dids(connection, schema.verified, dids):
         for verified in map(_verified, connection.execute(select(schema.verified).where(named, _ROW.tried_ms >= 0))):
-            found[verified.did][verified.rse_id] = verified
-    return found
+            by_dataset[verified.did][verified.rse_id] = verified
+    return by_dataset
 
 
 def at_rse(connection: Connection, did: Did, rse_id: str) -> Verified:
@@ -132,34 +137,49 @@ def at_rse(connection: Connection, did: Did, rse_id: str) -> Verified:
 
 
 def right_files(connection: Connection, rse_id: str, most: int) -> list[Did]:
-    """Returns files of different datasets that the last checks have found right at an RSE."""
+    """Returns up to `most` files of different datasets that the last checks found intact at an
+    RSE."""
     query = select(schema.verified).where(_ROW.rse_id == rse_id).order_by(_ROW.tried_ms.desc()).limit(25 * most)
-    found = {}
+    file_of = {}
     for verified in map(_verified, connection.execute(query)):
-        for check in (verified.whole, verified.latest):
+        for check in (verified.whole, verified.latest):  # the newer one wins
             if check is not None and check.right_file is not None:
-                found[verified.did] = check.right_file
-    return list(found.values())[:most]
+                file_of[verified.did] = check.right_file
+    return list(file_of.values())[:most]
 
 
-def known(connection: Connection, dids: Collection[Did]) -> set[Did]:
-    """Returns those of `dids` that are public datasets, or are checked all the same."""
-    return {*copies.of(connection, dids), *(did for did, rows in of(connection, dids).items() if rows)}
+def verified_among(connection: Connection, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that are public datasets, or have stored checks all the same."""
+    public = copies.of(connection, dids)
+    with_checks = [did for did, by_rse in of(connection, dids).items() if by_rse]
+    return {*public, *with_checks}
 
 
 def save(
-    connection: Connection, before: Verified, run_key: str, check: CheckProgress, trouble: Optional[str], now_ms: int
+    connection: Connection,
+    stored: Verified,
+    verification_key: str,
+    check: CheckProgress,
+    trouble: Optional[str],
+    now_ms: int,
 ) -> None:
-    """Stores the progress of a check. `trouble` says why files were left out."""
-    others = [(key, other) for key, other in before.by_run.items() if key != run_key]
-    by_run = {key: kept._asdict() for key, kept in [(run_key, check), *others][:RUNS_AT_ONCE]}
+    """Stores the progress of a check in the row `stored`. `trouble` says why files were left
+    out."""
+    others = [(key, other) for key, other in stored.by_verification.items() if key != verification_key]
+    newest_first = [(verification_key, check), *others]
+    by_verification = {key: its_check._asdict() for key, its_check in newest_first[:CHECKS_MAX]}
     latest = json.dumps(check._asdict())
-    values: dict[str, Any] = {"tried_ms": now_ms, "latest": latest, "by_run": json.dumps(by_run), "trouble": trouble}
+    values: dict[str, Any] = {
+        "tried_ms": now_ms,
+        "latest": latest,
+        "by_run": json.dumps(by_verification),
+        "trouble": trouble,
+    }
     if check.is_done:
         values["is_changed"] = True
         if not check.left_out:
             values["whole"] = latest
-    _write(connection, before.did, before.rse_id, values)
+    _write(connection, stored.did, stored.rse_id, values)
 
 
 def mark_changed(connection: Connection, rse_id: str, dids: Collection[Did]) -> None:
@@ -169,14 +189,18 @@ def mark_changed(connection: Connection, rse_id: str, dids: Collection[Did]) -> 
 
 
 def forget(connection: Connection, did: Did, rse_id: str) -> None:
-    """Notes that an RSE holds nothing of a dataset any more."""
+    """Notes that an RSE has nothing of a dataset any more."""
     nothing = dict.fromkeys(("latest", "whole", "by_run", "trouble"))
     _write(connection, did, rse_id, {"tried_ms": FORGOTTEN, "is_changed": True, **nothing})
 
 
 def forget_what_is_not_public(connection: Connection, but: Collection[Did]) -> None:
-    """Does the same for all datasets that are not public any more. Of those in `but`, only the
-    signed result goes. It waits while the node has not listed a container."""
+    """Calls `forget` for all datasets that are not public any more. Those in `but` are still
+    verified, so only their signed result goes.
+
+    It does nothing while the node has a container to list, since the datasets in that would seem
+    not to be public.
+    """
     dataset = schema.dataset.c
     if connection.execute(select(dataset.due).where(text("due > 0"), dataset.type == "C").limit(1)).first():
         return
@@ -225,13 +249,20 @@ def _at(did: Did, rse_id: str) -> tuple[ColumnElement[bool], ...]:
 
 
 def _verified(row: Row[Any]) -> Verified:
-    latest, whole = (_progress(json.loads(stored)) if stored else None for stored in (row.latest, row.whole))
-    by_run = {key: _progress(values) for key, values in json.loads(row.by_run or "{}").items()}
-    did = Did(row.scope, row.name)
-    return Verified(did, row.rse_id, row.tried_ms, latest, whole, row.trouble, row.signed_as, by_run)
+    return Verified(
+        Did(row.scope, row.name),
+        row.rse_id,
+        row.tried_ms,
+        latest=_progress(json.loads(row.latest)) if row.latest else None,
+        whole=_progress(json.loads(row.whole)) if row.whole else None,
+        trouble=row.trouble,
+        signed_as=row.signed_as,
+        by_verification={key: _progress(values) for key, values in json.loads(row.by_run or "{}").items()},
+    )
 
 
 def _progress(values: Any) -> CheckProgress:
+    """Turns the decoded JSON of a check back into named tuples."""
     if isinstance(values, list):  # as nsync 0.3.0 has stored it
         began_ms, after, is_done, *counts = values
         check = CheckProgress(began_ms, () if is_done else (OpenRange(after),), *counts)
@@ -251,21 +282,25 @@ def _did(stored: Any) -> Optional[Did]:
     return Did(scope, name)
 
 
-# ---- runs
+# ---- verifications
 
 
-def open_runs(connection: Connection) -> list[OpenRun]:
-    """Returns the runs that have not ended, the last seen first."""
-    return list(map(OpenRun._make, connection.execute(select(schema.verify_run).order_by(_RUN.seen_ms.desc()))))
+def open_verifications(connection: Connection) -> list[OpenVerification]:
+    """Returns the verifications that have not ended, the last seen first."""
+    return list(
+        map(
+            OpenVerification._make, connection.execute(select(schema.verify_run).order_by(_VERIFICATION.seen_ms.desc()))
+        )
+    )
 
 
-def note_run(connection: Connection, run: OpenRun) -> None:
-    """Notes that a run is at work."""
-    others = [open_run.key for open_run in open_runs(connection) if open_run.key != run.key]
-    end_runs(connection, [run.key, *others[RUNS_MAX - 1 :]])
-    connection.execute(insert(schema.verify_run).values(run._asdict()))
+def note_verification(connection: Connection, verification: OpenVerification) -> None:
+    """Notes that a verification is at work, and forgets the oldest ones if there are too many."""
+    other_keys = [other.key for other in open_verifications(connection) if other.key != verification.key]
+    end_verifications(connection, [verification.key, *other_keys[VERIFICATIONS_MAX - 1 :]])
+    connection.execute(insert(schema.verify_run).values(verification._asdict()))
 
 
-def end_runs(connection: Connection, keys: Collection[str]) -> None:
-    """Forgets runs, so that the next ones begin anew."""
-    connection.execute(delete(schema.verify_run).where(_RUN.key.in_(keys)))
+def end_verifications(connection: Connection, keys: Collection[str]) -> None:
+    """Forgets verifications, so that the next ones begin anew."""
+    connection.execute(delete(schema.verify_run).where(_VERIFICATION.key.in_(keys)))

@@ -1,4 +1,4 @@
-"""Describes what a run of `nsync verify` is asked for, and what it has found."""
+"""Describes what a verification (one `nsync verify`) is asked for, and what it has found."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from nsync.core.namespace.keys import Did
 from nsync.instance.dialogue import Dialogue
 
 DOWN, REFUSED, UNCHECKABLE, CHANGED = "down", "refused", "uncheckable", "changed"
-"""Say why a file was not checked, beside the keys of `local_copies.NEVER_ASKED`."""
+"""The causes for which a file was not checked, beside the keys of `local_copies.NEVER_ASKED`."""
 UNITS_S = {"d": 86_400, "h": 3600, "min": 60, "s": 1}
-"""Gives the length of each unit of a period."""
+"""The length of each unit of a period, the longest first."""
 
 
 class VerifyRequest(NamedTuple):
-    """Holds what the operator has asked for."""
+    """What the operator has asked for."""
 
     names: tuple[str, ...] = ()
-    """Holds DIDs and DOIs as they were typed; none for all public data."""
+    """DIDs and DOIs as they were typed; none for all public data."""
     rses: tuple[str, ...] = ()
     by_reading: bool = False
     bytes_per_s: Optional[int] = None
     threads: int = 4
     bad_share: float = 0.1
-    """Says above which share of bad files nothing is declared without consent."""
+    """The share of bad files above which nothing is declared without consent."""
     has_consent: bool = False
     every_s: Optional[float] = None
     """How often each dataset is checked at most; None to check it once."""
@@ -34,39 +34,44 @@ class VerifyRequest(NamedTuple):
     repair_after_s: float = 6 * 3600
     """How long a missing or unreadable file may come back by itself (`repair`)."""
     repair_bytes: int = 10**12
-    """How many bytes continuous runs declare bad in 24 hours."""
+    """How many bytes continuous verifications declare bad in 24 hours."""
 
     @property
     def is_continuous(self) -> bool:
-        """Tells whether the run has no end."""
+        """Tells whether the verification has no end."""
         return self.every_s is not None
 
     @property
     def key(self) -> str:
-        """Returns what two runs have in common if they share their work."""
+        """Returns a digest that is the same for all workers which share one verification."""
         same = [sorted(set(self.names)), sorted(set(self.rses)), self.by_reading, self.every_s is None]
         return blake2b(json.dumps(same).encode(), digest_size=16).hexdigest()
 
     @property
     def command(self) -> str:
-        """Returns a command that goes on for this run."""
+        """Returns a command that resumes this verification."""
         return shlex.join(["nsync", "verify", *self.arguments])
 
     @property
     def arguments(self) -> list[str]:
-        """Returns the arguments of that command. Consent is none of them."""
-        usual = VerifyRequest()
-        options = {
-            "--read": self.by_reading,
-            f"--rate={self.bytes_per_s}B": self.bytes_per_s is not None,
-            f"--threads={self.threads}": self.threads != usual.threads,
-            f"--max-bad={100 * self.bad_share:g}%": self.bad_share != usual.bad_share,
-            f"--repair-after={_period(int(self.repair_after_s))}": self.repair_after_s != usual.repair_after_s,
-            f"--repair-limit={self.repair_bytes}B": self.repair_bytes != usual.repair_bytes,
-            "--continuous": self.is_continuous,
-            f"--every={_period(int(self.every_s or 0))}": self.is_continuous,
-        }
-        return [*self.names, *(f"--rse={rse}" for rse in self.rses), *(option for option in options if options[option])]
+        """Returns the arguments of that command, without default values. It never has `--yes`."""
+        default = VerifyRequest()
+        arguments = [*self.names, *(f"--rse={rse}" for rse in self.rses)]
+        if self.by_reading:
+            arguments.append("--read")
+        if self.bytes_per_s is not None:
+            arguments.append(f"--rate={self.bytes_per_s}B")
+        if self.threads != default.threads:
+            arguments.append(f"--threads={self.threads}")
+        if self.bad_share != default.bad_share:
+            arguments.append(f"--max-bad={100 * self.bad_share:g}%")
+        if self.repair_after_s != default.repair_after_s:
+            arguments.append(f"--repair-after={_period(int(self.repair_after_s))}")
+        if self.repair_bytes != default.repair_bytes:
+            arguments.append(f"--repair-limit={self.repair_bytes}B")
+        if self.every_s is not None:
+            arguments += ["--continuous", f"--every={_period(int(self.every_s))}"]
+        return arguments
 
 
 def _period(seconds: int) -> str:
@@ -83,6 +88,9 @@ class BadReplicaReport(NamedTuple):
     declared: bool
     why: str
     also_bad: tuple[tuple[str, str], ...]
+    is_postponed: bool = False
+    """Whether it is not declared because too many files at its RSE are bad. `why` is then the same
+    for all of them, and `VerifyReport.stop_reasons` has it."""
 
     def __str__(self) -> str:
         return f"{self.did} at {self.rse} is {self.finding} ({self.text}): {self.why}"
@@ -101,7 +109,7 @@ class Unchecked(NamedTuple):
 
 
 class VerifyReport(NamedTuple):
-    """Holds what a run has found, with what the runs before it found if it went on for them."""
+    """What a verification has found, including what it had found before it was interrupted."""
 
     files: int
     """How many files were checked, once for each dataset and RSE."""
@@ -123,7 +131,7 @@ class VerifyReport(NamedTuple):
 
 
 class VerifyWatcher(Dialogue):
-    """Is told how a run goes, and is asked if too many files are bad."""
+    """Is told how a verification goes, and is asked if too many files are bad."""
 
     def planned(self, files: int, size: int) -> None:
         """Takes how many files and bytes are to be checked now."""

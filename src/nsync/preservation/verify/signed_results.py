@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Optional
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
 
@@ -17,7 +17,7 @@ from nsync.preservation.copies.count import signed_checks
 from nsync.preservation.copies.own_holds import HoldChange
 from nsync.preservation.copies.tables import DamageReport, PublicDataset
 from nsync.preservation.verify import bad_copies, not_public, progress
-from nsync.preservation.verify.progress import Verified
+from nsync.preservation.verify.progress import CheckProgress, Verified
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge.bridge import Publisher
@@ -27,19 +27,34 @@ AGAIN_MS = 30 * 86_400_000
 """After how long an unchanged result is signed again. The logs never shrink."""
 
 
-def open_reports(
-    connection: Connection, rows: Rows, datasets: Iterable[PublicDataset]
-) -> Iterator[tuple[Did, str, DamageReport]]:
-    """Yields what others have found bad here and this instance has not, each with its dataset and
-    the id of its RSE."""
+class OpenReport(NamedTuple):
+    """A replica here that another instance has found bad, and this one has not."""
+
+    dataset: Did
+    rse_id: str
+    damage: DamageReport
+
+
+def open_reports(connection: Connection, rows: Rows, datasets: Iterable[PublicDataset]) -> Iterator[OpenReport]:
+    """Yields the reports about these datasets, unless the replica is already stored as bad."""
     for dataset in datasets:
-        for name in sorted({report.rse for report in dataset.reports}):
-            if (rse := rows.rse_of(Rse(rows.instance, name))) is not None:
-                reports = [report for report in dataset.reports if report.rse == name]
-                known = bad_copies.of(connection, rse.id, [Did(report.scope, report.name) for report in reports])
-                yield from (
-                    (dataset.did, rse.id, report) for report in reports if Did(report.scope, report.name) not in known
-                )
+        for rse_name in sorted({report.rse for report in dataset.reports}):
+            rse = rows.rse_of(Rse(rows.instance, rse_name))
+            if rse is None:
+                continue
+            reports = [report for report in dataset.reports if report.rse == rse_name]
+            known_bad = bad_copies.of(connection, rse.id, [Did(report.scope, report.name) for report in reports])
+            for report in reports:
+                if Did(report.scope, report.name) not in known_bad:
+                    yield OpenReport(dataset.did, rse.id, report)
+
+
+def last_reported_ms(reports: Iterable[OpenReport]) -> dict[tuple[Did, str], int]:
+    """Returns the time of the newest report for each dataset and RSE id."""
+    newest: dict[tuple[Did, str], int] = {}
+    for dataset, rse_id, damage in reports:
+        newest[dataset, rse_id] = max(damage.checked_ms, newest.get((dataset, rse_id), 0))
+    return newest
 
 
 def sign(tx: RucioTransaction, publisher: Publisher, rows: Sequence[Verified], now_ms: int) -> None:
@@ -50,97 +65,133 @@ def sign(tx: RucioTransaction, publisher: Publisher, rows: Sequence[Verified], n
 
 
 def outdated(tx: RucioTransaction, counted: Iterable[PublicDataset], changes: Iterable[HoldChange]) -> list[Verified]:
-    """Finds the results that the node must correct, since no check may run for long: those that
-    lack a known bad file, as after an undone withdrawal, and those whose replicas have all gone."""
-    bad, found = bad_copies.places(tx.connection), []
-    for dataset in counted if bad else ():
-        for at in (at for holding in dataset.holdings for at in holding.rses if at.instance == tx.me.name):
-            rse = tx.rows.rse_of(Rse(at.instance, at.rse))
-            if rse is not None and (dataset.did, rse.id) in bad and not (at.check and at.check.undeclared):
-                found.append(progress.at_rse(tx.connection, dataset.did, rse.id)._replace(tried_ms=0))
+    """Finds the signed results that the node must correct, since the next verification may be far
+    off. `counted` are the new counts, and `changes` the new hold states. Pass the rows to `ops`."""
+    return [*_lacking_bad_files(tx, counted), *_without_replicas(tx, changes)]
+
+
+def _lacking_bad_files(tx: RucioTransaction, counted: Iterable[PublicDataset]) -> Iterator[Verified]:
+    """Yields the rows whose signed result names no undeclared bad file although one is stored, as
+    after an undone withdrawal."""
+    with_bad_files = bad_copies.with_undeclared(tx.connection)
+    if not with_bad_files:
+        return
+    for dataset in counted:
+        own_holdings = [own for holding in dataset.holdings for own in holding.rses if own.instance == tx.me.name]
+        for own in own_holdings:
+            rse = tx.rows.rse_of(Rse(own.instance, own.rse))
+            is_signed = own.check is not None and own.check.undeclared > 0
+            if rse is not None and (dataset.did, rse.id) in with_bad_files and not is_signed:
+                # The row may be FORGOTTEN, which would retract the result.
+                yield progress.at_rse(tx.connection, dataset.did, rse.id)._replace(tried_ms=0)
+
+
+def _without_replicas(tx: RucioTransaction, changes: Iterable[HoldChange]) -> Iterator[Verified]:
+    """Yields as FORGOTTEN the rows of the RSEs that have no file of the dataset any more. A result
+    with bad files stays: then the replicas may be gone only until they are repaired."""
     for change in changes:
-        if change.state == holds.NOT_HELD and (rse := tx.rows.rse_of(change.rse)) is not None:
-            stored = progress.at_rse(tx.connection, change.did, rse.id)
-            is_clean = stored.latest is not None and stored.latest.is_done and not stored.latest.bad
-            if is_clean and not bad_copies.in_dataset(tx, rse.id, change.did, 1).files:
-                found.append(stored._replace(tried_ms=progress.FORGOTTEN))
-    return found
+        if change.state != holds.NOT_HELD:
+            continue
+        rse = tx.rows.rse_of(change.rse)
+        if rse is None:
+            continue
+        stored = progress.at_rse(tx.connection, change.did, rse.id)
+        was_all_intact = stored.latest is not None and stored.latest.is_done and not stored.latest.bad
+        if was_all_intact and not bad_copies.in_dataset(tx, rse.id, change.did, 1).files:
+            yield stored._replace(tried_ms=progress.FORGOTTEN)
 
 
 def ops(tx: RucioTransaction, rows: Sequence[Verified]) -> list[bytes]:
-    """Returns the ops for `sign`, and notes them as signed. Publish them in this transaction."""
+    """Returns the ops that make the signed results equal to these rows, and marks the rows as
+    signed. So the caller must publish the ops in this transaction."""
     if not rows:
         return []
-    rses, shared = tx.rows.rses({verified.rse_id for verified in rows}), tx.rows.shared_rse_ids()
-    facts = {
-        verified.rse_id: rses[verified.rse_id].fact
-        for verified in rows
-        if verified.rse_id in shared and verified.rse_id in rses
-    }
-    before = signed_checks(
-        tx, [(facts[verified.rse_id], verified.did) for verified in rows if verified.rse_id in facts]
-    )
-    reported: dict[tuple[Did, str], int] = {}
-    datasets = copies.of(tx.connection, {verified.did for verified in rows}).values()
-    for did, rse_id, report in open_reports(tx.connection, tx.rows, datasets):
-        reported[did, rse_id] = max(report.checked_ms, reported.get((did, rse_id), 0))
-    hidden = not_public.among(tx, {verified.did for verified in rows})
+    shared_rses = _shared_rses(tx, {row.rse_id for row in rows})
+    signed = signed_checks(tx, [(shared_rses[row.rse_id], row.did) for row in rows if row.rse_id in shared_rses])
+    dids = {row.did for row in rows}
+    reported_ms = last_reported_ms(open_reports(tx.connection, tx.rows, copies.of(tx.connection, dids).values()))
+    private_dids = not_public.among(tx, dids)
+    database_now_ms = database_ms(tx.connection)
+
     statements: list[Statement] = []
-    now_ms = database_ms(tx.connection)
-    for verified in rows:
-        rse = facts.get(verified.rse_id)
-        result = None if rse is None or verified.did in hidden else _result(tx, verified)
-        if result is not None and now_ms is not None:  # as for stamps, the earlier clock counts (R3.7)
-            result = result._replace(checked_ms=min(result.checked_ms, now_ms))
-        signed_as = None if rse is None or result is None else rse.rse
-        if verified.signed_as not in (None, signed_as):
-            statements.append(Retract(checks.result_key(Rse(tx.me.name, str(verified.signed_as)), verified.did)))
-        if (
-            rse
-            and result
-            and _is_news(result, before.get((rse, verified.did)), reported.get((verified.did, verified.rse_id)))
-        ):
-            statements.append(Assert(checks.result_key(rse, verified.did), checks.result_value(result)))
-        progress.mark_signed(tx.connection, verified, signed_as)
+    for row in rows:
+        rse = shared_rses.get(row.rse_id)
+        result = None if rse is None or row.did in private_dids else _result(tx, row, database_now_ms)
+        if rse is None or result is None:
+            statements += _retraction(tx, row, None)
+            progress.mark_signed(tx.connection, row, None)
+            continue
+        statements += _retraction(tx, row, rse.rse)
+        if _is_news(result, signed.get((rse, row.did)), reported_ms.get((row.did, row.rse_id))):
+            statements.append(Assert(checks.result_key(rse, row.did), checks.result_value(result)))
+        progress.mark_signed(tx.connection, row, rse.rse)
     return [encode_op([statement]) for statement in statements]
 
 
-def _result(tx: RucioTransaction, verified: Verified) -> Optional[SignedCheck]:
-    """Returns what there is to say. A check that left out files is told only if files are bad."""
-    if verified.tried_ms == progress.FORGOTTEN:
+def _shared_rses(tx: RucioTransaction, rse_ids: Collection[str]) -> dict[str, Rse]:
+    """Returns the names in the federation of those of these RSEs that are shared, by their ids."""
+    rses = tx.rows.rses(rse_ids)
+    shared_ids = tx.rows.shared_rse_ids()
+    return {rse_id: rses[rse_id].fact for rse_id in rse_ids if rse_id in shared_ids and rse_id in rses}
+
+
+def _retraction(tx: RucioTransaction, row: Verified, rse_name: Optional[str]) -> list[Statement]:
+    """Retracts the earlier result of a row, unless it is signed under the RSE's present name.
+    `rse_name` is None if there is to be no result."""
+    if row.signed_as is None or row.signed_as == rse_name:
+        return []
+    return [Retract(checks.result_key(Rse(tx.me.name, row.signed_as), row.did))]
+
+
+def _result(tx: RucioTransaction, row: Verified, database_now_ms: Optional[int]) -> Optional[SignedCheck]:
+    """Returns the result to sign for one dataset at one RSE; None if there is nothing to say."""
+    if row.tried_ms == progress.FORGOTTEN:
         return None
-    count, undeclared, unreadable, bad = bad_copies.in_dataset(tx, verified.rse_id, verified.did, checks.BAD_MAX)
-    check = (
-        verified.latest
-        if count and verified.latest and (verified.latest.is_done or verified.whole is None)
-        else verified.whole
-    )
-    if check is None and not count:
+    bad = bad_copies.in_dataset(tx, row.rse_id, row.did, checks.BAD_MAX)
+    check = _check_to_sign(row, bad)
+    if check is None:
         return None
-    check = check or progress.CheckProgress(min(copy.checked_ms for copy in bad))
-    method = checks.BY_CHECKSUM if check.by_checksum else checks.BY_READING
+    checked_ms = check.began_ms
+    if database_now_ms is not None:  # as for stamps, the earlier clock counts (R3.7)
+        checked_ms = min(checked_ms, database_now_ms)
     named = tuple(
-        BadFile(copy.did.scope, copy.did.name, copy.finding, copy.standing == bad_copies.DECLARED, copy.also_bad)
-        for copy in bad
+        BadFile(copy.did.scope, copy.did.name, copy.finding, copy.state == bad_copies.DECLARED, copy.also_bad)
+        for copy in bad.first
     )
     return SignedCheck(
-        verified.did.scope,
-        verified.did.name,
-        check.began_ms,
-        method,
-        max(check.files, count),
-        check.bytes,
-        count,
-        undeclared,
-        named,
-        check.is_opened or method == checks.BY_READING,
-        unreadable,
+        row.did.scope,
+        row.did.name,
+        checked_ms,
+        method=checks.BY_CHECKSUM if check.by_checksum else checks.BY_READING,
+        files=max(check.files, bad.files),
+        bytes=check.bytes,
+        bad_files=bad.files,
+        undeclared=bad.undeclared,
+        bad=named,
+        is_opened=check.is_opened or not check.by_checksum,
+        unreadable=bad.unreadable,
     )
 
 
-def _is_news(result: SignedCheck, before: Optional[SignedCheck], reported_ms: Optional[int]) -> bool:
+def _check_to_sign(row: Verified, bad: bad_copies.BadInDataset) -> Optional[CheckProgress]:
+    """Chooses the check whose time and counts are signed. One that has left out files, or is under
+    way, is signed only if files are bad: the others must learn of those."""
+    if not bad.files:
+        return row.whole
+    if row.latest is not None and row.latest.is_done:
+        return row.latest
+    # There is no check at all if another command has found the bad files.
+    return row.whole or row.latest or CheckProgress(min(copy.checked_ms for copy in bad.first))
+
+
+def _is_news(result: SignedCheck, signed: Optional[SignedCheck], reported_ms: Optional[int]) -> bool:
     """Tells whether a result has changed, is due again, or answers another instance's report."""
-    if before is None or checks.result_in(checks.result_value(result._replace(checked_ms=before.checked_ms))) != before:
+    if signed is None:
         return True
-    answers = reported_ms is not None and before.checked_ms <= reported_ms < result.checked_ms
-    return answers or abs(result.checked_ms - before.checked_ms) >= AGAIN_MS  # a wrong clock may have dated it
+    # Encoding drops the bad files that do not fit, so only the encoded result can be compared.
+    with_signed_time = checks.result_in(checks.result_value(result._replace(checked_ms=signed.checked_ms)))
+    if with_signed_time != signed:
+        return True
+    if reported_ms is not None and signed.checked_ms <= reported_ms < result.checked_ms:
+        return True
+    return abs(result.checked_ms - signed.checked_ms) >= AGAIN_MS  # a wrong clock may have dated it ahead
