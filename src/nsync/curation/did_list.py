@@ -157,8 +157,10 @@ def _describe(
         verdict, batch = verdict_by_did.get(did, _UNCHECKED), batches.get(did)
         if batch is None:
             here = verdict.state
+        elif batch.kind is BatchKind.HIDDEN:
+            here = HIDDEN
         else:
-            here = HIDDEN if batch.kind is BatchKind.HIDDEN else PARKED
+            here = PARKED
         home = charter.home(did.scope)
         home_name = None if home is None else home.name
         did_type = TYPES[entry.identity.type]

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Optional
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.catalogue.state import DidStatements
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, did_of, fact_of, key_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, did_of, fact_of, key_of
 from nsync.core.namespace.ops import Assert
 from nsync.crdt import Slot
 from nsync.store import schema
@@ -124,7 +124,7 @@ def _walk_up(catalogue: Catalogue, dids: Collection[Did]) -> _Ancestry:
     return ancestry
 
 
-def _pass_down(ancestry: _Ancestry, shown: Container[Did]) -> dict[Did, StatedWithdrawal]:
+def _pass_down(ancestry: _Ancestry, shown: Container[Fact]) -> dict[Did, StatedWithdrawal]:
     """Gives each DID the withdrawal of its parent, unless it has stayed shared. While a withdrawal
     is not finished, a child that is shown may still be leaving."""
     covered = dict(ancestry.withdrawals)
