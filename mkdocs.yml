@@ -109,6 +109,8 @@ nav:
       - repository/CHANGELOG.md
   - Development:
       - repository/CONTRIBUTING.md
+      - developer/architecture.md
+      - developer/postgresql.md
       - developer/*.md
       - Decisions:
           - developer/adr/*.md

@@ -20,7 +20,7 @@ into a millisecond."""
 
 
 class Stamp(NamedTuple):
-    """Holds a point of hybrid time: the wall clock in milliseconds since 1970, and a counter within
+    """A point of hybrid time: the wall clock in milliseconds since 1970, and a counter within
     the millisecond."""
 
     ms: int

@@ -37,7 +37,7 @@ class MissingChanges(NsyncError):
 
 
 class WriteIndex:
-    """Holds the statements of a `SlotTable` by author, in ascending order. It is their `Past`."""
+    """The statements of a `SlotTable` by author, in ascending order. It is their `Past`."""
 
     def __init__(self) -> None:
         self._by_author: dict[bytes, dict[int, KeyWrite]] = {}
@@ -84,7 +84,7 @@ class WriteIndex:
 
 
 class Mergeable(Generic[K]):
-    """Holds one copy of a set or map, and exchanges deltas with other copies."""
+    """One copy of a set or map, which exchanges deltas with other copies."""
 
     _KIND: ClassVar[str]
 
@@ -158,12 +158,12 @@ class Mergeable(Generic[K]):
         return other
 
     def _check_continues(self, log: LogPart) -> None:
-        known = self._version.get(log.author, 0)
-        if log.author == self._current_author() and log.last > known:
-            raise ProtocolError(f"the delta names change {log.last} of this copy, which has made only {known}")
-        if log.base > known:
+        last_here = self._version.get(log.author, 0)
+        if log.author == self._current_author() and log.last > last_here:
+            raise ProtocolError(f"the delta names change {log.last} of this copy, which has made only {last_here}")
+        if log.base > last_here:
             raise MissingChanges(
-                f"the delta follows change {log.base} of {log.author.decode()!r}, but this copy has only {known};"
+                f"the delta follows change {log.base} of {log.author.decode()!r}, but this copy has only {last_here};"
                 " merge the earlier deltas first, or ask the sender for delta(since=the version of this copy)"
             )
 

@@ -33,7 +33,7 @@ _MSGPACK_ERRORS = (ValueError, TypeError, OverflowError, RecursionError, msgpack
 
 
 class KeyWrite(NamedTuple):
-    """Holds a statement about a key, with its past. Readings compare only statements about the same
+    """A statement about a key, with its past. Readings compare only statements about the same
     key, so the past names no others."""
 
     key: Any
@@ -43,7 +43,7 @@ class KeyWrite(NamedTuple):
 
 
 class LogPart(NamedTuple):
-    """Holds the statements of an author after number `base`, up to `last`, without those that have
+    """The statements of an author after number `base`, up to `last`, without those that have
     been replaced."""
 
     author: bytes
@@ -54,7 +54,7 @@ class LogPart(NamedTuple):
 
 @dataclass(frozen=True, repr=False)
 class Delta:
-    """Holds the changes of a set or map since some version. It is false if there are none."""
+    """Contains the changes of a set or map since some version. It is false if there are none."""
 
     _kind: str
     _logs: Sequence[LogPart]

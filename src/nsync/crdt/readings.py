@@ -38,7 +38,7 @@ class Past(Protocol):
     """Tells which statements a statement had seen: its own log before it, and all that this log
     names as seen (R3.2).
 
-    Along a branch, pasts only grow. So a store keeps the steps by which they grow, and no slot
+    Along a branch, pasts only grow. So a store records the steps by which they grow, and no slot
     needs a version vector of its own.
     """
 
@@ -48,7 +48,7 @@ class Past(Protocol):
 
 
 class Slot(NamedTuple):
-    """Holds the statement of one author about one key: it asserts `value`, or withdraws the
+    """The statement of one author about one key: it asserts `value`, or withdraws the
     author's earlier value if `retract` is set (R3.3)."""
 
     dot: Dot
@@ -71,9 +71,9 @@ K = TypeVar("K")
 
 
 class SlotTable(Generic[K]):
-    """Holds in memory the statements about each key that no other statement replaces.
+    """Stores in memory the statements about each key that no other statement replaces.
 
-    `replaces(slot, other)` must be a strict partial order. Then the table holds the same slots in
+    `replaces(slot, other)` must be a strict partial order. Then the table has the same slots in
     whatever order, and however often, they are added.
     """
 
@@ -84,15 +84,15 @@ class SlotTable(Generic[K]):
     def add(self, key: K, slot: Slot) -> list[Slot]:
         """Merges a statement into the table. Returns the slots that are dropped: those that it
         replaces, or itself if it is replaced already."""
-        kept, replaced = [], []
+        remaining, replaced = [], []
         for other in self.slots_by_key.get(key, ()):
             if self._replaces(other, slot):
                 return [slot]
             if self._replaces(slot, other):
                 replaced.append(other)
             elif other != slot:
-                kept.append(other)
-        self.slots_by_key[key] = [*kept, slot]
+                remaining.append(other)
+        self.slots_by_key[key] = [*remaining, slot]
         return replaced
 
 

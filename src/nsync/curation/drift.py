@@ -32,7 +32,7 @@ def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps
     """Counts all differences, everywhere or in `scope`, and lists the first `listed_max`. With
     `keeps_keys`, metadata that users here added are none. It needs no key. Raises ConfigError."""
     settings = config.read_public()
-    listed: list[Difference] = []
+    first_differences: list[Difference] = []
     with RucioDatabase(get_engine(), settings.charter, settings.me).reading() as tx:
         reason = unknown_schema(tx.connection)
         if reason is not None:
@@ -41,14 +41,16 @@ def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps
             raise ConfigError("the catalogue is behind the logs; run 'nsync bridge rebuild'")
         finder = Comparison(tx, keeps_keys)
         for difference in finder.differences(scope):
-            if listed_max is None or len(listed) < listed_max:
-                listed.append(difference)
+            if listed_max is None or len(first_differences) < listed_max:
+                first_differences.append(difference)
         if scope is not None and not finder.compared:
             raise ConfigError(
                 f"the catalogue shows nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it shows"
                 + hint(scope, names.scopes(tx.connection, settings.charter) - {scope})
             )
-        return Differences(finder.compared, {standing: finder.counts[standing] for standing in STANDINGS}, listed)
+        return Differences(
+            finder.compared, {standing: finder.counts[standing] for standing in STANDINGS}, first_differences
+        )
 
 
 def repair(scope: Optional[str] = None, keeps_keys: bool = False) -> RepairResult:

@@ -93,9 +93,11 @@ def answer(database: RucioDatabase) -> Optional[WithdrawnHoldings]:
         stated = withdrawals.in_effect(tx.catalogue)
         if not stated or not database.is_known(tx):
             return None
-        held = held_here(tx, stated)
-    newest_first = sorted(held, key=lambda did: (-stated[did].stated_ms, did))
-    return WithdrawnHoldings(_digest(stated), len(held), tuple((_short_name(did), *held[did]) for did in newest_first))
+        counts = held_here(tx, stated)
+    newest_first = sorted(counts, key=lambda did: (-stated[did].stated_ms, did))
+    return WithdrawnHoldings(
+        _digest(stated), len(counts), tuple((_short_name(did), *counts[did]) for did in newest_first)
+    )
 
 
 class WithdrawnCounter:

@@ -102,6 +102,7 @@ class DueQueue:
         saved = self._save.rows(connection, to_save, ms=now_ms)
         removed = self._remove.rows(connection, to_remove)
         done = {Did(scope, name) for scope, name in (*saved, *removed)}
+        # These were marked again meanwhile. They stay due, and go to the end of the queue.
         outdated = {row.did for row in results} - done
         self._postpone.run(connection, _keys(outdated), ms=now_ms)
         return done

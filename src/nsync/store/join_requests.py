@@ -77,9 +77,9 @@ def ask(connection: Connection, data: bytes, now_ms: int) -> str:
 def waiting(connection: Connection, now_ms: int) -> list[JoinRequest]:
     """Returns the requests of those who are no members yet. An older release may have stored them
     with fewer checks."""
-    known, invitations = documents.known(connection), _read(connection, now_ms).values()
+    known_documents, invitations = documents.known(connection), _read(connection, now_ms).values()
     stored = (JoinRequest(*request) for invitation in invitations for request in invitation["requests"].values())
-    return [request for request in stored if known.member(request.organisation["name"]) is None]
+    return [request for request in stored if known_documents.member(request.organisation["name"]) is None]
 
 
 def _name(secret: bytes) -> str:

@@ -11,11 +11,15 @@ import pytest
 from sqlalchemy import Connection, Engine, event, select, text
 from sqlalchemy.orm import Session
 
+from nsync import Namespace, SigningKey, dataset, trial_charter
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert
 from nsync.records import search_text
 from nsync.rucio_access.tables import staging
 from nsync.rucio_bridge.sums import table as sums
 from nsync.store import schema
-from nsync.store.records import ranking
+from nsync.store.records import index, ranking
 from nsync.store.sql import direct, named_values, running_transactions, shared_marks, transactions
 from nsync.store.sql.bound_rows import BoundRows, same
 from nsync.store.sql.bulk_insert import bulk_insert
@@ -23,6 +27,7 @@ from nsync.store.sql.own_connection import OwnConnection
 from nsync.store.sql.queries import using_indexes
 from nsync.store.sql.stand_alone import create_tables, open_store
 from nsync.store.sql.transactions import begin_writing, writing
+from nsync.store.transaction import Transaction
 from tests.support.stores.database import disposed
 
 pytestmark = pytest.mark.postgres
@@ -165,6 +170,18 @@ def test_a_mark_is_seen_by_other_sessions_only_while_it_is_set(engine: Engine) -
         assert shared_marks.is_marked(engine, b"one mark")
         assert not shared_marks.is_marked(engine, b"another!")
     assert not shared_marks.is_marked(engine, b"one mark")
+
+
+def test_an_entry_is_found_by_a_part_of_its_bytes(engine: Engine, postgres_url: str) -> None:
+    keys = {"atlas": SigningKey(b"atlas".ljust(32))}
+    charter = trial_charter(keys)
+    with Namespace.open(postgres_url, charter, keys["atlas"]) as atlas:
+        atlas.publish([*dataset("atlas:d"), Assert(Attribute(Did("atlas", "d"), fields.OPENDATA), fields.PUBLIC)])
+    with writing(engine) as connection:
+        index.clear(connection)
+        named_values.write(connection, "unindexed", b"")
+        index.catch_up(Transaction(connection, charter).catalogue)
+        assert connection.scalars(select(schema.record.c.name)).all() == ["d"]
 
 
 def test_the_sums_record_the_locale_of_the_database(engine: Engine, postgres_server) -> None:

@@ -161,6 +161,7 @@ def stated_entries(stated: Mapping[Wire, Any], origin: str) -> dict[Fact, Entry]
     entries: dict[Fact, Entry] = {}
     meta = {}
     for key, value in stated.items():
+        # Each wire key begins with its tag. That of an attribute has the name of its field next.
         if key[0] == fields.ATTRIBUTE:
             meta[key[1]] = value
         elif key[0] == fields.REPLICA:

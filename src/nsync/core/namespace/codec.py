@@ -73,11 +73,14 @@ def split(raw: bytes, count_max: int) -> Optional[tuple[bytes, bytes, tuple[byte
     """
     try:
         (first, second), at = _strings(raw, 1, 2)
+        # An array of up to 15 values has its length in its first byte, and a longer one in the next
+        # two.
         count = raw[at] & 0x0F if raw[at] != _ARRAY16 else int.from_bytes(raw[at + 1 : at + 3], "big")
-        others, _ = _strings(raw, at + (3 if raw[at] == _ARRAY16 else 1), min(count, count_max))
+        strings, _ = _strings(raw, at + (3 if raw[at] == _ARRAY16 else 1), min(count, count_max))
     except (IndexError, KeyError):
         return None
-    parts = (first, second, tuple(others))
+    parts = (first, second, tuple(strings))
+    # Nothing was checked so far. Encoding the parts again checks all of it.
     return parts if pack(parts) == raw else None
 
 

@@ -22,7 +22,7 @@ TIMEOUT_S = 4.0
 
 
 class PublicAnswer(NamedTuple):
-    """Holds the instance that answers readers at an address, or why none does."""
+    """The instance that answers readers at an address, or why none does."""
 
     instance: Optional[str] = None
     problem: str = ""

@@ -36,14 +36,14 @@ CLONE_CHECK_S_MAX = 3.0
 def branched_logs(subject: Subject) -> Iterator[Fault]:
     """Finds the logs that their instance has continued in several ways (R4.5)."""
     me = subject.settings.me
-    others = other_branches(subject.connection, subject.settings.charter, me)
+    signed_elsewhere = other_branches(subject.connection, subject.settings.charter, me)
     for log in subject.report.branched:
         if log.instance != me.name:
             yield Fault(str(log), who=log.instance)
-        elif not others:  # they are not applied yet
+        elif not signed_elsewhere:  # they are not applied yet
             yield Fault(str(log), "nsync key rotate")
-    if others:
-        choices = " ".join(_choice(branch, others) for branch in others)
+    if signed_elsewhere:
+        choices = " ".join(_choice(branch, signed_elsewhere) for branch in signed_elsewhere)
         yield Fault(
             f"another database has signed as {me.name}: this one before a restore, a copy of it, or a thief's. All"
             f" that is in effect, here and at the peers. {choices} To keep all changes: 'nsync key rotate'",

@@ -110,12 +110,17 @@ def _peers(subject: Subject) -> tuple[PeerSummary, ...]:
 
 def closed_key(subject: Subject) -> Iterator[Fault]:
     """Finds that nothing is valid that this instance signs."""
-    me, known = subject.settings.me, documents.known(subject.connection)
-    member = known.member(me.organisation)
-    if member is not None and not member.has_left and me.key in unlisted_keys(known, member.name):
+    me, known_documents = subject.settings.me, documents.known(subject.connection)
+    member = known_documents.member(me.organisation)
+    if member is not None and not member.has_left and me.key in unlisted_keys(known_documents, member.name):
         text = f"nothing is published: the newest root keys of {member.name} have not listed the key of this instance"
         yield Fault(text, f"nsync key relist {me.key.hex()}")
-    elif subject.has_left and member is not None and not member.has_left and (heir := heir_of(known, member.name)):
+    elif (
+        subject.has_left
+        and member is not None
+        and not member.has_left
+        and (heir := heir_of(known_documents, member.name))
+    ):
         text = f"{me.name} is retired, and {heir} has taken over {member.name} as its heir; stop this node"
         yield Fault(text, "nsync bridge remove --tables")
     elif subject.has_left:
@@ -151,20 +156,22 @@ def old_keys(subject: Subject) -> Iterator[Fault]:
 
 def old_roots(subject: Subject) -> Iterator[Fault]:
     """Finds the members whose new root keys have not signed a manifest yet."""
-    known, mine = documents.known(subject.connection), subject.settings.me.organisation
+    known_documents, own_organisation = documents.known(subject.connection), subject.settings.me.organisation
     for member in subject.settings.charter.organisations:
-        if not needs_manifest(known, member.name):
+        if not needs_manifest(known_documents, member.name):
             continue
         text = f"the replaced root keys of {member.name} can list keys for it until a new one signs a manifest"
-        key_owner = heir_of(known, member.name) or member.name
-        if key_owner == mine and has_new_heir(known, member.name):
+        key_owner = heir_of(known_documents, member.name) or member.name
+        if key_owner == own_organisation and has_new_heir(known_documents, member.name):
             yield Fault(
-                f"{text}. {mine} is its heir, so get an invitation here, and start a sidecar with it"
+                f"{text}. {own_organisation} is its heir, so get an invitation here, and start a sidecar with it"
                 f" (docs/operator/ending.md): 'nsync join INVITATION --sidecar DATABASE --url URL --name"
                 f" {member.name}-heir --root KEY --mirrors all --serve'",
                 "nsync invite",
             )
-        elif key_owner == mine or (member.name == mine and not has_new_heir(known, member.name)):
+        elif key_owner == own_organisation or (
+            member.name == own_organisation and not has_new_heir(known_documents, member.name)
+        ):
             # Each key must be named. Otherwise the command would propose to drop the others.
             keys = " ".join(f"--root {root.hex()}" for root in sorted(member.roots))
             if len(member.roots) == 1:
@@ -178,12 +185,12 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
 
 def other_lines(subject: Subject) -> Iterator[Fault]:
     """Finds another line of charters that members may follow, on either side of a split."""
-    known, organisation = documents.known(subject.connection), subject.settings.me.organisation
-    unsettled = unsettled_lines(known)
+    known_documents, organisation = documents.known(subject.connection), subject.settings.me.organisation
+    unsettled = unsettled_lines(known_documents)
     if not unsettled or subject.has_left:
         return
-    own_line, other_line = known.charter_chain(), known.lines.line_to(unsettled[0])
-    own, other = known.lines.versions[own_line[-1]], known.lines.versions[other_line[-1]]
+    own_line, other_line = known_documents.charter_chain(), known_documents.lines.line_to(unsettled[0])
+    own, other = known_documents.lines.versions[own_line[-1]], known_documents.lines.versions[other_line[-1]]
     text = (
         f"the charter has split after version {len(set(own_line) & set(other_line))}. This node follows"
         f" {_line_text(own, other)}. The other line reaches {_line_text(other, own)}. "
@@ -221,9 +228,9 @@ def ineffective_revocations(subject: Subject) -> Iterator[Fault]:
 
 def void_keys(subject: Subject) -> Iterator[Fault]:
     """Finds the keys that somebody has named for a member without its newest root keys."""
-    known = documents.known(subject.connection)
+    known_documents = documents.known(subject.connection)
     for member in subject.settings.charter.organisations:
-        if len(known) and not member.has_left and (keys := unlisted_keys(known, member.name)):
+        if len(known_documents) and not member.has_left and (keys := unlisted_keys(known_documents, member.name)):
             yield Fault(
                 f"only replaced or foreign root keys have listed {some_of(sorted(key.hex() for key in keys))} for"
                 f" {member.name}, so nothing signed with it is valid. If it is a key of {member.name}, that"
@@ -234,17 +241,19 @@ def void_keys(subject: Subject) -> Iterator[Fault]:
 
 def approvals(subject: Subject) -> Iterator[Fault]:
     """Finds the requests and proposals that this organisation has not answered."""
-    organisation, known = subject.settings.me.organisation, documents.known(subject.connection)
-    lacking = {proposal.document.hash for proposal in open_proposals(known) if organisation in proposal.asked}
-    for request in requests.waiting(known, join_requests.waiting(subject.connection, subject.now_ms)):
+    organisation, known_documents = subject.settings.me.organisation, documents.known(subject.connection)
+    awaiting_us = {
+        proposal.document.hash for proposal in open_proposals(known_documents) if organisation in proposal.asked
+    }
+    for request in requests.waiting(known_documents, join_requests.waiting(subject.connection, subject.now_ms)):
         if request.obstacle is not None:
             continue
         what, askers = title(request.document), " and ".join(request.entries)
         if not request.proposers:
             yield Fault(f"{askers} asks to join the federation")
-        elif request.document.hash in lacking or (organisation not in request.proposers and not subject.has_left):
+        elif request.document.hash in awaiting_us or (organisation not in request.proposers and not subject.has_left):
             yield Fault(f"{what} needs the signature of {organisation}, for {askers}")
-    for manifest in map(known.document, sorted(lacking)):
+    for manifest in map(known_documents.document, sorted(awaiting_us)):
         if manifest.kind == MANIFEST:
             yield Fault(f"{title(manifest)} needs the signature of {organisation}")
 
@@ -256,12 +265,12 @@ def unsigned(subject: Subject) -> Iterator[Fault]:
 
 def narrow_majority(subject: Subject) -> Iterator[Fault]:
     """Finds that one more silent member would end the majority, or that it has ended."""
-    known = documents.known(subject.connection)
-    if not len(known) or subject.has_left:
+    known_documents = documents.known(subject.connection)
+    if not len(known_documents) or subject.has_left:
         return
     members = [member for member in subject.settings.charter.organisations if not member.has_left]
     silent, at_risk = _without_spare_key(subject, members)
-    votes, needed = len(members) - len(silent), departures.majority(known)
+    votes, needed = len(members) - len(silent), departures.majority(known_documents)
     can_lose_a_vote = votes > needed
     no_vote_can_be_lost = votes == needed and not at_risk
     if len(members) == 1 or can_lose_a_vote or no_vote_can_be_lost:

@@ -29,7 +29,7 @@ from nsync.store.logs import damage
 from nsync.transport.http.health import Reasons
 
 _LISTED = {"damaged-segment": "damaged", "corrected-log": "corrected"}
-"""The codes of which `doctor` lists each problem by itself, with the word before it. All other
+"""The codes of which `doctor` lists each problem by itself, with the label before it. All other
 problems of one name are one finding."""
 
 

@@ -141,9 +141,9 @@ class IndexRows:
                 rows.append((node((fields.DID, key[1], key[2])) | LINK, rse, branch, seq))
                 other_ends.add(rse)
             else:
-                about, *others = self._hashes.of_statement(key, value)
+                about, *at_other_ends = self._hashes.of_statement(key, value)
                 rows.append((*about, branch, seq))
-                other_ends.update(other.node & ~OTHER_END for other in others)
+                other_ends.update(index_key.node & ~OTHER_END for index_key in at_other_ends)
         # An op has one row under each parent or RSE, however many links to it it states.
         rows += [(end | OTHER_END, 0, branch, seq) for end in other_ends]
 

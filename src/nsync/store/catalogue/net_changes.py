@@ -50,6 +50,8 @@ class NetChanges:
     def put(self) -> list[Fact]:
         """Makes the net result the changes of the catalogue. Returns the facts that may have come
         and gone: a row of such a name need not be theirs. Raises NoNetResult."""
+        # For each fact the first listing counts, since it has the entry before all changesets. Only
+        # facts that several changesets have changed need a closer look.
         repeated = {_fact(listings[0]): listings for listings in self._listings.values() if len(listings) > 1}
         entries = self._catalogue.entries(repeated) if repeated else {}
         net = {key: listings[0] for key, listings in self._listings.items()}

@@ -85,6 +85,8 @@ def tip_at(connection: Connection, branches: Mapping[int, Branch], end: LogPosit
     """Returns the end of the log at `end`, as the next segment must continue it."""
     tip: Optional[Tip] = None
     open_segments = 0
+    # The last segment gives the tip. The walk goes on backwards to the last commit, to count the
+    # segments of an unfinished changeset.
     for part in reversed(path_to(branches, end)):
         query = select(_SEGMENT.last, _SEGMENT.hash, _SEGMENT.header, _SEGMENT.commits)
         query = query.where(_SEGMENT.branch == part.branch, _SEGMENT.first <= part.seq).order_by(_SEGMENT.first.desc())

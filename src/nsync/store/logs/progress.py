@@ -121,16 +121,16 @@ def believed_heads(records: Iterable[PeerRecord], charter: Charter) -> list[Head
 
 def progress(connection: Connection, theirs: Iterable[Head]) -> Progress:
     """Compares the logs here with the heads that peers reported (`believed_heads`)."""
-    ends: dict[bytes, int] = {}
+    stored: dict[bytes, int] = {}
     applied: dict[bytes, int] = {}
     for row in connection.execute(select(_BRANCH.author, _BRANCH.last, _BRANCH.applied)):
-        ends[row.author] = max(ends.get(row.author, 0), row.last)
+        stored[row.author] = max(stored.get(row.author, 0), row.last)
         applied[row.author] = max(applied.get(row.author, 0), row.applied)
-    known = dict(ends)
+    furthest = dict(stored)
     for head in theirs:
-        known[head.author] = max(known.get(head.author, 0), head.seq)
+        furthest[head.author] = max(furthest.get(head.author, 0), head.seq)
     segments = connection.execute(select(func.count()).select_from(schema.segment)).scalar_one()
-    return Progress(segments, sum(ends.values()), sum(applied.values()), sum(known.values()))
+    return Progress(segments, sum(stored.values()), sum(applied.values()), sum(furthest.values()))
 
 
 class BranchedLog(NamedTuple):

@@ -85,6 +85,7 @@ def _first_after(branches: Branches, branch: BranchRow, limit_ms: int) -> Option
     if branch.stamp_ms <= limit_ms or branch.refused:
         return None
     first_ahead, low = None, branch.first
+    # The search begins at the end: if the last valid stamp is not ahead, one query is enough.
     high = seq = min(branches.whole_until(branch), branches.counted_until(branch.author)[branch.id])
     while low <= high:
         header = header_at(branches, LogPosition(branch.id, seq))

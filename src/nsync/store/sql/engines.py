@@ -70,6 +70,7 @@ def look_after(engine: Engine, name: str = "nsync") -> None:
     _ENGINES.add(engine)
     if engine.dialect.driver == "psycopg":
         engine.dispose()  # its connections have no time-outs
+        # The header says which accident each of these listeners handles.
         event.listen(engine, "do_connect", partial(_add_defaults, name))
         event.listen(engine, "connect", _note_process)
         event.listen(engine, "checkout", _require_usable)

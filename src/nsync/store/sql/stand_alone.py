@@ -80,8 +80,8 @@ def _options(url: URL, only_writer: bool) -> dict[str, Any]:
 
 
 def create_tables(engine: Engine) -> None:
-    """Creates the nsync tables without a revision, for a database that is thrown away. One that is
-    kept gets them from store.migrations."""
+    """Creates the nsync tables without a revision, for a database that is thrown away. One that
+    stays gets them from store.migrations."""
     schema.metadata.create_all(engine)
 
 
@@ -125,17 +125,17 @@ class _InMemory(_Interruptible):
     @classmethod
     def keep_in(cls, engine: Engine) -> None:
         """Lets the pool get its connection back, in place of a new one."""
-        kept: list[_InMemory] = []
+        invalidated: list[_InMemory] = []
 
         def keep(connection: _InMemory, *_: object) -> None:
             connection._is_reused = True
-            kept.append(connection)
+            invalidated.append(connection)
 
         def reuse(*_: object) -> Optional[_InMemory]:
-            if not kept:
+            if not invalidated:
                 return None
-            kept[0]._is_reused = False
-            return kept.pop()
+            invalidated[0]._is_reused = False
+            return invalidated.pop()
 
         event.listen(engine, "invalidate", keep)
         event.listen(engine, "do_connect", reuse)
@@ -155,6 +155,8 @@ class _Durable(_Interruptible):
     """The file and the process of each open connection, by its id."""
 
     def __init__(self, database: str, *arguments: Any, **options: Any) -> None:
+        """Opens the file. Raises ConfigError if a parent process had it open when it forked this
+        one."""
         path, process = os.path.realpath(database), os.getpid()
         if any(file == path and owner != process for file, owner in self._open.copy().values()):
             raise ConfigError(AFTER_FORK)

@@ -93,6 +93,7 @@ class Indexer:
         deciders, is_void = who_decides(self.catalogue.charter, sample, instance)
         if self._deriver is not None:
             self.statements.reader.remember(position, op)
+        # A run is indexed later, when it is known whether its files can stay packed (`index_runs`).
         if run is not None:
             self._runs.append(run)
         else:
