@@ -176,7 +176,7 @@ def test_an_entry_is_found_by_a_part_of_its_bytes(engine: Engine, postgres_url: 
     keys = {"atlas": SigningKey(b"atlas".ljust(32))}
     charter = trial_charter(keys)
     with Namespace.open(postgres_url, charter, keys["atlas"]) as atlas:
-        atlas.publish([*dataset("atlas:d"), Assert(Attribute(Did("atlas", "d"), fields.OPENDATA), fields.PUBLIC)])
+        atlas.publish([dataset("atlas:d"), Assert(Attribute(Did("atlas", "d"), fields.OPENDATA), fields.PUBLIC)])
     with writing(engine) as connection:
         index.clear(connection)
         named_values.write(connection, "unindexed", b"")
