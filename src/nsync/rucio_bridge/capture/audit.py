@@ -19,8 +19,8 @@ audit follows, which also finds the replicas under the former name.
 
 An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
 reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), and no private one
-(R7.14). The column `place` of the mark says where the next part begins, so an audit survives a
-restart. The node applies the changesets of others between the parts. The marks of
+(R7.14). The mark's cursor (the column `place`) says where the next part begins, so an audit
+survives a restart. The node applies the changesets of others between the parts. The marks of
 `withdrawal_parts` are in the same table, and come before all audits.
 
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
@@ -179,17 +179,18 @@ def is_next_full(connection: Connection, now_ms: int) -> bool:
 
 def pending(connection: Connection) -> list[str]:
     """Describes the requested audits, and how far they are."""
-    found = []
+    lines = []
     for kind, count in withdrawal_parts.remaining(connection).items():
-        found.append(f"{withdrawal_parts.DESCRIPTIONS[kind]} (parts to do: {count})")
+        lines.append(f"{withdrawal_parts.DESCRIPTIONS[kind]} (parts to do: {count})")
     for mark in connection.execute(_AUDITS.order_by(schema.audit.c.id)):
-        progress, scope = _progress_of(mark), "" if mark.scope is None else f" (scope {mark.scope})"
+        progress = _progress_of(mark)
+        scope = "" if mark.scope is None else f" (scope {mark.scope})"
         begun = "" if progress.unit is None else ": begun"
         waits = "" if progress.transaction is None else _waits_for(connection, progress.transaction)
         if _can_pause(mark) and ended_ms(connection) is not None:
             waits = f": within {PAUSE_MS // 60_000} min after the last one; 'nsync bridge audit' begins it now"
-        found.append(f"{mark.reason}{scope}{begun}{waits}")
-    return found
+        lines.append(f"{mark.reason}{scope}{begun}{waits}")
+    return lines
 
 
 def waiting_roots(connection: Connection) -> Optional[set[Did]]:
@@ -233,8 +234,9 @@ def request_if_old(connection: Connection, now_ms: int, interval_ms: int) -> Non
 
 
 def _next(connection: Connection, now_ms: int) -> Optional[Row[Any]]:
-    """Returns the mark to go on with: one that has begun, or the oldest. If the last full audit has
-    just ended, only marks for single DIDs or RSEs are returned."""
+    """Returns the mark to go on with. Marks for single DIDs or RSEs come last; within each kind,
+    one that has begun comes first, and then the oldest. While a full audit pauses, only marks for
+    single DIDs or RSEs are returned."""
     if query_cache.is_known_empty(connection, schema.audit):
         return None
     columns = schema.audit.c
@@ -262,6 +264,7 @@ def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
 
 
 def _can_pause(mark: Row[Any]) -> bool:
+    """Tells whether PAUSE_MS applies to a mark: it requests a full audit that has not begun."""
     return mark.place is None and _is_full(mark) and mark.kind not in (PERIODIC.kind, MOVED.kind, OWN_BRANCH.kind)
 
 
@@ -284,67 +287,88 @@ def fill_outbox(
     if mark is None:
         return False
     progress = _progress_of(mark)
+    # Before `_begin`, which may store a wait in the mark. After that it takes over no others.
     roots = None if mark.roots is None else _gather_roots(connection, mark)
     if progress.unit is None and not _begin(connection, mark, progress):
         return False
-    if roots is None:
-        part = AuditPart(catalogue, instance, may_write_in, mark, once_shared)
-        if (stop := part.fill(progress.unit, progress.after, rows_max)) is None:
-            _end(connection, mark, now_ms)
-        else:
-            _save_progress(connection, mark, _Progress(*stop))
+
+    if roots is not None:  # the drain itself reads all that is in them, so there is only one part
+        rows = [(CLOSURE, scope, name) for scope, name in roots]
+        bulk_insert(connection, schema.outbox.name, ("kind", "a", "b"), rows)
+        connection.execute(delete(schema.audit).where(schema.audit.c.id == mark.id))
         return True
-    bulk_insert(connection, schema.outbox.name, ("kind", "a", "b"), [(CLOSURE, scope, name) for scope, name in roots])
-    connection.execute(delete(schema.audit).where(schema.audit.c.id == mark.id))
+    part = AuditPart(catalogue, instance, may_write_in, mark, once_shared)
+    stopped_at = part.fill(progress.unit, progress.after, rows_max)
+    if stopped_at is None:
+        _end(connection, mark, now_ms)
+    else:
+        _save_progress(connection, mark, _Progress(*stopped_at))
     return True
 
 
 def _gather_roots(connection: Connection, mark: Row[Any]) -> list[list[str]]:
     """Returns the DIDs of a mark. When it is first seen, it takes over those of later marks that
     fit. Else they would pile up where each step makes data public."""
-    roots, taken, marks = json.loads(mark.roots), list[int](), schema.audit.c
+    roots: list[list[str]] = json.loads(mark.roots)
+    if mark.place is not None or len(roots) >= ROOTS_MAX:
+        return roots
+    marks, taken_ids = schema.audit.c, []
     later = select(marks.id, marks.roots).where(marks.id > mark.id, marks.roots.is_not(None), marks.place.is_(None))
-    if mark.place is None and len(roots) < ROOTS_MAX:
-        for id_, its in connection.execute(later.order_by(marks.id).limit(GATHERED_MAX)).all():
-            if len(more := roots + json.loads(its)) > ROOTS_MAX:
-                break
-            roots, taken = more, [*taken, id_]
-    if taken:
-        connection.execute(delete(schema.audit).where(marks.id.in_(taken)))
+    for later_mark in connection.execute(later.order_by(marks.id).limit(GATHERED_MAX)).all():
+        later_roots = json.loads(later_mark.roots)
+        if len(roots) + len(later_roots) > ROOTS_MAX:
+            break
+        roots += later_roots
+        taken_ids.append(later_mark.id)
+    if taken_ids:
+        connection.execute(delete(schema.audit).where(marks.id.in_(taken_ids)))
         connection.execute(update(schema.audit).where(marks.id == mark.id).values(roots=json.dumps(roots)))
-    return list(roots)
+    return roots
 
 
 def _progress_of(mark: Row[Any]) -> _Progress:
     if mark.place is None:
         return _Progress()
     unit, after, transaction = json.loads(mark.place)
-    return _Progress(None if unit is None else (unit[0], unit[1]), after, transaction)
+    return _Progress(None if unit is None else Unit(*unit), after, transaction)
 
 
 def _begin(connection: Connection, mark: Row[Any], progress: _Progress) -> bool:
-    """Tells whether all transactions have ended that were running when the mark was first seen. One
-    full audit answers all marks that there are.
-
-    These transactions have smaller numbers than this one. A stored number that is greater comes
-    from another cluster, with a dump.
-    """
-    if connection.dialect.name == "postgresql":
-        own = running_transactions.own_number(connection)
-        first = min(own, progress.transaction or own)
-        if not running_transactions.sees_all_before(connection, first):
-            if first != progress.transaction:
-                _save_progress(connection, mark, _Progress(transaction=first))
-                LOG.info("an audit waits until the transactions that run now have ended: %s", mark.reason)
-            return False
+    """Begins the audit of `mark`, unless it must wait for other transactions. Tells whether it
+    did."""
+    if connection.dialect.name == "postgresql" and _waits_for_transactions(connection, mark, progress):
+        return False
     if _is_full(mark):
         LOG.info("a full audit begins: %s", mark.reason)
-        marks = schema.audit.c
-        missed = select(marks.kind, marks.reason).where(marks.kind.not_in(ROUTINE_KINDS))
-        if mark.kind in ROUTINE_KINDS and (other := connection.execute(missed.limit(1)).first()):
-            connection.execute(update(schema.audit).where(marks.id == mark.id).values(other._asdict()))
-        connection.execute(delete(schema.audit).where(schema.audit.c.id != mark.id))
+        _take_over_other_marks(connection, mark)
     return True
+
+
+def _waits_for_transactions(connection: Connection, mark: Row[Any], progress: _Progress) -> bool:
+    """Tells whether any transaction still runs that was running when the mark was first seen. If
+    so, the mark remembers the number of the transaction that saw it.
+
+    Those transactions have smaller numbers. A stored number that is greater than the present one
+    comes from another cluster, with a dump.
+    """
+    present = running_transactions.own_number(connection)
+    first_seen_in = min(present, progress.transaction or present)
+    if running_transactions.sees_all_before(connection, first_seen_in):
+        return False
+    if first_seen_in != progress.transaction:
+        _save_progress(connection, mark, _Progress(transaction=first_seen_in))
+        LOG.info("an audit waits until the transactions that run now have ended: %s", mark.reason)
+    return True
+
+
+def _take_over_other_marks(connection: Connection, mark: Row[Any]) -> None:
+    """Deletes all marks but that of a full audit, which answers them. If one of them says that a
+    change was missed, the audit first takes over that reason, so that it is not forgotten."""
+    marks = schema.audit.c
+    missed = select(marks.kind, marks.reason).where(marks.kind.not_in(ROUTINE_KINDS))
+    if mark.kind in ROUTINE_KINDS and (other := connection.execute(missed.limit(1)).first()):
+        connection.execute(update(schema.audit).where(marks.id == mark.id).values(other._asdict()))
+    connection.execute(delete(schema.audit).where(schema.audit.c.id != mark.id))
 
 
 def _end(connection: Connection, mark: Row[Any], now_ms: int) -> None:

@@ -1,16 +1,16 @@
 """Walks through the tables that an audit covers, and names their rows in the outbox (R7.1).
 
-`audit` says what is covered, and keeps the progress between two parts.
+`audit` says what is covered, and stores the progress between two parts.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
-from typing import Any, Callable, Optional
+from typing import Any, Callable, NamedTuple, Optional
 
-from sqlalchemy import Row, func, insert, select, text
+from sqlalchemy import Row, TextClause, func, insert, select, text
 
 from nsync.core.namespace.keys import Attribute, Fact, Replica, Rse, Scope, key_of, scope_of
 from nsync.rucio_access.tables.scope_names import swapped
@@ -39,11 +39,27 @@ _SHOWN, _PACKED, _IN_RUNS = "nsync_entry", "nsync_did", "nsync_about"
 _BY_NAMES = "shown "
 """Stands before a table that is read in the order of the catalogue's names."""
 
-Unit = tuple[str, Optional[str]]
-"""Stands for a table to read, and the scope to which it is limited."""
-
 MayWriteIn = Callable[[str], bool]
 """Tells whether this instance may write anything in a scope."""
+
+Cursor = Sequence[str]
+"""The values by which the last row that was passed is ordered; empty at the start of a unit."""
+
+
+class Unit(NamedTuple):
+    """One step of an audit: a table to read, and the scope to which it is limited. It is stored in
+    the audit's mark."""
+
+    table: str
+    scope: Optional[str]
+
+
+class _Passed(NamedTuple):
+    """How far one call has read a unit."""
+
+    rows: int
+    cursor: Optional[Cursor]
+    """Where the next part goes on; None if the unit is done."""
 
 
 class AuditPart:
@@ -65,47 +81,61 @@ class AuditPart:
         """The RSEs whose replicas are named one by one."""
         self._shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
 
-    def fill(self, begun: Optional[Unit], after: Sequence[str], rows_max: int) -> Optional[tuple[Unit, Sequence[str]]]:
+    def fill(self, begun: Optional[Unit], after: Cursor, rows_max: int) -> Optional[tuple[Unit, Cursor]]:
         """Puts `rows_max` rows into the outbox, from the row `after` of the unit `begun` on.
         Returns the unit and the row where it stopped; None at the end of the audit."""
         units = [self._without_private_rows(unit) for unit in self._units()]
-        start = units.index(begun) if begun in units else 0
-        after, room = after if begun in units else (), rows_max
-        for unit in units[start:]:
-            find = {_SHOWN: self._shown, _PACKED: self._packed, _IN_RUNS: self._in_runs}.get(unit[0], self._rows)
-            if unit[0].startswith(_BY_NAMES):
-                find = self._rows_of_shown
+        if begun is not None and begun in units:
+            remaining, cursor = units[units.index(begun) :], after
+        else:  # it has not begun, or that unit is no longer audited
+            remaining, cursor = units, ()
+        room = rows_max
+        for unit in remaining:
             with using_indexes(self.connection):
-                found, last = find(unit, after, room)
-            if last is not None:
-                return unit, last
-            after, room = (), max(1, room - found)
+                passed = self._reader_of(unit)(unit, cursor, room)
+            if passed.cursor is not None:
+                return unit, passed.cursor
+            cursor, room = (), max(1, room - passed.rows)
         return None
 
-    def _units(self) -> Iterator[Unit]:
-        if self.mark.scope is not None and self.mark.rses is not None:
-            yield from [("replicas", self.mark.scope)] if self._rses else ()
-            yield from ((_SHOWN, self.mark.scope), (_IN_RUNS, self.mark.scope))
-            return
-        if self.mark.scope is not None:
-            yield from ((table, self.mark.scope) for table in _IN_A_SCOPE)
-            return
-        if self.mark.rses is not None:
-            yield ("rses", None)
-            yield from (("replicas", scope) for scope in (*self._scopes(), *self._mirrored))
-            return
-        yield from (("rses", None), ("dids_opendata", None))
-        yield from ((table, scope) for scope in self._scopes() for table in _IN_A_SCOPE)
-        yield from (("replicas", scope) for scope in self._scopes() if self._rses)
-        yield from (("replicas", scope) for scope in self._mirrored if self._rses_in(scope))
-        yield (_SHOWN, None)
-        yield from ((_PACKED, scope) for scope in self._scopes())
-        yield from ((_IN_RUNS, scope) for scope in self._mirrored)
+    def _reader_of(self, unit: Unit) -> Callable[[Unit, Cursor, int], _Passed]:
+        """Returns the method that names the next rows of `unit`. It takes a cursor and a count."""
+        if unit.table.startswith(_BY_NAMES):
+            return self._rows_of_shown
+        return {_SHOWN: self._shown, _PACKED: self._packed, _IN_RUNS: self._in_runs}.get(unit.table, self._rows)
+
+    def _units(self) -> list[Unit]:
+        """Returns the units of this audit, by what its mark names: a scope, RSEs, both, or
+        nothing."""
+        scope, names_rses = self.mark.scope, self.mark.rses is not None
+        if scope is not None and names_rses:  # the own replicas in a scope of another organisation
+            with_rows = [Unit("replicas", scope)] if self._rses else []
+            return [*with_rows, Unit(_SHOWN, scope), Unit(_IN_RUNS, scope)]
+        if scope is not None:
+            return [Unit(table, scope) for table in _IN_A_SCOPE]
+        if names_rses:
+            return [Unit("rses", None), *(Unit("replicas", scope) for scope in (*self._scopes(), *self._mirrored))]
+        return self._units_of_full_audit()
+
+    def _units_of_full_audit(self) -> list[Unit]:
+        """Returns Rucio's tables, and then those of the catalogue, for what has no row any more."""
+        scopes = self._scopes()
+        units = [Unit("rses", None), Unit("dids_opendata", None)]
+        for scope in scopes:
+            units += [Unit(table, scope) for table in _IN_A_SCOPE]
+        if self._rses:
+            units += [Unit("replicas", scope) for scope in scopes]
+        units += [Unit("replicas", scope) for scope in self._mirrored if self._rses_in(scope)]
+        units.append(Unit(_SHOWN, None))
+        units += [Unit(_PACKED, scope) for scope in scopes]
+        units += [Unit(_IN_RUNS, scope) for scope in self._mirrored]
+        return units
 
     def _without_private_rows(self, unit: Unit) -> Unit:
-        table, scope = unit
-        if table in _BY_TABLE and _BY_TABLE[table].has_private_dids and scope not in self._shared:
-            return _BY_NAMES + table, scope
+        """Returns the unit that reads only the rows of shown DIDs, if `unit` would read private
+        ones too (R7.14)."""
+        if unit.table in _BY_TABLE and _BY_TABLE[unit.table].has_private_dids and unit.scope not in self._shared:
+            return Unit(_BY_NAMES + unit.table, unit.scope)
         return unit
 
     def _scopes(self) -> Sequence[str]:
@@ -130,41 +160,37 @@ class AuditPart:
             return self._rses
         return [*self._rses, *self.connection.execute(select(schema.lent.c.rse_id)).scalars()]
 
-    def _rows(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
-        """Puts the names of one unit's rows into the outbox. Returns how many, and the last one if
-        there may be more."""
+    def _rows(self, unit: Unit, after: Cursor, room: int) -> _Passed:
+        """Puts the names of the next `room` rows of one of Rucio's tables into the outbox, as far
+        as they may be shared."""
         table, scope = unit
-        captured_table, order = _BY_TABLE[table], _ORDER.get(table, "name")
-        wanted, where = (
-            captured_table.shared.format(row="r", schema=""),
-            "1 = 1" if scope is None else "r.scope = :scope",
-        )
-        values: dict[str, Any] = {
-            "scope": scope and swapped(scope),
-            **{f"after{i}": value for i, value in enumerate(after)},
-        }
+        captured, order = _BY_TABLE[table], _ORDER.get(table, "name")
+        is_named = captured.shared.format(row="r", schema="")
         if self.mark.rses is not None or table == "replicas":
-            wanted += f" AND {self._is_at_rses(captured_table.names[-1], scope)}"
+            is_named += f" AND {self._is_at_rses(captured.names[-1], scope)}"
+
+        # The rows of this part are counted without `is_named`, so that a part reads no more than
+        # `room` of them even if it names none.
+        values: dict[str, Any] = {"scope": scope and swapped(scope)}
+        in_part = "1 = 1" if scope is None else "r.scope = :scope"
         if after:
-            where += f" AND ({order}) > ({', '.join(f':after{i}' for i in range(len(after)))})"
-        rows = f"FROM {table} r WHERE {where} ORDER BY {order}"
+            in_part += f" AND ({order}) > ({_bind(values, 'after', after)})"
+        rows = f"FROM {table} r WHERE {in_part} ORDER BY {order}"
         last = self.connection.execute(text(f"SELECT {order} {rows} LIMIT 1 OFFSET {room - 1}"), values).first()
-        if table == "dids" and last is not None:
-            between = {"b": after[0] if after else "", "c": last.name}
-            self.connection.execute(insert(schema.outbox).values(kind=RANGE, a=scope, **between))
-            return room, [last.name]
+
+        if table == "dids" and last is not None:  # a whole part of DIDs takes one row of the outbox
+            self.connection.execute(insert(schema.outbox).values(kind=RANGE, a=scope, b=_name_in(after), c=last.name))
+            return _Passed(room, [last.name])
         if table in _LINKS:
             # With `last` as a condition, PostgreSQL would read a dataset to its end for each part.
-            statement = captured_table.insert_names(
-                f"{wanted} AND {_IS_ALONE}", f"(SELECT {', '.join(captured_table.names)} {rows} LIMIT {room})"
-            )
+            part = f"(SELECT {', '.join(captured.names)} {rows} LIMIT {room})"
+            statement = captured.insert_names(f"{is_named} AND {_IS_ALONE}", part)
         else:
-            ends = {f"last{i}": value for i, value in enumerate(last or ())}
-            values.update(ends)
-            where += f" AND ({order}) <= (:{', :'.join(ends)})" if ends else ""
-            statement = captured_table.insert_names(f"{where} AND {wanted}")
-        done = self.connection.execute(text(statement), values)
-        return done.rowcount, None if last is None else list(map(str, last))
+            if last is not None:
+                in_part += f" AND ({order}) <= ({_bind(values, 'last', last)})"
+            statement = captured.insert_names(f"{in_part} AND {is_named}")
+        inserted = self.connection.execute(text(statement), values)
+        return _Passed(inserted.rowcount, None if last is None else list(map(str, last)))
 
     def _is_at_rses(self, column: str, scope: Optional[str]) -> str:
         # As text, so that PostgreSQL does not read all replicas of these RSEs for each part.
@@ -173,42 +199,42 @@ class AuditPart:
 
     # ---- scopes that are not shared
 
-    def _rows_of_shown(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
-        """Does the same for the rows of the next DIDs that the catalogue shows. `after` has the
-        name of the last one, and its last child if the part ended within it."""
-        captured = _BY_TABLE[unit[0].removeprefix(_BY_NAMES)]
-        scope = ScopeRows(str(unit[1]), False, self.connection.dialect.name == "postgresql")
+    def _rows_of_shown(self, unit: Unit, after: Cursor, room: int) -> _Passed:
+        """Puts the names of the rows of the next DIDs that the catalogue shows into the outbox.
+        `after` has the name of the last DID, and its last child if the part ended within it."""
+        captured = _BY_TABLE[unit.table.removeprefix(_BY_NAMES)]
+        has_links = captured.table in _LINKS
+        scope = ScopeRows(str(unit.scope), False, self.connection.dialect.name == "postgresql")
         if len(after) > 1:
             return self._links_in(captured, scope, after, room)
-        values = {**scope.values, "after": after[0] if after else ""}
-        shown = f"FROM nsync_did k WHERE {shown_with_rows_in(captured.table)} AND k.name > :after"
-        size = "1"
-        if captured.table in _LINKS:
-            size = (
-                f"(SELECT count(*) FROM (SELECT 1 FROM {captured.table} r WHERE {scope.at_name('r')} LIMIT {room}) n)"
-            )
-        # The database counts no further than the result is read.
-        query = text(f"SELECT k.name, {size} {shown} ORDER BY k.name LIMIT {room}")
-        passed, last, is_full = 0, None, False
-        with self.connection.execute(query.execution_options(stream_results=True), values) as sizes:
-            for name, count in sizes:
-                if last is None and count == room and captured.table in _LINKS:
-                    return self._links_in(captured, scope, [name, "", ""], room)
-                if is_full := passed + max(count, 1) > room:
-                    break
-                passed, last = passed + max(count, 1), name
-        if last is None:
-            return 0, None
-        wanted = _IS_ALONE if captured.table in _LINKS else "TRUE"
-        if captured.table == "replicas":
-            wanted = self._is_at_rses("rse_id", scope.scope)
-        rows = f"(SELECT r.* FROM {scope.source(captured.table, 'r')} AND k.name > :after AND k.name <= :last)"
-        self.connection.execute(text(captured.insert_names(wanted, rows)), {**values, "last": last})
-        return passed, [last] if is_full or passed == room else None
 
-    def _links_in(
-        self, captured: CapturedTable, scope: ScopeRows, after: Sequence[str], room: int
-    ) -> tuple[int, Sequence[str]]:
+        # Whole DIDs are taken while their rows fit. The database counts no further than is read.
+        values = {**scope.values, "after": _name_in(after)}
+        passed, last, is_full = 0, None, False
+        with self.connection.execute(_row_counts(captured.table, scope, room), values) as row_counts:
+            for name, count in row_counts:
+                if last is None and count == room and has_links:  # it alone fills the part
+                    return self._links_in(captured, scope, [name, "", ""], room)
+                cost = max(count, 1)  # a DID without rows is read too
+                if passed + cost > room:
+                    is_full = True
+                    break
+                passed, last = passed + cost, name
+        if last is None:
+            return _Passed(0, None)
+
+        rows = f"(SELECT r.* FROM {scope.source(captured.table, 'r')} AND k.name > :after AND k.name <= :last)"
+        statement = captured.insert_names(self._is_named_of_shown(captured.table, scope.scope), rows)
+        self.connection.execute(text(statement), {**values, "last": last})
+        return _Passed(passed, [last] if is_full or passed == room else None)
+
+    def _is_named_of_shown(self, table: str, scope: str) -> str:
+        """Returns the condition for those rows `r` of shown DIDs that are put into the outbox."""
+        if table == "replicas":
+            return self._is_at_rses("rse_id", scope)
+        return _IS_ALONE if table in _LINKS else "TRUE"
+
+    def _links_in(self, captured: CapturedTable, scope: ScopeRows, after: Cursor, room: int) -> _Passed:
         """Goes on within a collection or an archive that is too large for one part."""
         name, child_scope, child_name = after
         values = {**scope.values, "name": name, "child_scope": child_scope, "child_name": child_name}
@@ -219,55 +245,82 @@ class AuditPart:
             """
         self.connection.execute(text(captured.insert_names(_IS_ALONE, f"({rows} LIMIT {room})")), values)
         last = self.connection.execute(text(f"{rows} LIMIT 1 OFFSET {room - 1}"), values).first()
-        return room, [name] if last is None else [name, last.child_scope, last.child_name]
+        return _Passed(room, [name] if last is None else [name, last.child_scope, last.child_name])
 
     # ---- what the catalogue shows
 
-    def _shown(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
-        """Does the same for what the catalogue shows in the audited scopes and that has no row
-        here. In a unit with a scope, these are only replicas."""
+    def _shown(self, unit: Unit, after: Cursor, room: int) -> _Passed:
+        """Reads the next entries of the catalogue, and names those in the audited scopes that have
+        no row here. In a unit with a scope, these are only replicas."""
         columns = schema.entry.c
         query = select(columns.key, columns.whole).order_by(columns.key).limit(room)
-        if unit[1] is not None:
-            start = replicas_prefix(unit[1])
-            query = query.where(columns.key >= start, columns.key < start + b"\xff")
-        page = self.connection.execute(query.where(columns.key > bytes.fromhex(after[0])) if after else query).all()
-        scopes = set(self._scopes())
-        of_replicas = scopes.union(self._mirrored)
-        facts = (key for key in map(key_in, page) if not isinstance(key, (Scope, Attribute)))
-        self._put_missing(
-            fact
-            for fact in facts
-            if isinstance(fact, Rse) or scope_of(fact) in (of_replicas if isinstance(fact, Replica) else scopes)
-        )
-        return len(page), [bytes(page[-1].key).hex()] if len(page) == room else None
+        if unit.scope is not None:
+            prefix = replicas_prefix(unit.scope)
+            query = query.where(columns.key >= prefix, columns.key < prefix + b"\xff")
+        if after:
+            query = query.where(columns.key > bytes.fromhex(after[0]))
+        page = self.connection.execute(query).all()
 
-    def _packed(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
-        """Does the same for the packed files of one scope."""
-        start = after[0] if after else ""
-        dids = self.catalogue.names.next_packed(str(unit[1]), start, room)
+        scopes = set(self._scopes())
+        scopes_of_replicas = scopes.union(self._mirrored)
+        audited: list[Fact] = []
+        for key in map(key_in, page):
+            if isinstance(key, (Scope, Attribute)):
+                continue
+            if isinstance(key, Rse) or scope_of(key) in (scopes_of_replicas if isinstance(key, Replica) else scopes):
+                audited.append(key)
+        self._put_missing(audited)
+        return _Passed(len(page), [bytes(page[-1].key).hex()] if len(page) == room else None)
+
+    def _packed(self, unit: Unit, after: Cursor, room: int) -> _Passed:
+        """Reads the next packed files of one scope, and names those that have no row here."""
+        dids = self.catalogue.names.next_packed(str(unit.scope), _name_in(after), room)
         if dids:
             # With another collation, PostgreSQL does not use Rucio's index.
             collation = 'COLLATE "default"' if self.connection.dialect.name == "postgresql" else ""
-            values = {"scope": unit[1], "after": start, "last": dids[-1].name}
+            values = {"scope": unit.scope, "after": _name_in(after), "last": dids[-1].name}
             self.connection.execute(text(_GONE_FILES.format(collation=collation)), values)
-        return len(dids), [dids[-1].name] if len(dids) == room else None
+        return _Passed(len(dids), [dids[-1].name] if len(dids) == room else None)
 
-    def _in_runs(self, unit: Unit, after: Sequence[str], room: int) -> tuple[int, Optional[Sequence[str]]]:
-        """Does the same for the replicas that runs have added to the packed files of one scope."""
-        dids = self.catalogue.names.next_packed(str(unit[1]), after[0] if after else "", room)
-        stated = {key: path for _, key, path in self.catalogue.packed.in_runs(self.catalogue.names.packed(dids))}
-        self._put_missing(fact for key, path in stated.items() if path and isinstance(fact := key_of(key), Replica))
-        return len(dids), [dids[-1].name] if len(dids) == room else None
+    def _in_runs(self, unit: Unit, after: Cursor, room: int) -> _Passed:
+        """Reads the next packed files of one scope, and names the replicas that runs have added to
+        them and that have no row here."""
+        dids = self.catalogue.names.next_packed(str(unit.scope), _name_in(after), room)
+        paths = {key: path for _, key, path in self.catalogue.packed.in_runs(self.catalogue.names.packed(dids))}
+        self._put_missing(fact for key, path in paths.items() if path and isinstance(fact := key_of(key), Replica))
+        return _Passed(len(dids), [dids[-1].name] if len(dids) == room else None)
 
-    def _put_missing(self, keys: Iterable[Fact]) -> None:
-        """Puts those facts into the outbox that have no row here."""
+    def _put_missing(self, facts: Iterable[Fact]) -> None:
+        """Puts those facts into the outbox that have no row here. It inserts all, and then lets one
+        statement delete those that have a row."""
         rses = rse_ids(self.connection)
-        named = [row for row in (outbox_row(key, self.instance, rses) for key in keys) if row is not None]
-        if named:
+        rows = [row for fact in facts if (row := outbox_row(fact, self.instance, rses)) is not None]
+        if rows:
             last = self.connection.execute(select(func.coalesce(func.max(schema.outbox.c.id), 0))).scalar_one()
-            self.connection.execute(insert(schema.outbox), [dict(zip(("kind", *"abcd"), row)) for row in named])
+            self.connection.execute(insert(schema.outbox), [dict(zip(("kind", *"abcd"), row)) for row in rows])
             self.connection.execute(text(f"DELETE FROM nsync_outbox AS o WHERE id > {last} AND {ROW_IS_THERE}"))
+
+
+def _name_in(after: Cursor) -> str:
+    """Returns the name of the DID after which a part begins; "" at the start."""
+    return after[0] if after else ""
+
+
+def _bind(values: dict[str, Any], prefix: str, cursor: Iterable[Any]) -> str:
+    """Adds the values of a cursor to `values`, and returns the list of their parameters for SQL."""
+    parameters = {f"{prefix}{index}": value for index, value in enumerate(cursor)}
+    values.update(parameters)
+    return ", ".join(f":{name}" for name in parameters)
+
+
+def _row_counts(table: str, scope: ScopeRows, room: int) -> TextClause:
+    """Returns the query for the next shown DIDs, each with its number of rows in `table`. Links are
+    counted up to `room`, and in other tables each DID counts as one row."""
+    count = "1"
+    if table in _LINKS:
+        count = f"(SELECT count(*) FROM (SELECT 1 FROM {table} r WHERE {scope.at_name('r')} LIMIT {room}) n)"
+    shown = f"FROM nsync_did k WHERE {shown_with_rows_in(table)} AND k.name > :after"
+    return text(f"SELECT k.name, {count} {shown} ORDER BY k.name LIMIT {room}").execution_options(stream_results=True)
 
 
 _IS_ALONE = """

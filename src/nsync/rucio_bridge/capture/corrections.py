@@ -41,15 +41,17 @@ def withdraw_corrected(tx: RucioTransaction, replaced: FileRecords, now_ms: int)
 def still_in_use(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[Did]]:
     """Returns those of `files` that are in own shared collections or open data, each with these. A
     withdrawal would take the file from them too."""
-    holders = {**tx.rows.ancestors_of(files), **{file: {file} for file in files}}
-    own = {did for did in holders if tx.charter.is_home(tx.me, did.scope)}
-    in_use = {did for did, row in tx.rows.read_states(own).items() if row.opendata is not None}
+    # A file counts as its own parent, since it can be open data itself.
+    content = {**tx.rows.ancestors_of(files), **{file: {file} for file in files}}
+    own = {did for did in content if tx.charter.is_home(tx.me, did.scope)}
+    open_data = {did for did, state in tx.rows.read_states(own).items() if state.opendata is not None}
     shown = tx.catalogue.entries(own.difference(files))
-    found: dict[Did, set[Did]] = {}
-    for holder in (did for did in own if did in in_use or did in shown):
-        for file in holders[holder].intersection(files):
-            found.setdefault(file, set()).add(holder)
-    return found
+    used_by: dict[Did, set[Did]] = {}
+    for parent in own:
+        if parent in open_data or parent in shown:
+            for file in content[parent].intersection(files):
+                used_by.setdefault(file, set()).add(parent)
+    return used_by
 
 
 def undo_corrections(tx: RucioTransaction, listed: FileRecords) -> None:
@@ -60,6 +62,7 @@ def undo_corrections(tx: RucioTransaction, listed: FileRecords) -> None:
     stated, box = withdrawals.of(tx.catalogue, files), schema.outbox.c
     waiting = files_in(tx.connection.execute(select(box.kind, box.a, box.b, box.c, box.d).where(box.kind == CORRECTED)))
     corrected = {file for file, withdrawal in stated.items() if is_correction(withdrawal.reason)}
+    # A correction that no drain has stated yet is known only by its row in the outbox.
     corrected |= files.intersection(waiting).difference(stated)
     for file in sorted(corrected):
         withdrawn.remove(tx.connection, file)
@@ -87,8 +90,8 @@ def files_in(outbox_rows: Iterable[Sequence[Any]]) -> dict[Did, Did]:
 def statements(tx: RucioTransaction, files: FileRecords) -> list[Statement]:
     """Returns what makes the logs agree with the list of withdrawn DIDs about these files."""
     listed, stated = withdrawn.among(tx.connection, files), withdrawals.of(tx.catalogue, files)
-    found: list[Statement] = [Retract(withdrawals.key(file)) for file in sorted(stated.keys() - listed)]
+    changes: list[Statement] = [Retract(withdrawals.key(file)) for file in sorted(stated.keys() - listed)]
     for file in sorted(listed - stated.keys()):
         reason = f"{REPLACED_IN}{files[file]}"[: withdrawals.REASON_CHARS_MAX]
-        found.append(withdrawals.statement(file, reason, is_finished=True))
-    return found
+        changes.append(withdrawals.statement(file, reason, is_finished=True))
+    return changes

@@ -58,8 +58,8 @@ class DrainedNames:
     def add_run(self, scope: str, names: Collection[str], of_replicas: bool) -> None:
         """Adds packed files of which the columns were read, or the replicas at one RSE."""
         self._runs.append((scope, _compressed(names)))
-        holders = self.with_changed_replicas if of_replicas else self.with_changed_files
-        holders.update(parents_of(self._connection, scope, names, with_content=of_replicas))
+        parents = self.with_changed_replicas if of_replicas else self.with_changed_files
+        parents.update(parents_of(self._connection, scope, names, with_content=of_replicas))
 
     def facts(self) -> Iterator[list[Any]]:
         """Yields the single facts in parts."""
@@ -70,9 +70,9 @@ class DrainedNames:
         return map(_facts_in, self._retracted)
 
     def sheets(self) -> Iterator[tuple[str, Sequence[SheetParent], Sequence[str]]]:
-        """Yields the scope, the shared holders and the files of each sheet."""
-        for scope, holders, names in self._sheets:
-            yield scope, holders, _items_in(names)
+        """Yields the scope, the shared parents and the files of each sheet."""
+        for scope, parents, names in self._sheets:
+            yield scope, parents, _items_in(names)
 
     def runs(self) -> Iterator[tuple[str, Sequence[str]]]:
         """Yields the scope and the files of each run."""

@@ -34,8 +34,8 @@ def shared(tx: RucioTransaction) -> set[str]:
     granted = tx.catalogue.rulings.granted_scopes(tx.me)
     if not granted:
         return set()
-    wanted = SCOPES.c.scope.in_([InternalScope(scope) for scope in granted])
-    owners = tx.session.execute(select(SCOPES.c.scope, SCOPES.c.account).where(wanted))
+    is_granted = SCOPES.c.scope.in_([InternalScope(scope) for scope in granted])
+    owners = tx.session.execute(select(SCOPES.c.scope, SCOPES.c.account).where(is_granted))
     names = [(scope.external, account.external) for scope, account in owners]
     return {scope for scope, account in names if account == account_of(_home(tx.charter, scope))}
 
@@ -63,11 +63,13 @@ def audit_unparked(tx: RucioTransaction) -> None:
 def _replica_grants(tx: RucioTransaction) -> dict[str, list[str]]:
     """Returns the scopes in which this instance has had a grant of `replica`, each with the names
     of the valid ones."""
-    found: dict[str, list[str]] = {}
+    names_by_scope: dict[str, list[str]] = {}
     for grant in tx.catalogue.rulings.grants_to(tx.me):
         if "replica" in grant.grant.verbs:
-            found.setdefault(grant.grant.scope, []).extend([] if grant.revocations else [grant.name])
-    return found
+            valid_names = names_by_scope.setdefault(grant.grant.scope, [])
+            if not grant.revocations:
+                valid_names.append(grant.name)
+    return names_by_scope
 
 
 def _home(charter: Charter, scope: str) -> str:

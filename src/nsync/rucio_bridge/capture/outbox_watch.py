@@ -50,7 +50,7 @@ VALUE_BYTES_MAX = 64
 Wake = Callable[[], None]
 T = TypeVar("T")
 
-_BRANCH, _KEPT = schema.branch.c, schema.kept.c
+_BRANCH, _NAMED_VALUE = schema.branch.c, schema.kept.c
 _CAPTURED = select(func.min(schema.outbox.c.id))
 _NUMBERS = {
     "#captured": _CAPTURED,
@@ -60,9 +60,9 @@ _NUMBERS = {
     "#applied": select(func.sum(_BRANCH.applied)),
     "#damaged": select(func.count()).select_from(schema.damaged),
 }
-_LENGTH = func.length(_KEPT.value)
+_LENGTH = func.length(_NAMED_VALUE.value)
 _GLANCE = union_all(
-    select(_KEPT.name, _LENGTH, case((literal_column(str(VALUE_BYTES_MAX)) >= _LENGTH, _KEPT.value))),
+    select(_NAMED_VALUE.name, _LENGTH, case((literal_column(str(VALUE_BYTES_MAX)) >= _LENGTH, _NAMED_VALUE.value))),
     *(select(literal_column(f"'{name}'"), number.scalar_subquery(), null()) for name, number in _NUMBERS.items()),
 )
 
@@ -125,11 +125,17 @@ class Watch:
             await asyncio.sleep(self._retry_s)
 
     async def _watch(self, wake: Wake, changed: Wake, gathers_replicas: Callable[[], bool]) -> None:
-        reader, glanced_s, woken_s, pause_s = WatchConnection(self._engine), -math.inf, -math.inf, 0.0
+        """Polls on one connection, until that fails or the task is cancelled."""
+        reader = WatchConnection(self._engine)
+        glanced_s = woken_s = -math.inf
+        pause_s = 0.0
         try:
             while True:
-                if (now_s := time.monotonic()) + pause_s > glanced_s + self._glance_s:
-                    glanced_s, has_captured = now_s, await self._glance(reader, changed)
+                now_s = time.monotonic()
+                # It glances now if the next round would be too late for that.
+                if now_s + pause_s > glanced_s + self._glance_s:
+                    glanced_s = now_s
+                    has_captured = await self._glance(reader, changed)
                 else:
                     has_captured = await self._in_thread(reader.has_changes)
                 if has_captured and gathers_replicas():
@@ -144,6 +150,8 @@ class Watch:
             await self._in_thread(reader.close)
 
     async def _glance(self, reader: WatchConnection, changed: Wake) -> bool:
+        """Reads all that can give the node work, and calls `changed` if it differs from the last
+        time. Tells whether the outbox has rows."""
         glance = await self._in_thread(reader.glance)
         self._calm_s = -math.inf if glance.has_captured or glance.has_waiting else time.monotonic()
         if glance.state != self._state:
@@ -191,11 +199,14 @@ class WatchConnection:
 
     def glance(self) -> Glance:
         """Reads the outbox and all else that can give the node work."""
-        found: dict[str, Any] = {
+        state: dict[str, Any] = {
             name: (number, value) for name, number, value in direct.tuples(self._connected(), _GLANCE)
         }
-        has_waiting = any(found[name][0] is not None for name in ("#waiting", "#audits"))
-        return Glance(found.pop("#captured")[0] is not None, has_waiting, found)
+        # The outbox is no part of the state: its changes wake the node in another way.
+        oldest_captured, _ = state.pop("#captured")
+        waiting_branch, _ = state["#waiting"]
+        newest_audit, _ = state["#audits"]
+        return Glance(oldest_captured is not None, waiting_branch is not None or newest_audit is not None, state)
 
     def close(self) -> None:
         with suppress(DBAPIError):

@@ -18,7 +18,7 @@ from nsync.rucio_access.tables.visibility import Audience, all_public_sql
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.capture.captured_tables import rse_ids
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.sums.values import NOT_PUBLIC, distinct_files
+from nsync.rucio_bridge.sums.values import NOT_PUBLIC, FileSum, Placement, distinct_files
 from nsync.store.sql.queries import using_indexes
 
 
@@ -80,24 +80,32 @@ def count_outgoing(session: Session, prefixes: Sequence[str], expression: str) -
 def at_private_rses(sums: Sums, expression: str) -> list[NotShared]:
     """Counts the own public files that are only at RSEs which `expression` does not select."""
     tx = sums.tx
-    shared_at = set(shared_rses.selected(tx.session, expression))
-    shared_at.update(rse.id for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name)  # mirrors
-    types = tx.visibility(Audience.OUTGOING).public_collections()
+    readable_at = set(shared_rses.selected(tx.session, expression))
+    readable_at.update(rse.id for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name)  # mirrors
+    files = _public_files(sums)
+    rse_names = {rse_id: name for name, rse_id in rse_ids(tx.connection).items()}
+    counts = Counter[str]()
+    for placement, amount in files:
+        is_own_and_public = tx.charter.is_home(tx.me, placement.scope) and placement.visibility != NOT_PUBLIC
+        if is_own_and_public and readable_at.isdisjoint(placement.available_at()):
+            counts.update({rse_names.get(rse_id, rse_id): amount.files for rse_id in placement.available_at()})
+    return [NotShared(rse, count) for rse, count in sorted(counts.items())]
+
+
+def _public_files(sums: Sums) -> list[tuple[Placement, FileSum]]:
+    """Returns the sums of the files in public datasets, and of those that are public themselves.
+    Each file counts once."""
+    types = sums.tx.visibility(Audience.OUTGOING).public_collections()
     datasets = sums.of({did: did_type for did, did_type in types.items() if did_type == fields.DATASET})
     files = sums.as_readers_see(distinct_files(datasets))
-    for spread, amount in sums.of_files([did for did in types if types[did] == fields.FILE]).values():
-        if not any(dataset in datasets for dataset in spread.datasets):
-            files.append((spread, amount))
-    names, found = {rse_id: name for name, rse_id in rse_ids(tx.connection).items()}, Counter[str]()
-    for spread, amount in files:
-        is_own_and_public = tx.charter.is_home(tx.me, spread.scope) and spread.visibility != NOT_PUBLIC
-        if is_own_and_public and shared_at.isdisjoint(spread.available_at()):
-            found.update({names.get(rse_id, rse_id): amount.files for rse_id in spread.available_at()})
-    return [NotShared(rse, count) for rse, count in sorted(found.items())]
+    for placement, amount in sums.of_files([did for did in types if types[did] == fields.FILE]).values():
+        if datasets.keys().isdisjoint(placement.datasets):
+            files.append((placement, amount))
+    return files
 
 
 def _public(session: Session) -> str:
-    """Spells the query that counts what is PUBLIC, with all that is in it: by scope, by
+    """Returns the query that counts what is PUBLIC, with all that is in it: by scope, by
     type, and by the RSEs at which they are available."""
     joined = "string_agg" if session.connection().dialect.name == "postgresql" else "group_concat"
     return f"""{all_public_sql(session)}

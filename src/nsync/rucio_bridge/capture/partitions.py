@@ -51,10 +51,10 @@ def installation(
 def audit_lost_partitions(connection: Connection) -> None:
     """Requests a full audit if a partition is gone since the last call."""
     names = [name for _, name, _ in _partitions(connection)]
-    known = json.loads(named_values.read(connection, _KNOWN) or b"[]")
-    if gone := sorted(set(known) - set(names)):
+    seen_last = json.loads(named_values.read(connection, _KNOWN) or b"[]")
+    if gone := sorted(set(seen_last) - set(names)):
         audit.request(connection, f"the partition {gone[0]} was dropped or detached")
-    if names != known:
+    if names != seen_last:
         named_values.write(connection, _KNOWN, json.dumps(names).encode())
 
 

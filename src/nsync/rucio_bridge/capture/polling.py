@@ -93,18 +93,20 @@ class Poller:
         after it."""
         connection, scopes = tx.connection, all_scopes(tx.catalogue, tx.me)
         mark = _read_mark(connection)
-        if mark is None:
+        if mark is None:  # the first sweep; an audit finds all that changed before it
             audit.request(connection, "polls begin")
             mark = _Mark(now_ms)
         began_ms = mark.began_ms or now_ms
-        since, after, room = _stamp(min(mark.since_ms, began_ms) - self._overlap_ms), mark.after, ROWS_MAX
+        since = _stamp(min(mark.since_ms, began_ms) - self._overlap_ms)  # the clock may have gone back
+        after, room = mark.after, ROWS_MAX
         for table in range(mark.table, len(CAPTURED)):
             with using_indexes(connection):
-                found, last = _put_names(connection, CAPTURED[table], scopes, since, after, room)
-            if last is not None:
-                _save_mark(connection, _Mark(mark.since_ms, began_ms, table, last))
+                row_count, last_stamp = _put_names(connection, CAPTURED[table], scopes, since, after, room)
+            if last_stamp is not None:
+                _save_mark(connection, _Mark(mark.since_ms, began_ms, table, last_stamp))
                 return True
-            after, room = None, room - found
+            after, room = None, room - row_count
+        # The next sweep reads from when this one began, since rows have changed while it ran.
         _save_mark(connection, _Mark(began_ms))
         shared_rses.request_renewal(connection)  # no stamp shows that an RSE has lost an attribute
         return False
@@ -126,6 +128,7 @@ def _put_names(
     sources: list[tuple[str, dict[str, str]]] = [(f"{captured.table} r WHERE TRUE", {})]
     if captured.has_private_dids:
         sources = [(scope.source(captured.table, "r"), scope.values) for scope in scopes]
+    # First the oldest stamps of all scopes together, since the mark has only one stamp for them.
     oldest: list[datetime] = []
     changed = []
     for source, values in sources:

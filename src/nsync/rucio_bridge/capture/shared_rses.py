@@ -48,6 +48,7 @@ _NONE_SELECTED = "empty set"
 _TERM = re.compile(r"(?<![\w.<>=-])([\w.-]+)(?:=([\w-]+))?(?![\w.<>=-])")
 """KEY=VALUE in an expression, or KEY for KEY=True."""
 _EXCLUDED = re.compile(r"\\(?:\([^)]*\)|[^|&\\]*)")
+"""What follows a backslash in an expression, and so is not selected."""
 _NO = ("false", "no", "n", "0", "off", "none")
 _ALIKE = 0.85
 """From which likeness (difflib) a key is a slip of another: one letter of `OpenData`."""
@@ -76,54 +77,75 @@ def renew(rows: Rows, expression: str) -> Optional[str]:
     try:
         chosen = selected(rows.session, expression)
     except ConfigError as error:
-        unshared = {id_ for id_, offer in offers.stored(rows.session.connection()).items() if offer.reason}
-        _share(rows, (rows.shared_rse_ids() | unshared) & _existing(rows.session))
+        # The last selection stays: what is shared, and what was selected and did not allow it.
+        unfit = {rse_id for rse_id, offer in offers.stored(rows.session.connection()).items() if offer.reason}
+        _share(rows, (rows.shared_rse_ids() | unfit) & _existing(rows.session))
         return str(error)
     _share(rows, {rse_id for rse_id, name in chosen.items() if _is_nameable(name)})
-    wrong = misnamed(chosen) if chosen else "selects no RSE, so no replica is shared"
-    return wrong and f"[nsync] rse_expression = {expression} {wrong}"
+    problem = misnamed(chosen) if chosen else "selects no RSE, so no replica is shared"
+    return problem and f"[nsync] rse_expression = {expression} {problem}"
 
 
-def _share(rows: Rows, wanted: Collection[str]) -> None:
-    """Shares those of the `wanted` RSEs that allow it, and lets the drain publish what has
-    changed."""
-    session, before, kept = rows.session, offers.stored(rows.session.connection()), rows.shared_rse_ids()
-    known = {*before, *kept}
-    now = {id_: Offer(rse.name) for id_, rse in rows.rses(known).items() if id_ in known}
-    now |= offers.inspect(rows, wanted, before)
-    shared = {rse_id for rse_id, offer in now.items() if offer.is_shared}
-    came, gone = sorted(shared - kept), sorted(kept - shared)
-    if now != before or came or gone:
-        offers.store(session.connection(), now)
-        _publish_changes(session.connection(), kept, before, now)
+def _share(rows: Rows, chosen: Collection[str]) -> None:
+    """Shares those of the `chosen` RSEs that allow it, and no others. Lets the drain publish what
+    has changed."""
+    connection = rows.session.connection()
+    before, was_shared = offers.stored(connection), rows.shared_rse_ids()
+    # An RSE that is no longer chosen keeps an empty offer, so that audits still find its replicas.
+    ever_chosen = {*before, *was_shared}
+    now = {rse_id: Offer(rse.name) for rse_id, rse in rows.rses(ever_chosen).items() if rse_id in ever_chosen}
+    now |= offers.inspect(rows, chosen, before)
+    is_shared = {rse_id for rse_id, offer in now.items() if offer.is_shared}
+
+    if now != before or is_shared != was_shared:
+        offers.store(connection, now)
+        _publish_changes(connection, was_shared, before, now)
     for rse_id, offer in now.items():
         if offer.reason is not None and offer != before.get(rse_id):
             LOG.warning("RSE %s is not shared: %s", offer.name, offer.reason)
-    if came:
-        session.execute(insert(schema.lent), [{"rse_id": rse_id} for rse_id in came])
-        LOG.info("these RSEs are shared from now on, and their replicas are published: %s", _names(session, came))
-    if gone:
-        session.execute(delete(schema.lent).where(schema.lent.c.rse_id.in_(gone)))
+    _store_shared(rows.session, added=sorted(is_shared - was_shared), removed=sorted(was_shared - is_shared))
+
+
+def _store_shared(session: Session, added: list[str], removed: list[str]) -> None:
+    """Changes the list of shared RSEs, and requests an audit of the replicas at these."""
+    if added:
+        session.execute(insert(schema.lent), [{"rse_id": rse_id} for rse_id in added])
+        LOG.info("these RSEs are shared from now on, and their replicas are published: %s", _names(session, added))
+    if removed:
+        session.execute(delete(schema.lent).where(schema.lent.c.rse_id.in_(removed)))
         LOG.warning(
             "these RSEs are not shared any more, and their replicas leave the shared namespace: %s",
-            _names(session, gone),
+            _names(session, removed),
         )
-    if came or gone:
-        audit.request_for_rses(session.connection(), came + gone)
+    if added or removed:
+        audit.request_for_rses(session.connection(), added + removed)
 
 
 def _publish_changes(
-    connection: Connection, kept: Collection[str], before: Mapping[str, Offer], now: Mapping[str, Offer]
+    connection: Connection, was_shared: Collection[str], before: Mapping[str, Offer], now: Mapping[str, Offer]
 ) -> None:
-    """Names the changed RSEs in the outbox, and requests an audit if replicas have other addresses.
-    An RSE that was shared and has no record was published by nsync 0.2.0."""
-    changed = [rse_id for rse_id in sorted(now) if now[rse_id] != before.get(rse_id, now[rse_id])]
-    former = [FORMER + was.name for rse_id, was in before.items() if was.name != now.get(rse_id, Offer("")).name]
-    if changed or former:
-        connection.execute(insert(schema.outbox), [{"kind": RSE, "a": rse_id} for rse_id in (*changed, *former)])
-    moved = (before[id_].paths != now[id_].paths for id_ in kept if id_ in now and now[id_].is_shared)
-    if former or not before.keys() >= set(kept) or any(moved):
+    """Names the changed RSEs in the outbox, and requests an audit if replicas have other
+    addresses."""
+    changed = [rse_id for rse_id in sorted(now) if rse_id in before and now[rse_id] != before[rse_id]]
+    former_names = [FORMER + offer.name for rse_id, offer in before.items() if offer.name != _name_in(now, rse_id)]
+    if changed or former_names:
+        connection.execute(insert(schema.outbox), [{"kind": RSE, "a": rse_id} for rse_id in (*changed, *former_names)])
+    if former_names or _has_other_paths(was_shared, before, now):
         audit.request(connection, audit.MOVED)
+
+
+def _name_in(offers_by_id: Mapping[str, Offer], rse_id: str) -> str:
+    return offers_by_id[rse_id].name if rse_id in offers_by_id else ""
+
+
+def _has_other_paths(was_shared: Collection[str], before: Mapping[str, Offer], now: Mapping[str, Offer]) -> bool:
+    """Tells whether the replicas at an RSE that was shared may have other paths now."""
+    for rse_id in was_shared:
+        if rse_id not in before:
+            return True  # nsync 0.2.0 has published it, and stored no offer
+        if rse_id in now and now[rse_id].is_shared and before[rse_id].paths != now[rse_id].paths:
+            return True
+    return False
 
 
 def selected(session: Session, expression: str) -> dict[str, str]:
@@ -134,9 +156,10 @@ def selected(session: Session, expression: str) -> dict[str, str]:
 
 
 def matching(session: Session, expression: str) -> dict[str, str]:
-    """Returns the same with the foreign RSEs."""
+    """Returns the ids and names of all RSEs that the expression selects, also foreign ones. Raises
+    ConfigError if Rucio does not understand it."""
     try:
-        found = _parser().parse_expression(expression, session=session)
+        rses = _parser().parse_expression(expression, session=session)
     except (RucioException, TypeError, ValueError) as error:
         if isinstance(error, InvalidRSEExpression) and _NONE_SELECTED in str(error):
             return {}
@@ -144,7 +167,7 @@ def matching(session: Session, expression: str) -> dict[str, str]:
             f"[nsync] rse_expression = {expression} is not a valid RSE expression, so the shared RSEs stay the same:"
             f" {' '.join(map(str, error.args))}"
         ) from error
-    return {str(rse["id"]): str(rse["rse"]) for rse in found}
+    return {str(rse["id"]): str(rse["rse"]) for rse in rses}
 
 
 def misnamed(chosen: Mapping[str, str]) -> Optional[str]:
@@ -192,24 +215,40 @@ def mistyped(session: Session, expression: str) -> list[MistypedAttribute]:
 
     They are not taken for what they mean: Rucio's open-data listing would not show such an RSE.
     """
-    own: dict[str, dict[str, str]] = defaultdict(dict)
+    own_rses = _attributes_of_own_rses(session)
+    near_misses: list[MistypedAttribute] = []
+    for wanted_key, wanted_value in dict.fromkeys(_TERM.findall(_EXCLUDED.sub("", expression))):
+        for rse, attributes in sorted(own_rses.items()):
+            near_misses += _near_misses(rse, attributes, wanted_key, wanted_value or "True")
+    if not near_misses:
+        return []
+    try:
+        shared = set(selected(session, expression).values())
+    except ConfigError:  # another check names that
+        return []
+    return [attribute for attribute in near_misses if attribute.rse not in shared]
+
+
+def _attributes_of_own_rses(session: Session) -> dict[str, dict[str, str]]:
+    by_rse: dict[str, dict[str, str]] = defaultdict(dict)
     query = select(RSES.c.rse, _ATTRIBUTES.c.key, _ATTRIBUTES.c.value).join(RSES, RSES.c.id == _ATTRIBUTES.c.rse_id)
     for rse, key, value in session.execute(query.where(RSES.c.deleted == false())):
         if key != rse:  # Rucio gives each RSE its name as an attribute
-            own[rse][key] = str(value)
-    found = [
-        MistypedAttribute(rse, key, value, wanted_key, wanted or "True")
-        for wanted_key, wanted in dict.fromkeys(_TERM.findall(_EXCLUDED.sub("", expression)))
-        for rse, its in sorted(own.items())
-        if ORIGIN not in its and its.get(wanted_key, "").lower() not in _NO
-        for key, value in its.items()
-        if _is_meant_as(key, wanted_key) and _is_near_miss(value, wanted or "True", key == wanted_key)
+            by_rse[rse][key] = str(value)
+    return {rse: attributes for rse, attributes in by_rse.items() if ORIGIN not in attributes}
+
+
+def _near_misses(
+    rse: str, attributes: Mapping[str, str], wanted_key: str, wanted_value: str
+) -> list[MistypedAttribute]:
+    """Returns the attributes of one RSE that were probably meant as one term of the expression."""
+    if attributes.get(wanted_key, "").lower() in _NO:
+        return []  # somebody has said on purpose that it is not shared
+    return [
+        MistypedAttribute(rse, key, value, wanted_key, wanted_value)
+        for key, value in attributes.items()
+        if _is_meant_as(key, wanted_key) and _is_near_miss(value, wanted_value, key == wanted_key)
     ]
-    try:
-        shared = set(selected(session, expression).values()) if found else set()
-    except ConfigError:  # another check names that
-        return []
-    return [attribute for attribute in found if attribute.rse not in shared]
 
 
 @lru_cache(maxsize=4096)
@@ -220,6 +259,7 @@ def _is_meant_as(key: str, wanted: str) -> bool:
 
 
 def _is_near_miss(value: str, wanted: str, has_right_key: bool) -> bool:
+    """Tells whether `value` means what `wanted` does, while the attribute does not match."""
     plain = value.strip("'\" ").lower()
     if wanted.lower() == "true":
         return plain not in _NO and not (has_right_key and value == "True")

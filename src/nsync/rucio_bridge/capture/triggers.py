@@ -47,6 +47,7 @@ def wanted(connection: Connection) -> list[Trigger]:
 
 
 def _trigger(table: CapturedTable, event: str) -> Trigger:
+    """Returns the trigger for SQLite that captures one kind of statement on a table."""
     row = "OLD" if event == "DELETE" else "NEW"
     when = table.shared.format(row=row, schema="")
     if event == "UPDATE":
@@ -99,19 +100,24 @@ def outdated(connection: Connection) -> list[str]:
 
 
 def installation(connection: Connection, capturing: bool = True) -> dict[str, list[str]]:
-    """Returns the SQL that brings the triggers up to date, by table. If polls capture, it drops
-    them all."""
-    there, made = installed(connection), wanted(connection) if capturing else []
-    names = {trigger.name for trigger in made}
-    sql = {"": [_drop(connection, name) for name in there if name not in names]}
-    for trigger in made:
-        if there.get(trigger.name) != trigger.text:
+    """Returns the SQL that brings the triggers up to date, by table. The table "" has what drops
+    the triggers that are no longer needed. If polls capture, these are all."""
+    present = installed(connection)
+    needed = wanted(connection) if capturing else []
+    needed_names = {trigger.name for trigger in needed}
+    sql = {"": [_drop(connection, name) for name in present if name not in needed_names]}
+
+    renewed = [trigger for trigger in needed if present.get(trigger.name) != trigger.text]
+    for trigger in renewed:
+        statements = sql.setdefault(trigger.table, [])
+        if trigger.name in present:
             # Dropping comes first: it needs the stronger lock, and to wait for that with the weaker
             # one could deadlock.
-            dropped = [_drop(connection, trigger.name)] if trigger.name in there else []
-            sql[trigger.table] = [*dropped, *sql.get(trigger.table, ()), *trigger.statements]
-    renewed = {trigger.name for trigger in made if there.get(trigger.name) != trigger.text}
-    for partition, statement in partitions.installation(connection, made, renewed):
+            statements.insert(0, _drop(connection, trigger.name))
+        statements += trigger.statements
+
+    # After their tables, since a partition's trigger calls the function that is made there.
+    for partition, statement in partitions.installation(connection, needed, {trigger.name for trigger in renewed}):
         sql.setdefault(partition, []).append(statement)
     return {table: statements for table, statements in sql.items() if statements}
 
@@ -168,7 +174,7 @@ def remove_live(engine: Engine) -> int:
 def _in_turn(engine: Engine, statements: Sequence[str], reason: Optional[str]) -> None:
     """Runs `statements` in a transaction that gives way to Rucio's transactions and then tries
     again. Raises OperationalError after TRIES_MAX."""
-    for left in reversed(range(TRIES_MAX)):
+    for tries_left in reversed(range(TRIES_MAX)):
         try:
             with writing(engine) as connection:
                 if connection.dialect.name == "postgresql":
@@ -178,7 +184,7 @@ def _in_turn(engine: Engine, statements: Sequence[str], reason: Optional[str]) -
                     audit.request(connection, reason)
             return
         except OperationalError as error:
-            if not left or getattr(error.orig, "sqlstate", None) not in _LOCKED:
+            if not tries_left or getattr(error.orig, "sqlstate", None) not in _LOCKED:
                 raise
             time.sleep(LOCK_WAIT_MS_MAX / 1000)
 
@@ -213,12 +219,12 @@ def not_captured(connection: Connection) -> Iterator[None]:
 
 
 def share(connection: Connection, scopes: set[str]) -> None:
-    """Makes `scopes` the shared scopes. An audit publishes what a newly shared scope holds
-    already."""
-    held = set(connection.execute(select(schema.shared_scope.c.scope)).scalars())
-    for scope in sorted(held - scopes):
+    """Makes `scopes` the shared scopes. An audit publishes what a newly shared scope
+    contains already."""
+    shared = set(connection.execute(select(schema.shared_scope.c.scope)).scalars())
+    for scope in sorted(shared - scopes):
         connection.execute(delete(schema.shared_scope).where(schema.shared_scope.c.scope == scope))
-    for scope in sorted(scopes - held):
+    for scope in sorted(scopes - shared):
         connection.execute(insert(schema.shared_scope).values(scope=scope))
         audit.request(connection, f"scope {scope} is shared", scope)
 
