@@ -53,18 +53,15 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
     """
     if (yes and not repair) or (json_ and repair and not yes):
         raise click.UsageError("--yes needs --repair, and --repair --json needs --yes")
-    findings = library.drift.compare(scope, None if all_ else LISTED_MAX, keep_local_keys)
+    listed_max = None if all_ else LISTED_MAX
+    findings = library.drift.compare(scope, listed_max, keep_local_keys)
     repaired: Optional[RepairResult] = None
     if repair and findings.counts["drift"]:
         if not yes:
-            _print(findings, None)
-            deletes = "" if keep_local_keys else "A repair also deletes keys that users here have added. "
-            click.confirm(
-                f"{deletes}Restore the {findings.counts['drift']} fields or rows that differ from the catalogue?",
-                abort=True,
-            )
+            _confirm_repair(findings, keep_local_keys)
         repaired = library.drift.repair(scope, keep_local_keys)
-        findings = library.drift.compare(scope, None if all_ else LISTED_MAX, keep_local_keys)
+        # The output and the exit code describe what is left after the repair.
+        findings = library.drift.compare(scope, listed_max, keep_local_keys)
     if json_:
         as_json(_json(findings, repaired))
     else:
@@ -73,19 +70,27 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
         raise SystemExit(exit_codes.ATTENTION)
 
 
+def _confirm_repair(findings: Differences, keep_local_keys: bool) -> None:
+    """Shows the differences, and ends the command unless the operator wants them repaired."""
+    _print(findings, None)
+    deletes = "" if keep_local_keys else "A repair also deletes keys that users here have added. "
+    question = f"{deletes}Restore the {findings.counts['drift']} fields or rows that differ from the catalogue?"
+    click.confirm(question, abort=True)
+
+
 # ---- output
 
 
 def _json(findings: Differences, repaired: Optional[RepairResult]) -> dict[str, object]:
-    found: dict[str, object] = {
+    document: dict[str, object] = {
         "compared": findings.compared,
         "counts": findings.counts,
         "differences": [_as_object(difference) for difference in findings.listed],
     }
     if repaired is not None:
         left = [{"about": str(fact), "reason": reason} for fact, reason in repaired.left.items()]
-        found["repaired"] = {"written": list(map(str, repaired.written)), "left": left, "more": repaired.more}
-    return found
+        document["repaired"] = {"written": list(map(str, repaired.written)), "left": left, "more": repaired.more}
+    return document
 
 
 def _as_object(difference: Difference) -> dict[str, object]:
@@ -139,9 +144,9 @@ def _text(value: Any) -> str:
 def _repair_lines(repaired: RepairResult) -> Sequence[str]:
     lines = [f"repaired: {len(repaired.written)} rows now match the catalogue again"]
     lines += [f"  left: {fact}: {reason}" for fact, reason in repaired.left.items()]
-    return (
-        [*lines, "  this was too much for one transaction: run --repair again for the rest"] if repaired.more else lines
-    )
+    if repaired.more:
+        lines.append("  this was too much for one transaction: run --repair again for the rest")
+    return lines
 
 
 _STANDING_TEXTS = {

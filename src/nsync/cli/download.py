@@ -110,13 +110,14 @@ def download(
     """
     if not dids and not doi:
         fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)
-    dry_run = dry_run and not verify  # a verification writes nothing either
-    is_wanted, report = name_filter(filter_name, filter_regexp), _Report(json_, dry_run)
+    is_preview = dry_run and not verify  # a verification writes nothing either
+    is_wanted = name_filter(filter_name, filter_regexp)
+    report = _Report(json_, is_preview)
     rses = [name.strip() for name in re.split("[|,]", rse)] if rse else []
     try:
         with _warnings_shown(), Reader(url) as reader:
             what = [*dids, *(reader.resolve(doi, as_doi=True) if doi else ())]
-            may_list = allow_suspended or verify  # it fetches nothing
+            may_list = allow_suspended or verify  # a verification fetches nothing, so it may list suspended data
             job = Download(
                 reader,
                 what,
@@ -131,9 +132,14 @@ def download(
                 or_path=is_wanted,
             )
             with job, report.of(job) as on_bytes:
-                each = job.preview() if dry_run else (job.verify if verify else job.fetch)(parallel, on_bytes)
-                with closing(each):
-                    for result in each:
+                if is_preview:
+                    file_results = job.preview()
+                elif verify:
+                    file_results = job.verify(parallel, on_bytes)
+                else:
+                    file_results = job.fetch(parallel, on_bytes)
+                with closing(file_results):
+                    for result in file_results:
                         report.add(result)
     except KeyboardInterrupt:
         fail("interrupted; run the same command to resume", exit_codes.INTERRUPTED)
@@ -176,19 +182,23 @@ class _Report:
             click.echo(self._summary(job, time.monotonic() - began_s), err=True)
 
     def add(self, result: FileResult) -> None:
+        """Prints the result of one file, and then counts it. In JSON, each but the first gets a
+        comma before it."""
         if self._is_json:
             line = json.dumps(result._asdict(), default=str)
             print(f"{',' if self._counts else ''}\n{line}", end="", flush=True)
         else:
-            known = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
-            words = [result.did, *known, "SUSPENDED" if result.suspended else "", result.reason]
-            print(printable("  ".join(filter(None, words))), flush=True)  # the progress bar takes over sys.stdout
+            details = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
+            cells = [result.did, *details, "SUSPENDED" if result.suspended else "", result.reason]
+            print(printable("  ".join(filter(None, cells))), flush=True)  # the progress bar takes over sys.stdout
         if results.ABSENT_HOLDERS in (result.reason or ""):
             self._counts[_MAY_BE_LOST] += 1
         else:
             self._counts[_COUNTED[result.state]] += 1
-        self._problems.update([result.problem] if result.problem else [])
-        self._fetched_bytes += result.bytes if result.state == results.DONE else 0
+        if result.problem:
+            self._problems[result.problem] += 1
+        if result.state == results.DONE:
+            self._fetched_bytes += result.bytes
 
     def _progress(self, job: Download, task: Task) -> str:
         files = f"{sum(self._counts.values())} of {counted(job.length, 'file')}"

@@ -82,9 +82,9 @@ def files(
             fail(
                 "--scheme file needs an account: only your own instance may give paths of local files", exit_codes.USAGE
             )
-        records = list({did_of(record): record for what in data for record in reader.records(what)}.values())
+        by_did = {did_of(record): record for what in data for record in reader.records(what)}  # each once
         listing = AddressListing(reader, schemes, filter_name)
-        records = list(families.chosen(reader, records, with_parts, allow_suspended, warn, listing.say))
+        records = list(families.chosen(reader, list(by_did.values()), with_parts, allow_suspended, warn, listing.say))
         if tree is not None:
             as_json(_fileset(reader, listing, records, tree, by_dataset))
         elif json_:
@@ -110,26 +110,28 @@ class AddressListing:
         """What was said so far."""
 
     def files(self, records: Sequence[Json], without: Collection[str] = ()) -> Iterator[Json]:
-        """Yields each wanted file of the records once, with `did` and `address`. `without` has
-        DIDs."""
-        listed = wanted = 0
+        """Yields once each file of the records that matches the filter, with `did` and `address`.
+        It leaves out the DIDs in `without`. If there is no such file, that is a problem."""
+        file_count = match_count = 0
         for file in self._reader.files(records, self.say):
             if did_of(file) in without:
                 continue
-            listed += 1
+            file_count += 1
             if any(map(self._is_wanted, [file["name"], *paths_of(file)])):
-                wanted += 1
+                match_count += 1
                 replicas = [{**replica, "address": address(replica["pfn"])} for replica in file["replicas"]]
                 yield {"did": did_of(file), "address": self._address(file, replicas), **file, "replicas": replicas}
         named = did_of(records[0]) if len(records) == 1 else f"the {len(records)} DIDs"
-        if not listed:
+        if not file_count:
             self.say(f"there are no files in {named}")
-        elif not wanted:
-            self.say(f"none of the {listed} files in {named} matches {self._filter_name}")
+        elif not match_count:
+            self.say(f"none of the {file_count} files in {named} matches {self._filter_name}")
 
     def _address(self, file: Json, replicas: Sequence[Json]) -> Optional[str]:
+        """Returns the best address with the first of the chosen schemes that the file has. If there
+        is none, it reports why."""
         addresses = [replica["address"] for replica in replicas]
-        for choice in self._schemes or [""]:
+        for choice in self._schemes or [""]:  # "" stands for the usual schemes
             if choice == "nsync":
                 fitting = [f"nsync://{did_of(file)}"] if addresses else []
             else:
@@ -164,7 +166,7 @@ def _fileset(reader: Reader, listing: AddressListing, records: Sequence[Json], t
     return fileset
 
 
-def _dataset(record: Json, found: Iterable[Json], tree: str) -> Json:
+def _dataset(record: Json, files: Iterable[Json], tree: str) -> Json:
     """Returns one dataset of coffea's fileset."""
-    told = {key: record[key] for key in ("title", "doi", "record_id")}
-    return {"files": {file["address"]: tree for file in found if file["address"] is not None}, "metadata": told}
+    metadata = {key: record[key] for key in ("title", "doi", "record_id")}
+    return {"files": {file["address"]: tree for file in files if file["address"] is not None}, "metadata": metadata}

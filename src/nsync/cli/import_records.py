@@ -95,10 +95,7 @@ def records(
 
     Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or incomplete.
     """
-    publish = publish or republish
-    if publish and suspend:
-        raise click.UsageError("give --publish or --suspend, not both")
-    state = "PUBLIC" if publish else "SUSPENDED" if suspend else None
+    state = _desired_state(publish or republish, suspend)
     options = library.record_target.RecordOptions(
         scope,
         state,
@@ -119,13 +116,23 @@ def records(
         if json_:
             stream_json(report.totals, "records", map(_as_json, report.outcomes()))
         else:
-            for line in (line for record in report.outcomes() for line in _lines(record, dry_run)):
-                click.echo(printable(line))
-    finally:
+            for record in report.outcomes():
+                for line in _lines(record, dry_run):
+                    click.echo(printable(line))
+    finally:  # the records before an error stay imported, so they are summed up too
         click.echo("\n".join(report.summary()), err=True)
     if not (state or dry_run) and report.totals["created"]:
         click.echo("The new datasets are drafts. To publish them, run this again with --publish.", err=True)
     sys.exit(exit_codes.ATTENTION if report.totals["refused"] or report.totals["lacking"] else exit_codes.OK)
+
+
+def _desired_state(publish: bool, suspend: bool) -> Optional[str]:
+    """Returns the open-data state that the options ask for; None for drafts."""
+    if publish and suspend:
+        raise click.UsageError("give --publish or --suspend, not both")
+    if publish:
+        return "PUBLIC"
+    return "SUSPENDED" if suspend else None
 
 
 class _RecordReport:
@@ -154,24 +161,24 @@ class _RecordReport:
         results = ", ".join(f"{totals[result]} {result}" for result in _RESULTS if totals[result]) or "nothing is done"
         lacking = f"; {totals['lacking']} incomplete or held back (see above)" if totals["lacking"] else ""
         files = f"{counted(totals['files'], 'file')}, {size(totals['bytes'])}"
-        yield f"{self._records} with {files}: {results}{lacking}{'; a dry run, nothing is written' * totals['dry_run']}"
+        dry = "; a dry run, nothing is written" if totals["dry_run"] else ""
+        yield f"{self._records} with {files}: {results}{lacking}{dry}"
 
     @property
     def _records(self) -> str:
         return counted(sum(self.totals[result] for result in _RESULTS), "record")
 
     def _add(self, record: RecordOutcome) -> None:
-        self.totals[record.outcome.result] += 1
-        if record.outcome.result != "refused":
-            self.totals["lacking"] += bool(record.outcome.notes)
-            self.totals["files"] += record.outcome.files
-            self.totals["bytes"] += record.outcome.bytes
-            self._rules.update(
-                {
-                    code: len(details) if code in library.mapping.OF_FILES else 1
-                    for code, details in record.applied.items()
-                }
-            )
+        outcome = record.outcome
+        self.totals[outcome.result] += 1
+        if outcome.result == "refused":
+            return
+        if outcome.notes:
+            self.totals["lacking"] += 1
+        self.totals["files"] += outcome.files
+        self.totals["bytes"] += outcome.bytes
+        for code, details in record.applied.items():  # some rules count files, and the others records
+            self._rules[code] += len(details) if code in library.mapping.OF_FILES else 1
 
 
 def _lines(record: RecordOutcome, is_dry: bool) -> Iterator[str]:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 PROGRESS_S = 5.0
 """How often the progress is printed."""
 EVERY_S, FOLLOWING_PER_S = 300, 10.0
-"""Hold the pause and the requests a second with --follow, unless others are given."""
+"""The pause and the requests a second with --follow, unless others are given."""
 PASSWORD = "NSYNC_PASSWORD"  # noqa: S105 - the name of a variable
 
 _RESULTS = ("created", "changed", "unchanged", "removed", "skipped", "waiting", "refused", "failed")
@@ -152,7 +152,8 @@ def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
         warn("the credentials go to the source without TLS")
     if options.every_s is not None:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(exit_codes.OK))
-    printer = _RoundPrinter(job := library.remotes.RemoteImport(options, Terminal(json_)), json_)
+    job = library.remotes.RemoteImport(options, Terminal(json_))
+    printer = _RoundPrinter(job, json_)
     try:
         with printer.progress(), closing(job.rounds(printer.begin)) as rounds:
             for report in rounds:
@@ -180,10 +181,10 @@ def _check_usage(given: dict[str, Any], print_unit: bool) -> None:
 
 
 def _options(given: dict[str, Any]) -> RemoteOptions:
+    """Turns the values of the command's parameters into the options of the import."""
     remotes, follows = library.remotes, given["follow"]
-    password = os.environ.get(PASSWORD) or None if given["user"] else None
-    if given["user"] and not (password or given["password_file"]) and sys.stdin and sys.stdin.isatty():
-        password = click.prompt(f"Password of {given['user']}", hide_input=True, err=True)
+    password = _password(given["user"], given["password_file"])
+    # The fields of the login and of the choice have the names of the parameters.
     values = {**given, "password": password, "grid_ca": None, "prefix": given["prefix"] or ""}
     login = remotes.SourceLogin._make(values[name] for name in remotes.SourceLogin._fields)
     per_s = given["rate"] or (FOLLOWING_PER_S if follows else None)
@@ -200,17 +201,36 @@ def _options(given: dict[str, Any]) -> RemoteOptions:
     )
 
 
+def _password(user: Optional[str], password_file: Optional[Path]) -> Optional[str]:
+    """Returns the password of `user` from the environment. If there is neither that nor a file, it
+    asks for it at a terminal."""
+    if not user:
+        return None
+    password = os.environ.get(PASSWORD) or None
+    if password is None and not password_file and sys.stdin and sys.stdin.isatty():
+        password = click.prompt(f"Password of {user}", hide_input=True, err=True)
+    return password
+
+
 def _arguments(context: click.Context) -> list[str]:
     """Returns the arguments that were typed, with whole paths and without --print-unit."""
-    words = [context.params["url"]]
-    for option in context.command.params[1:]:
+    arguments = [context.params["url"]]
+    for option in context.command.params[1:]:  # the first one is the URL
         name = str(option.name)
         if name != "print_unit" and context.get_parameter_source(name) == ParameterSource.COMMANDLINE:
-            for value in context.params[name] if option.multiple else [context.params[name]]:
-                text = value.absolute() if isinstance(value, Path) else value
-                text = "=".join(text) if isinstance(text, tuple) else text
-                words.append(option.opts[0] if value is True else f"{option.opts[0]}={text}")
-    return words
+            values = context.params[name] if option.multiple else [context.params[name]]
+            arguments += [_as_typed(option.opts[0], value) for value in values]
+    return arguments
+
+
+def _as_typed(option: str, value: Any) -> str:
+    if value is True:
+        return option
+    if isinstance(value, Path):
+        return f"{option}={value.absolute()}"
+    if isinstance(value, tuple):  # --rename OLD=NEW
+        return f"{option}={'='.join(value)}"
+    return f"{option}={value}"
 
 
 def _exit_code(report: RoundReport) -> int:
@@ -265,6 +285,7 @@ class _RoundPrinter:
             click.echo(printable(line), err=True)
 
     def _tell(self, outcome: ImportOutcome) -> None:
+        """Prints the outcome of one DID, or collects it for the JSON at the end of the round."""
         if outcome.result == "unchanged" and not outcome.notes:
             return
         if self._is_json:
@@ -285,14 +306,10 @@ class _RoundPrinter:
             click.echo(printable(line), err=err)
 
     def _summary(self, report: RoundReport) -> Iterator[str]:
+        """Yields the totals of a round, and then what needs the operator's attention."""
         options = self._options
-        results = [f"{report.results[result]} {result}" for result in _RESULTS if report.results[result]]
-        if results or report.error is None:
-            if report.read_before:
-                results.append(f"{report.read_before} read before")
-            read = f"{counted(report.files, 'file')} and {counted(report.replicas, 'replica')}"
-            dry = "; a dry run, nothing is written" if options.dry_run else ""
-            yield f"{options.source}: {', '.join(results) or 'nothing'}, with {read}{dry}"
+        if report.error is None or any(report.results[result] for result in _RESULTS):
+            yield self._totals(report)
         if report.nowhere:
             yield f"Warning: {counted(report.nowhere, 'file')} without a replica at --rse {options.choice.rse}"
         if report.drafts:
@@ -302,6 +319,14 @@ class _RoundPrinter:
             yield f"The removal of {report.waiting} needs your approval{'' if options.dry_run else way}"
         if report.error is not None or report.is_empty:
             yield f"Error: {report.error or report.problem}"
+
+    def _totals(self, report: RoundReport) -> str:
+        results = [f"{report.results[result]} {result}" for result in _RESULTS if report.results[result]]
+        if report.read_before:
+            results.append(f"{report.read_before} read before")
+        read = f"{counted(report.files, 'file')} and {counted(report.replicas, 'replica')}"
+        dry = "; a dry run, nothing is written" if self._options.dry_run else ""
+        return f"{self._options.source}: {', '.join(results) or 'nothing'}, with {read}{dry}"
 
     def _as_json(self, report: RoundReport) -> dict[str, Any]:
         return {

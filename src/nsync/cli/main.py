@@ -38,8 +38,8 @@ OBJECTS_BEFORE_GC = 50_000
 
 
 class LazyCommand(NamedTuple):
-    """Names the place of a subcommand, its short help, and the extra of the package that it
-    needs."""
+    """Names where a subcommand is defined (MODULE:NAME), its short help, and the extra of the
+    package that it needs."""
 
     target: str
     help: str
@@ -205,29 +205,43 @@ def user_text(error: Exception) -> Optional[str]:
     if isinstance(error, (ImportError, AttributeError)) and (mixed := release.mixed()):
         return f"{error}: {mixed}"
     cause = getattr(error, "orig", None) or error  # the driver's error within one of SQLAlchemy
-    names, text = {base.__name__ for base in type(cause).__mro__}, " ".join(str(cause).split())
-    if "ConfigNotFound" in names:
+    type_names = {base.__name__ for base in type(cause).__mro__}
+    text = " ".join(str(cause).split())
+
+    # Special errors come first, since many of them are also an OSError or a RucioException.
+    if advice := _about_configuration(error, type_names, text) or _about_database(type_names, text):
+        return advice
+    if isinstance(error, OSError) and error.filename is not None:
+        return f"{error.filename} cannot be used: {error.strerror}; check the path, and its permissions"
+    return text if type_names & {"OSError", "RucioException"} else None
+
+
+def _about_configuration(error: Exception, type_names: set[str], text: str) -> Optional[str]:
+    """Returns the advice if rucio.cfg is missing, cannot be read, or names a silent server."""
+    if "ConfigNotFound" in type_names:
         return "no rucio.cfg was found; set RUCIO_CONFIG to its path"
-    if "ServerConnectionException" in names:
+    if "ServerConnectionException" in type_names:
         return "the Rucio server does not answer; is it running, and is rucio_host in rucio.cfg right?"
-    if (isinstance(error, (configparser.Error, UnicodeError)) or "ConfigLoadingError" in names) and (
-        why := why_unreadable()
-    ):
+    is_malformed = isinstance(error, configparser.Error) or "ConfigLoadingError" in type_names
+    if (is_malformed or isinstance(error, UnicodeError)) and (why := why_unreadable()):
         return why
-    if isinstance(error, configparser.Error) or "ConfigLoadingError" in names:
+    if is_malformed:
         return f"{text}; correct this file, or set RUCIO_CONFIG to another one"
-    if "InsufficientPrivilege" in names:
+    return None
+
+
+def _about_database(type_names: set[str], text: str) -> Optional[str]:
+    """Returns the advice if the database has refused a statement that is right."""
+    if "InsufficientPrivilege" in type_names:
         return (
             f"the database refused this: {text.partition(' LINE ')[0]}. If the tables belong to another role, its"
             " administrator must run the SQL that 'nsync bridge install --dry-run' prints (or 'remove --dry-run')"
         )
-    if "LockNotAvailable" in names:
+    if "LockNotAvailable" in type_names:
         return f"{text}; another transaction, such as a migration of Rucio, holds a table. Run this again later"
-    if names & _OF_THE_DATABASE:
+    if type_names & _OF_THE_DATABASE:
         return f"the database refused this: {text}; run 'nsync doctor' to check the installation"
-    if isinstance(error, OSError) and error.filename is not None:
-        return f"{error.filename} cannot be used: {error.strerror}; check the path, and its permissions"
-    return text if names & {"OSError", "RucioException"} else None
+    return None
 
 
 _OF_THE_DATABASE = {"OperationalError", "InternalError", "UndefinedTable", "DatabaseException"}

@@ -3,8 +3,8 @@ lets an operator test a peer."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Optional
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Optional
 
 import click
 from rich.box import SIMPLE
@@ -21,6 +21,9 @@ from nsync.errors import NotAuthorised
 from nsync.peer_record import PeerRecord
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
 from nsync.wording import age, size
+
+if TYPE_CHECKING:
+    from nsync.monitoring.peers import PeerReport
 
 
 @click.group(epilog=examples("nsync peer list", "nsync peer ping cms"))
@@ -39,23 +42,29 @@ def list_(json_: bool) -> None:
 
     Exit codes: 0 all work, 1 failed, 5 a peer fails or has never answered.
     """
-    found, now_ms = library.peers.listing(), wall_ms()
+    reports = library.peers.listing()
     if json_:
-        as_json([peer.as_json() for peer in found])
+        as_json([report.as_json() for report in reports])
     else:
-        table = Table(*texts.PEER_COLUMNS, box=SIMPLE, padding=(0, 1, 0, 0), show_edge=False, pad_edge=False)
-        for peer_report in found:
-            add_row(table, *texts.peer_row(peer_report, now_ms), style="red" if peer_report.record.failures else None)
-        Console().print(table)
-        for line in (line for peer in found for line in _problems(peer.record, now_ms)):
-            click.echo(line)
-        if any(peer.record.failures for peer in found):
-            click.echo(
-                "'nsync peer show NAME' shows details, 'nsync peer ping NAME' calls the peer now, and 'nsync peer reset"
-                " NAME' lets the node try it again"
-            )
-    if not all(peer.works for peer in found):
+        _print_peers(reports, wall_ms())
+    if not all(report.works for report in reports):
         raise SystemExit(exit_codes.UNREACHABLE)
+
+
+def _print_peers(reports: Sequence[PeerReport], now_ms: int) -> None:
+    """Prints the table of peers, and below it their problems."""
+    table = Table(*texts.PEER_COLUMNS, box=SIMPLE, padding=(0, 1, 0, 0), show_edge=False, pad_edge=False)
+    for report in reports:
+        add_row(table, *texts.peer_row(report, now_ms), style="red" if report.record.failures else None)
+    Console().print(table)
+    for report in reports:
+        for line in _problems(report.record, now_ms):
+            click.echo(line)
+    if any(report.record.failures for report in reports):
+        click.echo(
+            "'nsync peer show NAME' shows details, 'nsync peer ping NAME' calls the peer now, and 'nsync peer reset"
+            " NAME' lets the node try it again"
+        )
 
 
 @peer.command(epilog=examples("nsync peer show cms"))
@@ -66,10 +75,10 @@ def show(name: str, json_: bool) -> None:
 
     Exit codes: 0 it works, 1 failed, 5 it fails or has never answered.
     """
-    found, now_ms = library.peers.report(name), wall_ms()
-    instance, record = found.instance, found.record
+    report, now_ms = library.peers.report(name), wall_ms()
+    instance, record = report.instance, report.record
     if json_:
-        as_json({**found.as_json(), "url": instance.url, "author": instance.author.hex()})
+        as_json({**report.as_json(), "url": instance.url, "author": instance.author.hex()})
     else:
         round_trip = "not known" if record.round_trip_ms is None else f"{record.round_trip_ms} ms"
         click.echo(f"{name} of {instance.organisation} at {instance.url}, author {instance.author.hex()}")
@@ -78,8 +87,8 @@ def show(name: str, json_: bool) -> None:
             f" {clock_offset(record.offset_ms)}"
         )
         click.echo(f"{size(record.bytes_in)} received from it, {size(record.bytes_out)} sent to it")
-        if found.release:
-            click.echo(f"it runs nsync {found.release}")
+        if report.release:
+            click.echo(f"it runs nsync {report.release}")
         if record.failures:
             click.echo(
                 f"first failure {ago(record.since_ms, now_ms)}, {record.failures} failures in a row: {record.reason}"
@@ -87,10 +96,10 @@ def show(name: str, json_: bool) -> None:
             click.echo(f"next attempt {_in(record.next_try_ms, now_ms)}; 'nsync peer reset {name}' tries it now")
         click.echo(f"its logs (reported {ago(record.heads_ms, now_ms)}):")
         for head in record.heads or ():
-            click.echo(f"  {found.charter.name_of(head.author)} up to {head.seq} ({head.hash.hex()})")
+            click.echo(f"  {report.charter.name_of(head.author)} up to {head.seq} ({head.hash.hex()})")
         if record.contact_ms is None:
             click.echo("it has not answered yet: are both nodes running?")
-    if not found.works:
+    if not report.works:
         raise SystemExit(exit_codes.UNREACHABLE)
 
 

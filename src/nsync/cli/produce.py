@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import contextmanager
 from dataclasses import asdict
+from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
 from typing import Any, Callable, Optional
@@ -96,38 +97,22 @@ def produce(
     Exit codes: 0 all releases are public, 1 some are not (the message says why), 2 wrong usage, 130
     interrupted.
     """
-    places = [_site(text) for text in sites] or _testbed_sites(directory)
-    profile_of = {site.name: profile or profiles.profile_of(site.name) for site in places}
+    instances = [_site(text) for text in sites] or _testbed_sites(directory)
+    profile_of = {site.name: profile or profiles.profile_of(site.name) for site in instances}
     way = NO_BYTES if no_bytes else via
 
     def order_of(site: Site, number: int, is_flat: bool = True) -> ReleaseOrder:
         return ReleaseOrder(site, profile_of[site.name], seed, number, files, events, way, is_flat)
 
-    def report(progress: SiteProgress, order: ReleaseOrder, error: Optional[BaseException]) -> None:
-        if json_:
-            _print_json({"release": order.release.record, **asdict(progress), "error": error and _first_line(error)})
-        elif error is not None:
-            click.echo(f"{order.site.name}: {order.release.record} failed: {_first_line(error)}", err=True)
-        else:
-            click.echo(f"{_text(progress, count)}: {order.release.did} is public")
-        sys.stdout.flush()
-
     with _executor(workers, dask) as (executor, worker_count):
-        is_flat = {}
-        for site in places:
-            try:
-                executor.submit(prepare, site, profile_of[site.name]).result()
-                is_flat[site.name] = executor.submit(takes_flat_names, order_of(site, 1)).result()
-            except Exception as error:  # whatever Rucio's client raises
-                raise NsyncError(f"{site.name} cannot be filled: {_first_line(error)}") from error
-        producer = Producer(executor, worker_count, rate, report)
+        is_flat = {site.name: _prepare_site(executor, order_of(site, 1)) for site in instances}
+        producer = Producer(executor, worker_count, rate, partial(_print_release, count, json_))
+        # Release by release, so that all instances are filled at the same time.
         is_complete = producer.run(
-            order_of(site, number, is_flat[site.name]) for number in range(1, count + 1) for site in places
+            order_of(site, number, is_flat[site.name]) for number in range(1, count + 1) for site in instances
         )
     for progress in producer.sites.values():
-        _print_json(asdict(progress)) if json_ else click.echo(_summary(progress))
-        if progress.without_document:
-            click.echo(f"The releases of {progress.site} have no title: Rucio on SQLite stores no documents.", err=True)
+        _print_site(progress, json_)
     if no_bytes:
         click.echo("These files exist only in Rucio: nobody can download them.", err=True)
     if not is_complete:
@@ -136,6 +121,38 @@ def produce(
     if any(progress.failed for progress in producer.sites.values()):
         click.echo("Run the same command to retry what failed.", err=True)
         sys.exit(exit_codes.FAILED)
+
+
+def _prepare_site(executor: Executor, first_order: ReleaseOrder) -> bool:
+    """Prepares the instance of an order for releases. Tells whether it takes flat names."""
+    site = first_order.site
+    try:
+        executor.submit(prepare, site, first_order.profile).result()
+        return executor.submit(takes_flat_names, first_order).result()
+    except Exception as error:  # whatever Rucio's client raises
+        raise NsyncError(f"{site.name} cannot be filled: {_first_line(error)}") from error
+
+
+def _print_release(
+    count: int, json_: bool, progress: SiteProgress, order: ReleaseOrder, error: Optional[BaseException]
+) -> None:
+    """Prints how one of the `count` releases of an instance has ended."""
+    if json_:
+        _print_json({"release": order.release.record, **asdict(progress), "error": error and _first_line(error)})
+    elif error is not None:
+        click.echo(f"{order.site.name}: {order.release.record} failed: {_first_line(error)}", err=True)
+    else:
+        click.echo(f"{_text(progress, count)}: {order.release.did} is public")
+    sys.stdout.flush()
+
+
+def _print_site(progress: SiteProgress, json_: bool) -> None:
+    if json_:
+        _print_json(asdict(progress))
+    else:
+        click.echo(_summary(progress))
+    if progress.without_document:
+        click.echo(f"The releases of {progress.site} have no title: Rucio on SQLite stores no documents.", err=True)
 
 
 def _site(text: str) -> Site:

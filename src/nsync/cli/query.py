@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from functools import cached_property
 from itertools import islice
-from typing import TYPE_CHECKING, Any, NamedTuple, Optional
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Optional
 
 import click
 
@@ -59,6 +59,8 @@ _NO_KEYS = {
 }
 """Gives the advice for what results show, and a filter cannot name."""
 _Lines = Iterator[dict[str, Any]]
+_States = dict[str, dict[str, Any]]
+"""What an answer says of each instance, by name: the age of its data, or a problem."""
 
 
 class QueryTerms(NamedTuple):
@@ -162,33 +164,49 @@ def query(
     _check(terms, show, url, instance)
     if counts:
         if show or instance or limit:
-            fail(
-                "--counts counts the records of all instances; leave out --show, --instance and --limit",
-                exit_codes.USAGE,
-            )
+            _refuse("--counts counts the records of all instances; leave out --show, --instance and --limit")
         _print_counts(terms, url, json_)
         return
     with closing(_Asker(Reader(url), instance)) as asker:
-        found = asker.ask(terms, show)
-        states: dict[str, dict[str, Any]] = getattr(found, "instances", {})
-        found = asker.noting_doubt(found, states)
-        lines = _Counted(map(query_text.with_sorted_replicas, islice(found, limit)))
-        if json_:
-            stream_json({"instances": states}, "dids", lines)
-        else:
-            query_text.print_dids(lines, show)
-        if lines.count == limit and next(found, None) is not None:
-            _note(f"there are more than these {limit}; raise --limit to see them")
-        problems = {name: state["problem"] for name, state in states.items() if "problem" in state}
-        if not lines.count and not problems:
-            _note(f"it has no {show}" if show else f"nothing found: {asker.why_nothing(terms)}")
-        elif terms.did_type == "file" and show is None and asker.finds_records(terms):
-            _note(_ONLY_RECORDS)
-    if asker.doubt:
-        _note(f"the result may be incomplete: {asker.doubt}")
+        states = _print_results(asker, terms, show, limit, json_)
+    if asker.stale_reason:
+        _note(f"the result may be incomplete: {asker.stale_reason}")
         raise SystemExit(exit_codes.UNREACHABLE)
     if states and not instance and not json_:
         _note(f"age of the data: {_ages(states)}")
+    _fail_if_unanswered(states, show)
+
+
+def _print_results(asker: _Asker, terms: QueryTerms, show: Optional[str], limit: Optional[int], json_: bool) -> _States:
+    """Prints the results while they arrive, and a note if there are none or more than `limit`.
+    Returns the state of each instance."""
+    answer = asker.ask(terms, show)
+    # This dictionary is filled while the answer is read, so it is complete only after the printing.
+    states: _States = getattr(answer, "instances", {})
+    results = asker.noting_staleness(answer, states)
+    printed = _Counted(map(query_text.with_sorted_replicas, islice(results, limit)))
+    if json_:
+        stream_json({"instances": states}, "dids", printed)
+    else:
+        query_text.print_dids(printed, show)
+
+    if printed.count == limit and next(results, None) is not None:
+        _note(f"there are more than these {limit}; raise --limit to see them")
+    # If an instance did not answer, nobody knows whether there is nothing.
+    if not printed.count and not _problems_in(states):
+        _note(f"it has no {show}" if show else f"nothing found: {asker.why_nothing(terms)}")
+    elif terms.did_type == "file" and show is None and asker.finds_records(terms):
+        _note(_ONLY_RECORDS)
+    return states
+
+
+def _problems_in(states: _States) -> dict[str, Any]:
+    return {name: state["problem"] for name, state in states.items() if "problem" in state}
+
+
+def _fail_if_unanswered(states: _States, show: Optional[str]) -> None:
+    """Names each instance that did not answer, and ends the command if there is one."""
+    problems = _problems_in(states)
     for name, problem in problems.items():
         is_slow = show in ("files", "replicas") and is_too_slow(str(problem))
         _note(f"{name} did not answer: {problem}{'; for many files, use nsync files' if is_slow else ''}")
@@ -230,27 +248,41 @@ def _split(terms: QueryTerms) -> QueryTerms:
 
 def _check(terms: QueryTerms, show: Optional[str], url: Optional[str], instance: Optional[str]) -> None:
     """Ends the command if its arguments do not go together."""
-    names = [terms.scope is not None, terms.doi is not None, terms.record_id is not None]
-    mistakes = {
-        "* is allowed only in the name of a DID; without a scope, all scopes are searched": "*" in (terms.scope or ""),
-        f"the pattern has {len(terms.name)} characters, but the limit is {NAME_CHARS_MAX}; write * for a part of it": (
-            len(terms.name) > NAME_CHARS_MAX
-        ),
-        "--doi is empty; write a DOI such as 10.5072/atlas.d1": terms.doi is not None and not terms.doi.strip(),
-        "--instance needs an account, and any member knows the records of all; leave it out, or leave out --from and"
-        " unset NSYNC_FROM": url and instance,
-        "--text and --record-id search the records of all instances at your own instance; leave out --instance": (
-            instance and (terms.text or terms.record_id is not None) and not show
-        ),
-        "--facet searches the records of all instances; leave out --show and --instance": terms.facets
-        and (show or instance),
-        "--show needs one DID: SCOPE:NAME, a DOI or --record-id": show and (sum(names) != 1 or terms.text),
-    }
-    for mistake, is_made in mistakes.items():
-        if is_made:
-            fail(mistake, exit_codes.USAGE)
-    if show and (terms.filters or terms.did_type != "all"):
+    _check_terms(terms)
+    if url and instance:
+        _refuse(
+            "--instance needs an account, and any member knows the records of all; leave it out, or leave out --from"
+            " and unset NSYNC_FROM"
+        )
+    if instance and (terms.text or terms.record_id is not None) and not show:
+        _refuse("--text and --record-id search the records of all instances at your own instance; leave out --instance")
+    if terms.facets and (show or instance):
+        _refuse("--facet searches the records of all instances; leave out --show and --instance")
+    if show:
+        _check_names_one_did(terms)
+
+
+def _check_terms(terms: QueryTerms) -> None:
+    if "*" in (terms.scope or ""):
+        _refuse("* is allowed only in the name of a DID; without a scope, all scopes are searched")
+    if len(terms.name) > NAME_CHARS_MAX:
+        _refuse(
+            f"the pattern has {len(terms.name)} characters, but the limit is {NAME_CHARS_MAX}; write * for a part of it"
+        )
+    if terms.doi is not None and not terms.doi.strip():
+        _refuse("--doi is empty; write a DOI such as 10.5072/atlas.d1")
+
+
+def _check_names_one_did(terms: QueryTerms) -> None:
+    identifiers = [given for given in (terms.scope, terms.doi, terms.record_id) if given is not None]
+    if len(identifiers) != 1 or terms.text:
+        _refuse("--show needs one DID: SCOPE:NAME, a DOI or --record-id")
+    if terms.filters or terms.did_type != "all":
         warn("--filter and --type have no effect with --show")
+
+
+def _refuse(mistake: str) -> NoReturn:
+    fail(mistake, exit_codes.USAGE)
 
 
 class _Asker:
@@ -258,7 +290,7 @@ class _Asker:
 
     def __init__(self, reader: Reader, instance: Optional[str]) -> None:
         self._reader, self._instance = reader, instance
-        self.doubt: Optional[MembersBehind] = None
+        self.stale_reason: Optional[MembersBehind] = None
         """Why there may be more results than were found."""
 
     @cached_property
@@ -286,7 +318,8 @@ class _Asker:
         return self._reader.is_anonymous or bool(terms.text or terms.facets) or terms.record_id is not None
 
     def ask(self, terms: QueryTerms, part: Optional[str]) -> _Lines:
-        """Yields the results of the command."""
+        """Returns the results of the command. `part` is the value of --show. If the user's own
+        instance answers, it first asks whether that is behind: then "not found" is not certain."""
         is_for_reader = self._reader.is_anonymous or (part is None and self.finds_records(terms))
         if is_for_reader or self._instance:
             return self.show(terms, part) if part else self.search(terms)
@@ -296,22 +329,22 @@ class _Asker:
 
         from nsync.client.reader.account import OwnBacklog
 
-        self.doubt = OwnBacklog(client).error_if_behind(terms.scope)
+        self.stale_reason = OwnBacklog(client).error_if_behind(terms.scope)
         try:
             return self.show(terms, part) if part else self.search(terms)
         except DataIdentifierNotFound:
-            if self.doubt:
-                raise self.doubt from None
+            if self.stale_reason:
+                raise self.stale_reason from None
             raise
 
-    def noting_doubt(self, lines: _Lines, states: dict[str, dict[str, Any]]) -> _Lines:
+    def noting_staleness(self, lines: _Lines, states: dict[str, dict[str, Any]]) -> _Lines:
         """Yields the lines. Then each instance whose changes they may lack gets a problem."""
         try:
             yield from lines
-        except MembersBehind as doubt:
-            self.doubt = doubt
-        if self.doubt:
-            for name in sorted(self.doubt.pending):
+        except MembersBehind as behind:
+            self.stale_reason = behind
+        if self.stale_reason:
+            for name in sorted(self.stale_reason.pending):
                 states.setdefault(name, {})["problem"] = "its newest changes may be missing"
 
     def search(self, terms: QueryTerms) -> _Lines:
@@ -338,28 +371,30 @@ class _Asker:
         return self._reader.content(record) if part == "content" else self._reader.files(record, on_incomplete=warn)
 
     def why_nothing(self, terms: QueryTerms) -> str:
-        """Says which of the terms has left nothing."""
-        what = "public record" if self._reader.is_anonymous else "record" if self.finds_records(terms) else "shared DID"
+        """Says which of the terms has left nothing. It may search again with fewer of them."""
         if terms.did_type == "file" and self.finds_records(terms):
             return _ONLY_RECORDS
+        if self._reader.is_anonymous:
+            what = "public record"
+        elif self.finds_records(terms):
+            what = "record"
+        else:
+            what = "shared DID"
         if terms.filters and self._finds(terms._replace(filters="")):
-            for key in _keys_in(terms.filters)[:KEYS_MAX]:
-                if not self._finds(terms._replace(filters=f"{key!r}!=None")):
-                    advice = _NO_KEYS.get(key, "--show metadata lists the keys of a DID")
-                    return f"no {what} that was searched has the key {key!r}; {advice}"
-            advice = "; --facet takes any spelling" if set(FACETS).intersection(_keys_in(terms.filters)) else ""
-            return f"no {what} matches the filter; values are case-sensitive, and * stands for any text{advice}"
-        given = {
-            f"the words {terms.text!r}": terms.text,
-            **{f"the {facet} {value!r}": True for facet, value in terms.facets.items()},
-            f"the DOI {terms.doi}": terms.doi,
-            f"the record id {terms.record_id}": terms.record_id is not None,
-            f"the scope {terms.scope}": terms.scope,
-            f"the name {terms.name}": terms.name != "*",
-            f"the type {terms.did_type}": terms.did_type != "all",
-        }
-        said = " and ".join(words for words, is_given in given.items() if is_given)
-        return f"no {what} has {said}{_advice(terms)}" if said else f"there is no {what} yet"
+            return self._why_filter_fails(terms, what)
+        if described := _describe(terms):
+            return f"no {what} has {described}{_advice(terms)}"
+        return f"there is no {what} yet"
+
+    def _why_filter_fails(self, terms: QueryTerms, what: str) -> str:
+        """Says whether the filter names a key that nothing has, or only a value."""
+        keys = _keys_in(terms.filters)
+        for key in keys[:KEYS_MAX]:
+            if not self._finds(terms._replace(filters=f"{key!r}!=None")):
+                advice = _NO_KEYS.get(key, "--show metadata lists the keys of a DID")
+                return f"no {what} that was searched has the key {key!r}; {advice}"
+        advice = "; --facet takes any spelling" if set(FACETS).intersection(keys) else ""
+        return f"no {what} matches the filter; values are case-sensitive, and * stands for any text{advice}"
 
     def _finds(self, terms: QueryTerms) -> bool:
         """Tells whether anything may match. A failure here leaves the first answer valid."""
@@ -390,6 +425,23 @@ def _keys_in(filters: str) -> list[str]:
     return list(
         dict.fromkeys(condition.key for group in parse(filters) for condition in group if condition.key != "type")
     )
+
+
+def _describe(terms: QueryTerms) -> str:
+    """Names the terms that were given, except for the filter."""
+    given = [f"the words {terms.text!r}"] if terms.text else []
+    given += [f"the {facet} {value!r}" for facet, value in terms.facets.items()]
+    if terms.doi:
+        given.append(f"the DOI {terms.doi}")
+    if terms.record_id is not None:
+        given.append(f"the record id {terms.record_id}")
+    if terms.scope:
+        given.append(f"the scope {terms.scope}")
+    if terms.name != "*":
+        given.append(f"the name {terms.name}")
+    if terms.did_type != "all":
+        given.append(f"the type {terms.did_type}")
+    return " and ".join(given)
 
 
 def _advice(terms: QueryTerms) -> str:

@@ -31,7 +31,7 @@ REPEATED_CHARS_MAX = 60
 _OF_KEYS = ("json_metadata", "metadata", "document")
 """Names the values whose keys are shown as those of the DID, as a filter takes them."""
 _IN_ORDER: dict[str, Callable[[Any], Any]] = {
-    "replicas": lambda listed: sorted(listed, key=itemgetter("rse", "pfn")),
+    "replicas": lambda replicas: sorted(replicas, key=itemgetter("rse", "pfn")),
     "pfns": lambda pfns: dict(sorted(pfns.items(), key=lambda pair: (pair[1]["rse"], pair[0]))),
     "rses": lambda rses: {rse: sorted(pfns) if isinstance(pfns, list) else pfns for rse, pfns in sorted(rses.items())},
     "states": lambda states: dict(sorted(states.items())),
@@ -42,28 +42,44 @@ _IN_ORDER: dict[str, Callable[[Any], Any]] = {
 def with_sorted_replicas(line: _Line) -> _Line:
     """Returns a line with its replicas in the order of their RSEs and addresses. Rucio lists them
     at random. What has not the usual form stays as it is."""
-    found = dict(line)
+    ordered = dict(line)
     for key, in_order in _IN_ORDER.items():
         with suppress(AttributeError, LookupError, TypeError):
-            found[key] = in_order(line[key]) if line[key] else line[key]
-    return found
+            if line[key]:
+                ordered[key] = in_order(line[key])
+    return ordered
 
 
 def print_dids(lines: Iterable[_Line], show: Optional[str]) -> None:
     """Prints the lines about each DID. What several instances say alike is printed once."""
     is_terminal = sys.stdout.isatty()
-    for did, about in groupby(lines, did_of):
-        rows: dict[object, tuple[_Cells, dict[str, None]]] = {}
-        for line in about:
-            for same, cells in _rows(line, show, is_terminal):
-                rows.setdefault(same, (cells, {}))[1].update(dict.fromkeys(line.get("instances", ())))
-        ordered = list(rows.values())
-        if show == "metadata":  # only by key, so that the elements of a list keep their order
-            ordered = [rows[assignment] for assignment in sorted(rows, key=attrgetter("key"))]
+    for did, its_lines in groupby(lines, did_of):
+        rows = _merged_rows(its_lines, show, is_terminal)
+        if show == "metadata":  # by key only, so that the elements of a list keep their order
+            rows.sort(key=attrgetter("meaning.key"))
         elif show == "replicas":
-            ordered.sort(key=itemgetter(0))
-        for cells, instances in ordered:
-            _print(did, (*cells, ", ".join(sorted(instances))), is_terminal, show not in ("metadata", "replicas"))
+            rows.sort(key=attrgetter("cells"))
+        for row in rows:
+            cells = (*row.cells, ", ".join(sorted(row.instances)))
+            _print(did, cells, is_terminal, has_title=show not in ("metadata", "replicas"))
+
+
+class _PrintedRow(NamedTuple):
+    meaning: object
+    """What is equal if two instances mean the same (`_rows`)."""
+    cells: _Cells
+    instances: set[str]
+    """The instances that have answered with it."""
+
+
+def _merged_rows(lines: Iterable[_Line], show: Optional[str], is_terminal: bool) -> list[_PrintedRow]:
+    """Returns the rows of one DID. Of those that mean the same, the first one stays."""
+    by_meaning: dict[object, _PrintedRow] = {}
+    for line in lines:
+        for meaning, cells in _rows(line, show, is_terminal):
+            row = by_meaning.setdefault(meaning, _PrintedRow(meaning, cells, set()))
+            row.instances.update(line.get("instances", ()))
+    return list(by_meaning.values())
 
 
 def print_counts(counts: _Line) -> None:
@@ -77,7 +93,7 @@ def print_counts(counts: _Line) -> None:
         for value in facet["values"]:
             click.echo(printable(f"{value['hits']:>{len(str(hits))}}{more}  {facet['name']}={value['value']}"))
         if facet["more_values"]:
-            click.echo(printable(f"rarer values of {facet['name']} that are not listed: {facet['more_values']}"))
+            click.echo(printable(f"rarer values of {facet['name']} that are not replicas: {facet['more_values']}"))
 
 
 def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple[object, _Cells]]:
@@ -102,27 +118,40 @@ def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple
 def _replicas(line: _Line) -> dict[str, str]:
     """Returns the RSE of each address. The public routes have a list, and Rucio has an object."""
     with suppress(AttributeError, LookupError, TypeError):
-        listed = line.get("replicas") or [{**at, "pfn": pfn} for pfn, at in line.get("pfns", {}).items()]
-        return {str(replica["pfn"]): str(replica["rse"]) for replica in listed}
+        replicas = line.get("replicas") or [{**at, "pfn": pfn} for pfn, at in line.get("pfns", {}).items()]
+        return {str(replica["pfn"]): str(replica["rse"]) for replica in replicas}
     return {"": "its replicas cannot be read"}
 
 
 def _summary(line: _Line, is_terminal: bool) -> _Cells:
-    """Returns the cells about a DID. The last one is its title."""
-    count, files, number = line.get("bytes"), line.get("length"), line.get("record_id")
-    has_unit = is_terminal and isinstance(count, int) and 0 <= count <= NUMBER_MAX
+    """Returns the cells about a DID, with "" for what it lacks. The last one is its title."""
+    record_id = line.get("record_id")
     cells = (
         line.get("did_type") or line.get("type"),
-        count and (size(count) if has_unit else f"{count} bytes"),
-        files and ("1 file" if files == 1 else f"{files} files"),
+        _size_cell(line.get("bytes"), is_terminal),
+        _length_cell(line.get("length")),
         line.get("state"),
         line.get("home") and f"home {line['home']}",
         line.get("doi") and f"doi:{line['doi']}",
-        number is not None and f"record {number}",
-        is_terminal and _facet_values(line),
+        "" if record_id is None else f"record {record_id}",
+        _facet_values(line) if is_terminal else "",
         line.get("title"),
     )
     return tuple(str(cell or "") for cell in cells)
+
+
+def _size_cell(byte_count: Any, is_terminal: bool) -> str:
+    if not byte_count:
+        return ""
+    if is_terminal and isinstance(byte_count, int) and 0 <= byte_count <= NUMBER_MAX:
+        return size(byte_count)
+    return f"{byte_count} bytes"
+
+
+def _length_cell(file_count: Any) -> str:
+    if not file_count:
+        return ""
+    return "1 file" if file_count == 1 else f"{file_count} files"
 
 
 def _facet_values(line: _Line) -> str:
@@ -153,6 +182,8 @@ def _assignments(path: str, value: Any) -> Iterator[_Assignment]:
 
 
 def _print(did: str, cells: _Cells, is_terminal: bool, has_title: bool) -> None:
+    """Prints one row. Its last cell names the instances, and with `has_title` the one before is the
+    title. In a terminal, the title and the DID then get lines of their own."""
     texts = [printable(cell) for cell in (did, *cells)]
     if is_terminal:
         texts = [click.style(text, fg="red", bold=True) if text == SUSPENDED else text for text in texts]

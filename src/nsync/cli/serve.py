@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from nsync.instance.config import Settings
 
 SECONDS_MAX, BULK_MAX = 86_400, 100_000
-"""Repeat the limits of `nsync.instance.config`, which is not imported before the command runs."""
+"""The same limits as in `nsync.instance.config`, which is not imported before the command runs."""
 
 
 @click.command(epilog=examples("nsync serve", "nsync serve --dry-run"))
@@ -68,9 +68,9 @@ def serve(
     if json_:
         as_json([report._asdict() for report in reports])
     else:
-        for sync_report in reports:
-            moved = f"pulled {sync_report.pulled} segments, pushed {sync_report.pushed}"
-            click.echo(f"{sync_report.peer}: {sync_report.error or moved}")
+        for report in reports:
+            moved = f"pulled {report.pulled} segments, pushed {report.pushed}"
+            click.echo(f"{report.peer}: {report.error or moved}")
     failed = [report for report in reports if report.error]
     if failed:
         fail("; ".join(report.error for report in failed), exit_codes.UNREACHABLE)
@@ -78,16 +78,16 @@ def serve(
 
 def _print_dry_run(settings: Settings, json_: bool) -> None:
     logging.getLogger("nsync").setLevel(logging.ERROR)  # the result is printed below
-    found = library.installation.rehearse(settings, Terminal())
+    rehearsal = library.installation.rehearse(settings, Terminal())
     if json_:
-        as_json(found._asdict())
+        as_json(rehearsal._asdict())
         return
-    click.echo(f"would publish: {_counted(found.published)}")
-    click.echo(f"would apply changesets: {_counted(found.changesets)}")
-    click.echo(f"would apply statements: {_counted(found.applied)}")
-    for fact, reason in found.parked:
+    click.echo(f"would publish: {_counted(rehearsal.published)}")
+    click.echo(f"would apply changesets: {_counted(rehearsal.changesets)}")
+    click.echo(f"would apply statements: {_counted(rehearsal.applied)}")
+    for fact, reason in rehearsal.parked:
         click.echo(f"would park {fact}: {reason}")
-    if not found.is_all:
+    if not rehearsal.is_all:
         click.echo(
             "and perhaps more: the time was too short for everything, a node was at work, or transactions of Rucio"
             " were still running; try again"

@@ -1,4 +1,4 @@
-"""Words the reports that both a command and the dashboard show."""
+"""Makes the texts of the reports that both a command and the dashboard show."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def _scopes(home: str, scopes: Sequence[str]) -> str:
     return f"{home}: {', '.join(scopes[:SCOPES_SHOWN])}{more}" if scopes else home
 
 
-def _progress(found: PeerProgress) -> str:
-    if found.ops:
-        return f"{found.ops} ops {found.state}"
-    return {"same": "all", "unknown": "?"}.get(found.state, found.state)
+def _progress(progress: PeerProgress) -> str:
+    if progress.ops:
+        return f"{progress.ops} ops {progress.state}"
+    return {"same": "all", "unknown": "?"}.get(progress.state, progress.state)
 
 
 # ---- peers
@@ -95,39 +95,41 @@ def statement(statement: StatementReport) -> str:
     )
 
 
-def did_title(found: DidStatus) -> str:
+def did_title(status: DidStatus) -> str:
     """Returns the title of `did_table`."""
-    total, seen = found.progress.changesets, found.progress.acknowledged
-    return f"changesets with statements about {found.did}: {total}; its home has seen {seen}"
+    total, seen = status.progress.changesets, status.progress.acknowledged
+    return f"changesets with statements about {status.did}: {total}; its home has seen {seen}"
 
 
-def did_table(found: DidStatus) -> TextTable:
+def did_table(status: DidStatus) -> TextTable:
     """Returns how many of the changesets about a DID each instance has."""
-    total, rows = found.progress.changesets, []
-    for name, progress in sorted(found.progress.instances.items()):
+    total, rows = status.progress.changesets, []
+    for name, progress in sorted(status.progress.instances.items()):
         has = "?" if progress.has is None else f"{progress.has} of {total}"
         here = f"{total} of {total} (here)"
-        rows.append((name, str(progress.said), here if name == found.instance else has, f"{progress.saw} of {total}"))
+        rows.append((name, str(progress.said), here if name == status.instance else has, f"{progress.saw} of {total}"))
     return TextTable(("instance", "made", "has (reported)", "has seen (signed)"), rows)
 
 
-def did_lines(found: DidStatus) -> Iterator[str]:
+def did_lines(status: DidStatus) -> Iterator[str]:
     """Yields what this instance has of a DID, and what is wrong with it."""
-    yield f"shown: {found.shown or 'nothing'}"
-    if found.opendata == SUSPENDED:
-        listing = "may still show it here, as rows are parked" if found.parked else "leaves it out"
+    yield f"shown: {status.shown or 'nothing'}"
+    if status.opendata == SUSPENDED:
+        listing = "may still show it here, as rows are parked" if status.parked else "leaves it out"
         yield (
             f"open data: SUSPENDED. Rucio's open-data listing {listing}, and it is still shared;"
             " 'nsync did withdraw' at its home takes it back"
         )
-    yield f"row in Rucio: {'yes' if found.has_row else 'no'}"
-    if (verdict := found.verdict) is not None:
+    yield f"row in Rucio: {'yes' if status.has_row else 'no'}"
+    if (verdict := status.verdict) is not None:
         why = f"{verdict.cause}: {verdict.text}" if verdict.cause else f"files: {verdict.files}"
-        yield f"{verdict.state} here ({why})" + (f"\n  to do: {verdict.fix}" if verdict.fix else "")
-    for left_out in found.withheld:
-        yield f"withheld: {left_out}\n  to do: {left_out.fix}"
-    for fact, reason in found.parked.items():
+        to_do = f"\n  to do: {verdict.fix}" if verdict.fix else ""
+        yield f"{verdict.state} here ({why}){to_do}"
+    for withheld in status.withheld:
+        yield f"withheld: {withheld}\n  to do: {withheld.fix}"
+    for fact, reason in status.parked.items():
         yield f"parked: {fact}\n  {reason}"
-    for difference in (difference for difference in found.differences if difference.standing != "withheld"):
-        what = shown(difference.field or difference.what)
-        yield f"{difference.standing}: {difference.fact}: {what}\n  to resolve: {difference.resolve}"
+    for difference in status.differences:
+        if difference.standing != "withheld":  # those are listed above
+            what = shown(difference.field or difference.what)
+            yield f"{difference.standing}: {difference.fact}: {what}\n  to resolve: {difference.resolve}"
