@@ -105,11 +105,11 @@ def rebuild(json_: bool) -> None:
 
     Exit codes: 0 done, 1 failed.
     """
-    moved = library.installation.rebuild()
+    changed_entries = library.installation.rebuild()
     if json_:
-        as_json({"changed": moved})
+        as_json({"changed": changed_entries})
     else:
-        click.echo(f"the catalogue was derived again: {moved} entries have changed")
+        click.echo(f"the catalogue was derived again: {changed_entries} entries have changed")
 
 
 @bridge.command(epilog=examples("nsync bridge remove", "nsync bridge remove --data --tables"))
@@ -140,17 +140,17 @@ def remove(tables: bool, data: bool, dry_run: bool, yes: bool, json_: bool) -> N
     if dry_run:
         _print_sql(library.installation.remove_sql(tables), json_)
         return
-    dropped, found = library.installation.remove(Terminal(yes), tables, data)
+    dropped, foreign_data = library.installation.remove(Terminal(yes), tables, data)
     if json_:
-        counts = {} if found is None else {"removed": found.removed, "left": found.left}
+        counts = {} if foreign_data is None else {"removed": foreign_data.removed, "left": foreign_data.left}
         as_json({"triggers": dropped, "tables": tables, **counts})
         return
-    if found is not None:
-        click.echo(f"foreign data removed: {_counts(found.removed) or 'nothing'}")
-        for holder, count in sorted(found.left.items()):
-            click.echo(f"not removed: {count} DIDs, since local {holder} hold them")
+    if foreign_data is not None:
+        click.echo(f"foreign data removed: {_counts(foreign_data.removed) or 'nothing'}")
+        for needed_by, count in sorted(foreign_data.left.items()):
+            click.echo(f"not removed: {count} DIDs, since local {needed_by} hold them")
     click.echo("the triggers and the nsync tables are removed" if tables else "the triggers are removed")
 
 
-def _counts(found: Mapping[str, int]) -> str:
-    return ", ".join(f"{count} {what}" for what, count in sorted(found.items()) if count)
+def _counts(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{count} {what}" for what, count in sorted(counts.items()) if count)

@@ -181,8 +181,8 @@ def _print_member(member: Organisation, heir: Optional[str]) -> None:
     left = ", has left" if member.has_left else ""
     scopes, dois = ", ".join(map(quoted, member.scopes)), ", ".join(map(quoted, member.dois))
     click.echo(f"{member.name}: scopes {scopes}; DOIs {dois or 'none'}{left}")
-    holder = "" if heir is None else f", held by its heir {heir}"
-    click.echo(f"  root keys{holder}: {', '.join(sorted(root.hex() for root in member.roots))}")
+    key_owner = "" if heir is None else f", held by its heir {heir}"
+    click.echo(f"  root keys{key_owner}: {', '.join(sorted(root.hex() for root in member.roots))}")
     for instance in member.instances:
         rucio = f", Rucio at {instance.rucio}" if instance.rucio else ""
         click.echo(f"  {instance.name} at {quoted(instance.url)}{rucio}")

@@ -61,10 +61,10 @@ def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) ->
 
 
 def _all_formats(citation: Citation) -> dict[str, Any]:
-    said = {
+    summary = {
         "did": citation.did,
         "doi": citation.doi or None,
         "is_suspended": citation.is_suspended,
         "missing": citation.missing,
     }
-    return {**said, "text": as_text(citation), "bibtex": as_bibtex(citation), "datacite": as_datacite(citation)}
+    return {**summary, "text": as_text(citation), "bibtex": as_bibtex(citation), "datacite": as_datacite(citation)}

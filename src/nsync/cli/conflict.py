@@ -49,13 +49,13 @@ def list_(all_: bool, json_: bool) -> None:
 
     Exit codes: 0 there are none, 1 failed, 4 there are some.
     """
-    with library.conflicts.unresolved() as found:
+    with library.conflicts.unresolved() as unresolved:
         if json_:
-            facts = map(library.conflicts.fact_json, found.facts())
-            stream_json({"conflicts": [conflict.as_json() for conflict in found.conflicts]}, "parked", facts)
+            facts = map(library.conflicts.fact_json, unresolved.facts())
+            stream_json({"conflicts": [conflict.as_json() for conflict in unresolved.conflicts]}, "parked", facts)
         else:
-            _print_list(found, all_)
-    if found:
+            _print_list(unresolved, all_)
+    if unresolved:
         raise SystemExit(exit_codes.ATTENTION)
 
 
@@ -75,17 +75,17 @@ def show(what: str, json_: bool) -> None:
 
     Exit codes: 0 nothing was found, 1 failed, 4 there are conflicts or parked facts.
     """
-    with library.conflicts.unresolved(what) as found:
-        warn(found.unknown_name())
+    with library.conflicts.unresolved(what) as unresolved:
+        warn(unresolved.unknown_name())
         if json_:
-            batches = {name: batch._asdict() for name, batch in found.batch_reports().items()}
-            conflicts = [conflict.as_json() for conflict in found.conflicts]
-            stream_json({"conflicts": conflicts, "batches": batches}, "parked", found.details())
-        elif found:
-            _print_details(found)
+            batches = {name: batch._asdict() for name, batch in unresolved.batch_reports().items()}
+            conflicts = [conflict.as_json() for conflict in unresolved.conflicts]
+            stream_json({"conflicts": conflicts, "batches": batches}, "parked", unresolved.details())
+        elif unresolved:
+            _print_details(unresolved)
         else:
             click.echo(f"{what}: no conflict, and nothing of it is parked here; 'nsync conflict list' lists all")
-    if found:
+    if unresolved:
         raise SystemExit(exit_codes.ATTENTION)
 
 
@@ -116,19 +116,19 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
             f"a parked batch cannot be accepted as a whole; 'nsync conflict accept \"{batch}\" --partial' writes the"
             " part that fits"
         )
-    found, question = library.decisions.preview_accept(batch), _Question(yes)
+    preview, question = library.decisions.preview_accept(batch), _Question(yes)
     if not json_:
         name = Batch(batch, BatchKind.PARTIAL).name
-        click.echo(f"{found.written} facts of {batch} are written, {len(found.rest)} stay parked as '{name}':")
-        causes = [parked_fact for parked_fact in found.rest if parked_fact.is_cause]
+        click.echo(f"{preview.written} facts of {batch} are written, {len(preview.rest)} stay parked as '{name}':")
+        causes = [parked_fact for parked_fact in preview.rest if parked_fact.is_cause]
         _print_parked(sorted(causes, key=lambda parked_fact: parked_fact.reason), all_=False)
-        _print_waiting(len(found.rest) - len(causes))
+        _print_waiting(len(preview.rest) - len(causes))
     if not dry_run:
         question.confirm(f"Write the other facts of {batch}?")
         library.decisions.accept(batch)
     if json_:
-        rest = list(map(library.conflicts.fact_json, found.rest))
-        as_json({"batch": batch, "written": found.written, "rest": rest, "dry_run": dry_run})
+        rest = list(map(library.conflicts.fact_json, preview.rest))
+        as_json({"batch": batch, "written": preview.written, "rest": rest, "dry_run": dry_run})
     elif not dry_run:
         click.echo("accepted: the node writes what fits within 30 s")
 
@@ -169,46 +169,46 @@ class _Question(Dialogue):
 # ---- output
 
 
-def _print_list(found: Unresolved, all_: bool) -> None:
-    _print_conflicts(found, all_)
-    _print_parked(found.causes_by_reason(), all_)
+def _print_list(unresolved: Unresolved, all_: bool) -> None:
+    _print_conflicts(unresolved, all_)
+    _print_parked(unresolved.causes_by_reason(), all_)
     if all_:
-        _print_parked(found.waiting_by_reason(), all_)
+        _print_parked(unresolved.waiting_by_reason(), all_)
     else:
-        _print_waiting(found.waiting)
-    for batch, batch_facts in groupby(found.kept(), key=lambda parked_fact: parked_fact.batch):
+        _print_waiting(unresolved.waiting)
+    for batch, batch_facts in groupby(unresolved.kept(), key=lambda parked_fact: parked_fact.batch):
         click.echo(f"no longer shared, but still in this Rucio (batch '{batch}'):")
         _print_first((parked_fact.reason for parked_fact in batch_facts), all_)
-    if found.has_unwritten:
+    if unresolved.has_unwritten:
         click.echo(
             "'nsync conflict show BATCH' shows details, and 'nsync conflict accept BATCH --partial' writes the"
             " part that fits"
         )
 
 
-def _print_details(found: Unresolved) -> None:
-    for conflict in found.conflicts:
-        _print_rule(conflict, found.instance)
+def _print_details(unresolved: Unresolved) -> None:
+    for conflict in unresolved.conflicts:
+        _print_rule(conflict, unresolved.instance)
         click.echo(f"  {_conflict_text(conflict)}\n    stamps: {conflict.conflict.stamps}")
-    for fact in found.details(DETAILS_MAX):
+    for fact in unresolved.details(DETAILS_MAX):
         click.echo(f"{fact['fact']}: parked with {fact['batch']} since {fact['since']}")
         click.echo(f"  {fact['reason']}\n  in Rucio: {fact['here']}")
-    if (more := sum(found.batches.values()) - DETAILS_MAX) > 0:
+    if (more := sum(unresolved.batches.values()) - DETAILS_MAX) > 0:
         click.echo(f"and {more} more (--json shows all)")
-    for name, batch in found.batch_reports().items():
+    for name, batch in unresolved.batch_reports().items():
         summary = ", ".join(f"{count} {kind}{'s' if count > 1 else ''}" for kind, count in batch.waits.items())
         click.echo(f"parked with {name}: {summary}\n  {batch.accept}")
 
 
-def _print_conflicts(found: Unresolved, all_: bool) -> None:
+def _print_conflicts(unresolved: Unresolved, all_: bool) -> None:
     """Prints the conflicts by who must act and by merge rule, those of this instance first."""
 
     def group(conflict: OpenConflict) -> tuple[object, ...]:
-        return (found.instance not in conflict.who, conflict.who, conflict.conflict.rule)
+        return (unresolved.instance not in conflict.who, conflict.who, conflict.conflict.rule)
 
-    for _, grouped in groupby(sorted(found.conflicts, key=group), key=group):
+    for _, grouped in groupby(sorted(unresolved.conflicts, key=group), key=group):
         alike = list(grouped)
-        _print_rule(alike[0], found.instance)
+        _print_rule(alike[0], unresolved.instance)
         _print_first(map(_conflict_text, alike), all_)
 
 
@@ -218,10 +218,10 @@ def _print_rule(conflict: OpenConflict, me: str) -> None:
 
 
 def _conflict_text(conflict: OpenConflict) -> str:
-    found = conflict.conflict
+    outcome = conflict.conflict
     return (
-        f"{conflict.key}\n    in effect:  {found.winner}\n    overruled:  {found.loser}\n"
-        f"    to resolve: {found.resolve}"
+        f"{conflict.key}\n    in effect:  {outcome.winner}\n    overruled:  {outcome.loser}\n"
+        f"    to resolve: {outcome.resolve}"
     )
 
 
@@ -233,6 +233,7 @@ def _print_parked(facts: Iterable[ParkedFact], all_: bool) -> None:
 
 
 def _print_first(texts: Iterator[str], all_: bool) -> None:
+    """Prints the first of `texts`, or all, and then counts what is left in the iterator."""
     for text in texts if all_ else islice(texts, LISTED_MAX):
         click.echo(f"  {text}")
     if rest := sum(1 for _ in texts):

@@ -59,47 +59,47 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
     Exit codes: 0 done, 1 failed (the message says why and what to do), 2 wrong usage.
     """
     preflight.check()
-    place = directory or Path(tempfile.mkdtemp(prefix="nsync-demo-"))
-    place.mkdir(exist_ok=True, parents=True)
+    testbed_dir = directory or Path(tempfile.mkdtemp(prefix="nsync-demo-"))
+    testbed_dir.mkdir(exist_ok=True, parents=True)
 
     def say(line: str) -> None:
         click.echo(line, err=json_)
 
-    if layout.exists(place) and layout.load(place).in_containers:
-        _print(_run_in_containers(layout.load(place), file_count, say), json_)
+    if layout.exists(testbed_dir) and layout.load(testbed_dir).in_containers:
+        _print(_run_in_containers(layout.load(testbed_dir), file_count, say), json_)
         return
-    place.chmod(0o711)  # the user of PostgreSQL has a directory below
-    if layout.exists(place):
+    testbed_dir.chmod(0o711)  # the user of PostgreSQL has a directory below
+    if layout.exists(testbed_dir):
         raise NsyncError(
-            f"there is a testbed in {place} already, and the demonstration makes a new one; remove it, or give another"
-            " --dir"
+            f"there is a testbed in {testbed_dir} already, and the demonstration makes a new one; remove it, or"
+            " give another --dir"
         )
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the testbed is always stopped
-    _print(_run_demo(place, count, file_count, keep, say), json_)
+    _print(_run_demo(testbed_dir, count, file_count, keep, say), json_)
     if keep:
-        nsync, where = program(), shlex.quote(str(place))
+        nsync, where = program(), shlex.quote(str(testbed_dir))
         say(
             f'the testbed is still running; to use it: eval "$({nsync} testbed env --dir {where} atlas)" && rucio'
             " opendata did list"
         )
-        say(f"the page for readers: {layout.load(place).instances[0].page_url}")
+        say(f"the page for readers: {layout.load(testbed_dir).instances[0].page_url}")
         say(f"stop it: {nsync} testbed down --dir {where}")
     elif directory is None:
-        shutil.rmtree(place)
+        shutil.rmtree(testbed_dir)
 
 
-def _run_demo(place: Path, count: int, file_count: int, keep: bool, say: Say) -> demonstration.Report:
-    """Starts the testbed and runs the demonstration. Stops the testbed, unless all went well and it
-    is to be kept."""
-    control.start_detached(place, [f"--instances={count}", f"--share={demonstration.SHARE}", "--daemons"], say)
+def _run_demo(testbed_dir: Path, count: int, file_count: int, keep: bool, say: Say) -> demonstration.Report:
+    """Starts the testbed and runs the demonstration. Stops the testbed, unless all went well and
+    `keep` is set."""
+    control.start_detached(testbed_dir, [f"--instances={count}", f"--share={demonstration.SHARE}", "--daemons"], say)
     try:
-        report = demonstration.run(layout.load(place), file_count, say)
+        report = demonstration.run(layout.load(testbed_dir), file_count, say)
     except BaseException:
-        control.down(layout.load(place))
-        say(f"data and logs are in {place}")
+        control.down(layout.load(testbed_dir))
+        say(f"data and logs are in {testbed_dir}")
         raise
     if not keep:
-        control.down(layout.load(place))
+        control.down(layout.load(testbed_dir))
     return report
 
 

@@ -105,8 +105,8 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
         click.echo(_STAYS_SHARED)
     if did in map(str, result.open_here):
         click.echo(f"the open-data listing of this Rucio still shows it: make {did} SUSPENDED")
-    if holders := ", ".join(open_did for open_did in map(str, result.open_here) if open_did != did):
-        click.echo(f"the open-data listing of this Rucio still shows it, through {holders}: suspend that, or detach it")
+    if parents := ", ".join(open_did for open_did in map(str, result.open_here) if open_did != did):
+        click.echo(f"the open-data listing of this Rucio still shows it, through {parents}: suspend that, or detach it")
 
 
 @click.command(short_help="List the withdrawn DIDs.", epilog=examples("nsync did withdrawn"))
@@ -170,27 +170,29 @@ def kept(did: Optional[str], json_: bool) -> None:
     Exit codes: 0 done, 1 failed, 4 a listed copy may be the last one in the federation.
     """
     instance = library.listings.instance_name()
-    last: set[bool] = set()
+    has_any = has_last_copy = False
 
-    def listed() -> Iterator[KeptFile]:
+    def files() -> Iterator[KeptFile]:
+        """Yields the files, and notes what is among them. They can be too many to be collected."""
+        nonlocal has_any, has_last_copy
         for file in library.listings.kept_files(None if did is None else param_types.did_named(did), Terminal()):
-            last.add(file.may_be_last)
+            has_any = True
+            has_last_copy = has_last_copy or file.may_be_last
             yield file
 
     if json_:
-        stream_json({"instance": instance}, "kept", (file._asdict() for file in listed()))
+        stream_json({"instance": instance}, "kept", (file._asdict() for file in files()))
     else:
-        _print_kept(listed())
-    if not last and not json_:
-        click.echo("nothing is kept" if did is None else f"nothing is kept for {did}")
-    if any(last):
+        _print_kept(files())
+        if not has_any:
+            click.echo("nothing is kept" if did is None else f"nothing is kept for {did}")
+    if has_last_copy:
         raise SystemExit(exit_codes.ATTENTION)
 
 
-def _print_kept(found: Iterable[KeptFile]) -> None:
-    for (rule, account, rule_did, dataset), files in groupby(
-        found, attrgetter("rule", "account", "rule_did", "dataset")
-    ):
+def _print_kept(kept_files: Iterable[KeptFile]) -> None:
+    heading_of = attrgetter("rule", "account", "rule_did", "dataset")
+    for (rule, account, rule_did, dataset), files in groupby(kept_files, heading_of):
         click.echo(f"rule {rule} of {account}, made for {rule_did}, keeps in {dataset}:")
         for file in files:
             why = f"taken out of {file.taken_from} by changeset {file.changeset} at {time_of(Stamp(file.since_ms, 0))}"
@@ -293,11 +295,11 @@ def list_(
     Exit codes: 0 done, 1 failed.
     """
     instance = library.listings.instance_name()
-    found = library.listings.dids(DidFilter(home, scope, STATES.get(state or ""), here, all_, doi), Terminal())
+    dids = library.listings.dids(DidFilter(home, scope, STATES.get(state or ""), here, all_, doi), Terminal())
     if json_:
-        stream_json({"instance": instance}, "dids", ({**listed._asdict(), "did": str(listed.did)} for listed in found))
+        stream_json({"instance": instance}, "dids", ({**listed._asdict(), "did": str(listed.did)} for listed in dids))
         return
-    for listed in found:
+    for listed in dids:
         cause = f" ({listed.cause})" if listed.here == INCOMPLETE else ""
         state = SUSPENDED if listed.opendata == SUSPENDED else (listed.opendata or "shared").lower()
         click.echo(f"{listed.did}  {listed.type.lower()}  {state}  {listed.origin}  {listed.here}{cause}")
@@ -317,13 +319,11 @@ def withheld(json_: bool) -> None:
     instance, rest = library.listings.instance_name(), library.listings.withheld_values()
     first = list(islice(rest, 1))
     if json_:
-        stream_json(
-            {"instance": instance}, "withheld", (withheld_value.as_json() for withheld_value in chain(first, rest))
-        )
+        stream_json({"instance": instance}, "withheld", (row.as_json() for row in chain(first, rest)))
     elif not first:
         click.echo("nothing is withheld")
     else:
-        for withheld_value in chain(first, rest):
-            click.echo(f"{withheld_value}\n  to do: {withheld_value.fix}")
+        for row in chain(first, rest):
+            click.echo(f"{row}\n  to do: {row.fix}")
     if first:
         raise SystemExit(exit_codes.ATTENTION)

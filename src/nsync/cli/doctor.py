@@ -32,13 +32,13 @@ def doctor(segments: bool, json_: bool) -> None:
 
     Exit codes: 0 no problems, 1 failed, 4 something needs attention.
     """
-    found = library.doctor.report(_progress() if segments else None)
+    results = library.doctor.report(_progress() if segments else None)
     if json_:
-        as_json([result.as_json() for result in found])
+        as_json([result.as_json() for result in results])
     else:
-        for result in found:
+        for result in results:
             _print(result)
-    if any(result.needs_attention for result in found):
+    if any(result.needs_attention for result in results):
         raise SystemExit(exit_codes.ATTENTION)
 
 

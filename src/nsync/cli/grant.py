@@ -83,12 +83,12 @@ def add(
 @json_option()
 def list_(json_: bool) -> None:
     """List the grants of all organisations, and which of them [nsync] mirrors manages."""
-    found = library.grants.listing()
+    grants = library.grants.listing()
     if json_:
-        as_json([_grant_json(grant) for grant in found])
+        as_json([_grant_json(grant) for grant in grants])
         return
     table = Table("by", "grant", "to", "scope", "prefix", "verbs", "until", "")
-    for listed_grant in found:
+    for listed_grant in grants:
         given, until = listed_grant.recorded.grant, _grant_json(listed_grant)["until"] or ""
         verbs = ", ".join(given.verbs)
         add_row(
@@ -103,12 +103,14 @@ def list_(json_: bool) -> None:
             _state(listed_grant),
         )
     Console().print(table)
-    keepers = sorted({grant.maintained_by for grant in found if grant.maintained_by and not grant.recorded.revocations})
-    if keepers:
+    maintainers = sorted(
+        {grant.maintained_by for grant in grants if grant.maintained_by and not grant.recorded.revocations}
+    )
+    if maintainers:
         click.echo(
-            f"automatic: made by [nsync] mirrors at {', '.join(keepers)}, and revoked if that no longer allows it"
+            f"automatic: made by [nsync] mirrors at {', '.join(maintainers)}, and revoked if that no longer allows it"
         )
-    for given in library.grants.not_renewed(found):
+    for given in library.grants.not_renewed(grants):
         click.echo(
             f"revoked by hand, so [nsync] mirrors does not renew it; to give it back: 'nsync grant add {given.to}"
             f" {given.scope} replica'"
@@ -118,7 +120,9 @@ def list_(json_: bool) -> None:
 def _state(grant: ListedGrant) -> str:
     if grant.recorded.revocations:
         return "revoked by hand" if grant.is_refused else "revoked"
-    return "ended" if grant.recorded.has_ended(wall_ms()) else "automatic" if grant.maintained_by else ""
+    if grant.recorded.has_ended(wall_ms()):
+        return "ended"
+    return "automatic" if grant.maintained_by else ""
 
 
 def _grant_json(grant: ListedGrant) -> dict[str, Any]:

@@ -22,17 +22,17 @@ from nsync.clocks import wall_ms
 @json_option()
 def list_(json_: bool) -> None:
     """List the sources, with the amount and the age of their imported data."""
-    found, now_ms = library.remotes.listing(library.remotes.own_database()), wall_ms()
+    sources, now_ms = library.remotes.listing(library.remotes.own_database()), wall_ms()
     if json_:
-        as_json([source.as_json(now_ms) for source in found])
+        as_json([source.as_json(now_ms) for source in sources])
         return
-    for source in found:
+    for source in sources:
         lines = [f"{source.name}  {source.url}", source.said(now_ms), source.problem]
         waits = f"the removal of {source.waiting} {'waits for approval' if source.waits else 'is approved'}"
         if any(source.waiting):
             lines.append(waits)
         click.echo("\n  ".join(map(printable, filter(None, lines))))
-    if not found:
+    if not sources:
         click.echo("No other Rucio is imported.")
 
 

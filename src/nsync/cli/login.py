@@ -84,25 +84,18 @@ def _return_to_own_configuration() -> dict[str, Optional[str]]:
 
 
 def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]]:
-    """Writes a configuration and a token for `instance`.
+    """Writes a configuration and a token for `instance`. `config` is the user's own rucio.cfg.
 
     Returns the environment variables with which `rucio` uses them; None unsets one.
     """
     from nsync.client.credentials import no_discovery
 
     account = client.whoami()["account"]
-    listed = {member["name"]: member for member in _get(client, "nsync/instances").json()}
-    if instance not in listed or listed[instance]["me"]:
-        others = choices(instance, [name for name, member in listed.items() if not member["me"]])
-        raise ConfigError(f"{instance!r} is not another instance of the federation; choose from {others}")
-    other = listed[instance]
-    if other["rucio"] is None:
-        raise ConfigError(
-            f"{instance} has not published the address of its Rucio server; its operator does that with 'nsync init"
-            " --rucio URL'"
-        )
-    place = f"nsync/at/{instance}/{account}"
-    token = _get_token(client, place, instance)
+    member = _other_member(client, instance)
+    # The user's own instance gives out the tokens for the other one, at this path.
+    auth_path = f"nsync/at/{instance}/{account}"
+    token = _get_token(client, auth_path, instance)
+
     directory = Path(click.get_app_dir("nsync"))
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     # Otherwise a client with OIDC finds and sends the bearer token for the user's own instance.
@@ -111,37 +104,56 @@ def _log_in(client: Any, config: Path, instance: str) -> dict[str, Optional[str]
     # Shells share the files only if they are the same user, and return to the same environment.
     origin = json.dumps([str(config), client.auth_host, client.auth_type, own_environment])
     stem = f"{instance}.{account}.{blake2b(origin.encode(), digest_size=6).hexdigest()}"
-    written, token_file = directory / f"{stem}.cfg", directory / f"{stem}.token"
+    config_file, token_file = directory / f"{stem}.cfg", directory / f"{stem}.token"
+
     write_atomically(token_file, token, 0o600)
-    text = io.StringIO()
-    parser = configparser.ConfigParser(interpolation=None)
-    parser.read(config)
-    changed = {
-        "rucio_host": other["rucio"],
-        "auth_host": f"{client.auth_host}/{place}",
-        "account": other["account"],
+    changed_options = {
+        "rucio_host": member["rucio"],
+        "auth_host": f"{client.auth_host}/{auth_path}",
+        "account": member["account"],
         "auth_token_file_path": str(token_file),
         "oidc_polling": "False",  # polling gets a token for the user's own instance
         "auth_oidc_refresh_active": "False",  # only her own instance could refresh a token
     }
-    escaped = {name: value.replace("%", "%%") for name, value in changed.items()}  # as Rucio's parser wants it
-    mine = configparser.ConfigParser(interpolation=None)
-    mine.read_dict(
-        {
-            "client": {**parser["client"], "auth_type": client.auth_type, **escaped},
-            _SAVED: {"own_environment": own_environment},
-        }
+    write_atomically(config_file, _config_text(config, client.auth_type, changed_options, own_environment), 0o600)
+    return {"RUCIO_CONFIG": str(config_file), "RUCIO_ACCOUNT": member["account"], **hiding}
+
+
+def _other_member(client: Any, instance: str) -> dict[str, Any]:
+    """Returns what the user's own instance knows of `instance`. Raises ConfigError if nobody can
+    work there."""
+    members: dict[str, dict[str, Any]] = {member["name"]: member for member in _get(client, "nsync/instances").json()}
+    if instance not in members or members[instance]["me"]:
+        names = choices(instance, [name for name, member in members.items() if not member["me"]])
+        raise ConfigError(f"{instance!r} is not another instance of the federation; choose from {names}")
+    if members[instance]["rucio"] is None:
+        raise ConfigError(
+            f"{instance} has not published the address of its Rucio server; its operator does that with 'nsync init"
+            " --rucio URL'"
+        )
+    return members[instance]
+
+
+def _config_text(own_config: Path, auth_type: str, changed_options: dict[str, str], own_environment: str) -> str:
+    """Returns the section [client] of the user's rucio.cfg with some options changed, and a section
+    that says how to return."""
+    own = configparser.ConfigParser(interpolation=None)
+    own.read(own_config)
+    escaped = {name: value.replace("%", "%%") for name, value in changed_options.items()}  # for Rucio's parser
+    changed = configparser.ConfigParser(interpolation=None)
+    changed.read_dict(
+        {"client": {**own["client"], "auth_type": auth_type, **escaped}, _SAVED: {"own_environment": own_environment}}
     )
-    mine.write(text)
-    write_atomically(written, text.getvalue(), 0o600)
-    return {"RUCIO_CONFIG": str(written), "RUCIO_ACCOUNT": other["account"], **hiding}
+    text = io.StringIO()
+    changed.write(text)
+    return text.getvalue()
 
 
-def _get_token(client: Any, place: str, instance: str) -> str:
+def _get_token(client: Any, auth_path: str, instance: str) -> str:
     """Returns the user's token for `instance`. Warns if `rucio` will hand it to storages."""
     from nsync.client.credentials import looks_like_jwt
 
-    headers = _get(client, f"{place}/token").headers
+    headers = _get(client, f"{auth_path}/token").headers
     token = str(headers[_TOKEN])
     if looks_like_jwt(token):
         why = headers.get(_WHY_JWT, "your own instance runs nsync 0.2.0; ask its operator to update")

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from nsync.federation.setup_options import SiteOptions
 
 _OPTION = re.compile(r"--[a-z]{2,}(=.*)?")
-"""Matches a word that is an option, although perhaps a mistyped one."""
+"""Matches an argument that is an option, although perhaps a mistyped one."""
 
 
 class _JoinCommand(click.Command):
@@ -36,7 +36,7 @@ class _JoinCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [parameter for parameter in self.get_params(ctx) if isinstance(parameter, click.Option)]
         has_value = {flag: not option.is_flag for option in options for flag in (*option.opts, *option.secondary_opts)}
-        first = 0
+        first = 0  # the index of the first piece, after the options that come before it
         while first < len(args) and args[first].startswith("-"):
             first += 2 if has_value.get(args[first]) else 1
         pieces = list(
@@ -233,7 +233,7 @@ def join(
     Exit codes: 0 done, 1 failed.
     """
     invited = Invitation.read(invitation)
-    given = _site(terminal, **described)
+    given = _site(terminal, **described)  # after the invitation is read, since this may make a sidecar
     member = library.membership.join(invited, given, signing, terminal)
     _finish(member, serve, service, terminal, json_)
 

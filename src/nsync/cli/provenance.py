@@ -38,13 +38,13 @@ def log(did: str, limit: int, json_: bool) -> None:
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
-    found = library.did_report.log(library.did_report.did_in(did), limit)
+    report = library.did_report.log(library.did_report.did_in(did), limit)
     if json_:
-        as_json(found.as_json())
+        as_json(report.as_json())
         return
-    for statement in found.statements:
+    for statement in report.statements:
         click.echo(texts.statement(statement))
-    if found.cut:
+    if report.cut:
         click.echo(f"older statements are left out (--limit, now {limit})")
 
 
@@ -62,15 +62,15 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
-    found = library.did_report.explain(library.did_report.did_in(did), field, limit)
+    report = library.did_report.explain(library.did_report.did_in(did), field, limit)
     if json_:
-        as_json(found.as_json())
+        as_json(report.as_json())
         return
-    if found.opendata == SUSPENDED:
-        click.echo(f"{found.did} is SUSPENDED: readers cannot access it, but it is still shared")
-    for explanation in found.explanations:
+    if report.opendata == SUSPENDED:
+        click.echo(f"{report.did} is SUSPENDED: readers cannot access it, but it is still shared")
+    for explanation in report.explanations:
         click.echo(explanation.text())
-    for fact, reason in found.parked.items():
+    for fact, reason in report.parked.items():
         click.echo(f"parked here: {fact}\n  {reason}")
 
 
@@ -93,14 +93,14 @@ def did_status(did: str, limit: int, json_: bool) -> None:
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
-    found = library.did_report.status(library.did_report.did_in(did), limit)
+    report = library.did_report.status(library.did_report.did_in(did), limit)
     if json_:
-        as_json(found.as_json())
+        as_json(report.as_json())
         return
-    texts.did_table(found).print(texts.did_title(found))
-    for line in texts.did_lines(found):
+    texts.did_table(report).print(texts.did_title(report))
+    for line in texts.did_lines(report):
         click.echo(line)
-    if found.cut:
+    if report.cut:
         click.echo(f"older changesets are left out (--limit, now {limit} ops)")
 
 

@@ -93,7 +93,7 @@ def print_counts(counts: _Line) -> None:
         for value in facet["values"]:
             click.echo(printable(f"{value['hits']:>{len(str(hits))}}{more}  {facet['name']}={value['value']}"))
         if facet["more_values"]:
-            click.echo(printable(f"rarer values of {facet['name']} that are not replicas: {facet['more_values']}"))
+            click.echo(printable(f"rarer values of {facet['name']} that are not listed: {facet['more_values']}"))
 
 
 def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple[object, _Cells]]:

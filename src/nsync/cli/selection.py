@@ -44,12 +44,17 @@ def name_filter(patterns: Optional[str], regexp: Optional[str] = None) -> Callab
         expression = re.compile(regexp or "")
     except (re.error, OverflowError) as error:
         fail(f"{regexp!r} is not a regular expression: {error}")
-    each = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
-    each |= {pattern.replace("[", "[[]") for pattern in each}
-    return lambda name: (
-        expression.search(name) is not None
-        and any(
-            fnmatchcase(name.rpartition("/")[2], pattern) or ("/" in pattern and fnmatchcase(name, pattern))
-            for pattern in each
+    # The whole text is a pattern too, and brackets also stand for themselves.
+    alternatives = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
+    alternatives |= {pattern.replace("[", "[[]") for pattern in alternatives}
+
+    def is_wanted(name: str) -> bool:
+        if expression.search(name) is None:
+            return False
+        last_part = name.rpartition("/")[2]
+        return any(
+            fnmatchcase(last_part, pattern) or ("/" in pattern and fnmatchcase(name, pattern))
+            for pattern in alternatives
         )
-    )
+
+    return is_wanted

@@ -32,17 +32,17 @@ def status(json_: bool) -> None:
     Exit codes: 0 no problems, 1 failed, 3 something must still be fetched, applied or published, 4
     something needs attention.
     """
-    found = library.status.report()
+    checked = library.status.report()
     if json_:
-        as_json(found.as_json())
+        as_json(checked.as_json())
     else:
-        _print(found)
-    raise SystemExit(found.report.summary.exit_code)
+        _print(checked)
+    raise SystemExit(checked.report.summary.exit_code)
 
 
-def _print(found: CheckedInstance) -> None:
-    report = found.report
-    click.echo(found.headline)
+def _print(checked: CheckedInstance) -> None:
+    report = checked.report
+    click.echo(checked.headline)
     for problem in report.summary.problems:
         if problem.code != "node-down":  # the headline has all of it
             click.echo(f"\n{problem.code}: {problem.text}\n  {problem.command}".rstrip())
@@ -53,7 +53,7 @@ def _print(found: CheckedInstance) -> None:
         click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())
     for audit in dict.fromkeys(report.audits):
         click.echo(f"\nwaiting audit: {audit}")
-    for source in found.sources:
+    for source in checked.sources:
         click.echo(f"\nsource {source.name}: {source.said(wall_ms())}")
     _print_logs(report)
     _print_peers(report)
@@ -75,7 +75,9 @@ def _print_peers(report: StatusReport) -> None:
     uneven = {
         name: home for name, home in report.homes.items() if any(peer.state != "same" for peer in home.peers.values())
     }
-    names = sorted({peer for home in uneven.values() for peer, found in home.peers.items() if found.state != "same"})
+    names = sorted(
+        {peer for home in uneven.values() for peer, progress in home.peers.items() if progress.state != "same"}
+    )
     if names:
         texts.progress_table(uneven, names).print("replication progress, as the peers last reported it")
         if any(name in home.peers and home.peers[name].state == "behind" for name, home in uneven.items()):

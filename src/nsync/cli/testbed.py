@@ -48,8 +48,8 @@ def program() -> str:
     """Returns how this shell can call this nsync: by its name if the PATH finds it, otherwise by
     its path."""
     here = Path(sys.executable).with_name("nsync")
-    found = shutil.which("nsync")
-    return "nsync" if found is not None and Path(found) == here else shlex.quote(str(here))
+    on_path = shutil.which("nsync")
+    return "nsync" if on_path is not None and Path(on_path) == here else shlex.quote(str(here))
 
 
 @click.group(epilog=examples("nsync testbed up --detach", 'eval "$(nsync testbed env atlas)"', "nsync testbed down"))
@@ -151,19 +151,23 @@ def down(directory: Path) -> None:
 @json_option()
 def show_status(directory: Path, json_: bool) -> None:
     """Show what is running. The exit code is 1 unless everything that was started is up."""
-    found = layout.load(directory)
-    statuses = status.instance_statuses(found)
+    testbed_layout = layout.load(directory)
+    statuses = status.instance_statuses(testbed_layout)
     if json_:
-        document = {"directory": str(directory), "running": found.running, "instances": [asdict(s) for s in statuses]}
+        document = {
+            "directory": str(directory),
+            "running": testbed_layout.running,
+            "instances": [asdict(s) for s in statuses],
+        }
         click.echo(json.dumps(document, indent=2))
     else:
         Console().print(_status_table(statuses))
         if asked := next((instance for instance in statuses if instance.services["server"].state == "up"), None):
             click.echo(f"the page for readers: {asked.page}")
             click.echo(f"read without an account: export {READER_VARIABLE}={asked.services['server'].url}")
-    if lacks_database := status.lacks_database(found):
+    if lacks_database := status.lacks_database(testbed_layout):
         click.echo("PostgreSQL does not answer; run 'nsync testbed down', and then 'nsync testbed up'", err=True)
-    if lacks_database or not (found.running and all(status.healthy(s) for s in statuses)):
+    if lacks_database or not (testbed_layout.running and all(status.healthy(s) for s in statuses)):
         sys.exit(exit_codes.FAILED)
 
 
@@ -221,9 +225,9 @@ def env(name: str, account: str, server: bool, reader: bool, directory: Path) ->
 @_directory
 def logs(name: str, role: str, count: int, directory: Path) -> None:
     """Print the last lines of an instance's log."""
-    found = layout.load(directory)
-    found.refuse_in_containers(f"logs {found.instance(name).host(role)}")
-    click.echo(last_lines(found.instance(name).log(role), count))
+    testbed_layout = layout.load(directory)
+    testbed_layout.refuse_in_containers(f"logs {testbed_layout.instance(name).host(role)}")
+    click.echo(last_lines(testbed_layout.instance(name).log(role), count))
 
 
 @testbed.command(epilog=examples("nsync testbed path atlas atlas.open:hello"))
@@ -236,8 +240,8 @@ def path(name: str, did: str, rse: Optional[str], directory: Path) -> None:
 
     Change or delete such a file to simulate data loss. Rucio is not notified.
     """
-    for found in disk.paths(layout.load(directory).instance(name), param_types.did_named(did), rse):
-        click.echo(found)
+    for file in disk.paths(layout.load(directory).instance(name), param_types.did_named(did), rse):
+        click.echo(file)
 
 
 _role = click.argument("role", type=click.Choice(supervisor.SERVICES), default="server")

@@ -83,7 +83,7 @@ def upload(
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
     scope, _, name = dataset.partition(":")
-    if instance is not None:
+    if instance is not None:  # this replaces the process, and does not return
         values = {"--rse": rse, "--document": document, "--doi": doi}
         flags = {"--create": create, "--skip": skip, "--record": record, "--publish": publish, "--yes": yes}
         _run_at(instance, [*_options(values, {**flags, "--json": json_}), "--", f'"{dataset}"', *map(str, files)])
@@ -93,12 +93,12 @@ def upload(
 
     made: Optional[UploadedRecord] = None
     with closing(_UploadReport(yes)) as report:
-        told: dict[str, Any] = {"on_skipped": report.skip if skip else None, "progress": report.advance}
+        callbacks: dict[str, Any] = {"on_skipped": report.skip if skip else None, "progress": report.advance}
         if record or publish or document is not None or doi is not None:
             content = None if document is None else read_document(document)
-            made = NsyncClient().upload_record(rse, scope, name, files, content, doi, publish, report.ask, **told)
+            made = NsyncClient().upload_record(rse, scope, name, files, content, doi, publish, report.ask, **callbacks)
         else:
-            NsyncClient().upload(rse, scope, name, files, create=create, **told)
+            NsyncClient().upload(rse, scope, name, files, create=create, **callbacks)
     if json_:
         of_record = {} if made is None else {"state": made.state, "doi": made.doi}
         as_json({"dataset": dataset, "rse": rse, "files": report.total, "skipped": report.skipped, **of_record})
@@ -126,7 +126,10 @@ class _UploadReport:
     def advance(self, step: str, done: int, total: int) -> None:
         assert self._bar is not None
         self.total = total
-        (self._bar.update if done else self._bar.reset)(self._task, description=step, completed=done, total=total)
+        if done:
+            self._bar.update(self._task, description=step, completed=done, total=total)
+        else:  # a new step begins
+            self._bar.reset(self._task, description=step, completed=done, total=total)
 
     def ask(self, record: UploadedRecord) -> None:
         self.close()  # the bar would overwrite the question
@@ -169,6 +172,7 @@ def _describe(record: UploadedRecord) -> None:
 
 
 def _listed(files: Mapping[str, int]) -> list[str]:
+    """Returns a line for each file with its size. Many files are summed by their top folder."""
     if len(files) <= LISTED_MAX:
         return [f"{path}  {size(count)}" for path, count in files.items()]
     at_top = defaultdict(list)

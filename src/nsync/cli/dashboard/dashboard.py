@@ -90,15 +90,15 @@ async def _answer(read: Callable[[Mapping[str, str]], dict[str, Any]], request: 
     """Returns as JSON what `read` finds in the database, or why it finds nothing. It runs in a
     thread."""
     try:
-        found, status = await asyncio.to_thread(read, request.query), 200
+        body, status = await asyncio.to_thread(read, request.query), 200
     except library.did_report.NoStatements as error:
-        found, status = {"error": str(error)}, 404
+        body, status = {"error": str(error)}, 404
     except Exception as error:
         text = user_text(error)
         if text is None:
             raise
-        found, status = {"error": text}, 503
-    return web.json_response(found, status=status, dumps=partial(json.dumps, default=str))
+        body, status = {"error": text}, 503
+    return web.json_response(body, status=status, dumps=partial(json.dumps, default=str))
 
 
 # ---- headers
