@@ -6,6 +6,7 @@ metrics, which are served at the same address (rucio_access.host.database_metric
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -14,6 +15,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from nsync.errors import ConfigError
+from nsync.net import WILDCARDS
 
 LIMITS = {
     "connections": "There are too many connections in total.",
@@ -95,16 +97,13 @@ REGISTRY.register(FOUND)
 _SERVED: set[tuple[str, int]] = set()
 
 
-_WILDCARDS = ("::", "0.0.0.0")  # noqa: S104 - if the operator asks for one
-
-
 def serve(host: str, port: int) -> None:
     """Serves GET /metrics in a thread of its own, until the process ends. Raises ConfigError if the
     address is taken."""
     if (host, port) in _SERVED:
         return
     # Where IPv6 exists, its wildcard usually takes IPv4 too. So one of the two may fail.
-    addresses = _WILDCARDS if host in _WILDCARDS else (host,)
+    addresses = [WILDCARDS[socket.AF_INET6], WILDCARDS[socket.AF_INET]] if host in WILDCARDS.values() else [host]
     errors = []
     for address in addresses:
         try:

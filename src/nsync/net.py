@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import ssl
 import time
 from collections.abc import Iterable, Mapping
@@ -30,6 +31,8 @@ STORAGE_CA = "NSYNC_STORAGE_CA"
 """The variable with a file or folder of the only authorities to trust for storage."""
 CHUNK_BYTES = 1 << 16
 """The size of one read of a body, and so the most by which a body can pass its limit."""
+WILDCARDS = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}  # noqa: S104 - if the operator asks for one
+"""The address that stands for all addresses of this host, in each family."""
 
 
 class Authorities(Enum):
@@ -71,8 +74,8 @@ class HttpPolicy(Enum):
     # A reader at the public routes. It sends no credential, but trusts the checksums that it gets.
     # It waits long, since all members are busy when many jobs start together.
     MEMBER = (Authorities.GRID, ProxyFrom.SHELL, Redirects.KEEP_TLS, 5, 120)
-    # A reader at a storage. Doors redirect to pools, also without TLS, so only the first host gets
-    # the token. Another replica is better than a long wait.
+    # A reader at a storage. Its front end redirects to pools, also without TLS, so only the first
+    # host gets the token. Another replica is better than a long wait.
     STORAGE = (Authorities.STORAGE, ProxyFrom.SHELL, Redirects.ANY, 10, 10)
     # A user at her own server. Rucio's client sends the requests; nsync sets only the two numbers.
     OWN_RUCIO = (Authorities.LOGIN, ProxyFrom.SHELL, Redirects.ANY, 30, 60)
@@ -176,7 +179,7 @@ def read_proxy(option: Callable[[str], str]) -> EgressProxy:
         is_right = parts.scheme == "http" and parts.hostname and parts.port and parts.path in ("", "/")
     except ValueError:
         is_right = False
-    if url and not is_right:  # the text leaves the value out: it may hold a password
+    if url and not is_right:  # the text leaves the value out: it may contain a password
         raise ConfigError("[nsync] egress_proxy: it should be http://HOST:PORT, or http://USER:PASSWORD@HOST:PORT")
     hosts = tuple(direct.replace(",", " ").split())
     if wrong := [host for host in hosts if "/" in host or "*" in host or host.count(":") == 1]:

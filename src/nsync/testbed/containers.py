@@ -17,9 +17,6 @@ from functools import partial
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from sqlalchemy import NullPool, create_engine
 
 from nsync.errors import NsyncError
@@ -31,12 +28,11 @@ from nsync.testbed.instance import write_files
 from nsync.testbed.layout import CONTAINERS, Layout, RucioInstance
 from nsync.testbed.process import stop
 from nsync.testbed.site import PASSWORD
-from nsync.testbed.supervisor import DEFAULT_COUNT, Supervisor, held, until_signalled
+from nsync.testbed.supervisor import DEFAULT_COUNT, Supervisor, locked, until_signalled
+from nsync.transport.http import tls
 
 # deploy/compose/compose.yml has these ports too.
 SERVER_PORT, NODE_PORT, STORAGE_PORT, FTS_PORT = 80, 8440, 443, 8446
-
-CERTIFICATE_DAYS = 3650
 
 
 def plan(directory: Path) -> Layout:
@@ -82,7 +78,7 @@ class ContainerSupervisor(Supervisor):
             connection.exec_driver_sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
 
     def _start_service(self, instance: RucioInstance, role: str) -> Awaitable[None]:
-        """Starts the founder's node here, while the others join. It takes the place of the network,
+        """Starts the founder's node here, while the others join. It stands in for the network,
         whose first port is NODE_PORT."""
         return self._answering(self._spawn(role, instance, self._commands(instance)[role]), instance.charter_url)
 
@@ -90,41 +86,31 @@ class ContainerSupervisor(Supervisor):
 def make_storage_certificate(instance: RucioInstance, trusted: Path) -> None:
     """Gives the storage a certificate for its host name, unless it has one. `nsync verify` demands
     that beyond loopback. It trusts those in the directory `trusted`, its X509_CERT_DIR."""
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, instance.host("storage"))])
-    listed = trusted / f"{_openssl_hash(name)}.0"
-    if listed.exists():
+    host = instance.host("storage")
+    trusted_copy = trusted / f"{_openssl_hash(host)}.0"
+    if trusted_copy.exists():
         return
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.timezone.utc)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(days=1))
-        .not_valid_after(now + datetime.timedelta(days=CERTIFICATE_DAYS))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(instance.host("storage"))]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
+    made = tls.new_certificate(datetime.datetime.now(datetime.timezone.utc), host_name=host)
     own = storage_tls(instance)
     own.mkdir(mode=0o700, exist_ok=True)
     trusted.mkdir(exist_ok=True)
-    (own / "tls.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-    for path in (own / "tls.pem", listed):  # `listed` comes last, because it says that all is there
-        write_atomically(path, certificate.public_bytes(Encoding.PEM).decode())
+    (own / "tls.key").write_bytes(made.key)
+    for path in (own / "tls.pem", trusted_copy):  # the copy comes last, because it says that all is there
+        write_atomically(path, made.certificate.decode())
 
 
-def _openssl_hash(name: x509.Name) -> str:
-    """Returns the hash by which OpenSSL finds a certificate in a directory. `name` must be short
-    and in lower case."""
-    without_header = name.public_bytes()[2:]
+def _openssl_hash(common_name: str) -> str:
+    """Returns the hash by which OpenSSL finds a certificate in a directory. `common_name` must be
+    short and in lower case."""
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, common_name)])
+    without_header = subject.public_bytes()[2:]
     return hashlib.sha1(without_header, usedforsecurity=False).digest()[3::-1].hex()
 
 
 def main(directory: Path) -> None:
     """Runs until SIGTERM or SIGINT."""
     try:
-        with held(directory):
+        with locked(directory):
             testbed = layouts.load(directory) if layouts.exists(directory) else plan(directory)
             asyncio.run(until_signalled(ContainerSupervisor(testbed, True, partial(print, flush=True))))
     except NsyncError as error:

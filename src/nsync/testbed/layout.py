@@ -2,7 +2,7 @@
 running.
 
 Everything is in one file, `testbed.json`, which only the supervisor writes. Ports are chosen once,
-when the testbed is created. They stay the same over restarts, because the signed charter holds the
+when the testbed is created. They stay the same over restarts, because the signed charter has the
 URLs.
 """
 
@@ -163,7 +163,7 @@ class RucioInstance:
 
 
 @dataclass(frozen=True)
-class Run:
+class Processes:
     """Names the running processes: the supervisor, and its children as instance → role →
     process."""
 
@@ -178,7 +178,7 @@ class Layout:
 
     directory: Path
     instances: tuple[RucioInstance, ...]
-    run: Optional[Run] = None
+    run: Optional[Processes] = None
 
     @property
     def postgresql(self) -> Path:
@@ -294,13 +294,13 @@ def _instance(directory: Path, entry: Mapping[str, Any]) -> RucioInstance:
     return RucioInstance(**{**entry, "home": directory / entry["name"], "shared_scopes": tuple(entry["shared_scopes"])})
 
 
-def _run(entry: Optional[Mapping[str, Any]]) -> Optional[Run]:
+def _run(entry: Optional[Mapping[str, Any]]) -> Optional[Processes]:
     if entry is None:
         return None
     children = {
         name: {role: ProcessId(**ids) for role, ids in roles.items()} for name, roles in entry["children"].items()
     }
-    return Run(ProcessId(**entry["supervisor"]), entry["ready"], children)
+    return Processes(ProcessId(**entry["supervisor"]), entry["ready"], children)
 
 
 _PORTS = range(12_000, 32_000)
@@ -317,11 +317,11 @@ def _in_turn(ports: range) -> Iterator[int]:
 
 def free_ports(count: int) -> list[int]:
     """Returns different ports on which nobody listens."""
-    found: list[int] = []
+    free: list[int] = []
     for port in islice(_in_turn(_PORTS), len(_PORTS)):
-        if len(found) == count:
+        if len(free) == count:
             break
         with socket.socket() as probe, suppress(OSError):
             probe.bind((LOOPBACK, port))
-            found.append(port)
-    return found
+            free.append(port)
+    return free

@@ -26,7 +26,7 @@ from nsync.errors import NsyncError
 from nsync.testbed import federation, site
 from nsync.testbed import layout as layouts
 from nsync.testbed.instance import gunicorn_config, server_environment, write_files
-from nsync.testbed.layout import Layout, RucioInstance, Run
+from nsync.testbed.layout import Layout, Processes, RucioInstance
 from nsync.testbed.process import Child, ProcessId, spawn, stop
 from nsync.testbed.programs import postgresql
 from nsync.testbed.programs.proxy import Network
@@ -84,7 +84,7 @@ def run(
     """Starts the testbed in `directory`, and runs it until SIGINT or SIGTERM. Creates it first if
     there is none. If `daemons` is None, they run as at the last start. Raises StartFailed."""
     directory.mkdir(parents=True, exist_ok=True)
-    with held(directory):
+    with locked(directory):
         layout = _open(directory, plan, say).sharing(shares)
         if daemons is not None:
             layout = layout.with_daemons(daemons)
@@ -166,28 +166,32 @@ class Supervisor:
     async def _found_federation(self) -> None:
         """Lets the first instance found the federation, and the others join it. If they are in it
         already, this brings their tables up to date."""
-        first = self._layout.instances[0]
-        members = [i for i in self._layout.instances if i.joined or i is first]
-        others = [i for i in self._layout.instances if i not in members]
-        await self._step(
-            "install", [i for i in members if i.joined], lambda _: [*federation.NSYNC, "bridge", "install"]
-        )
+        instances = self._layout.instances
+        founder = instances[0]
+        joined = [instance for instance in instances if instance.joined]
+        members = joined if founder.joined else [founder, *joined]
+        await self._step("install", joined, lambda _: [*federation.NSYNC, "bridge", "install"])
         await self._step("init", members, federation.init)
-        if others:
-            await self._start_service(first, "node")
-            await self._step("invite", [first], lambda _: [*federation.NSYNC, "invite"])
-            for instance in others:
-                instance.log("join").unlink(missing_ok=True)  # `_has_asked` reads it
-            joining = {i: self._spawn("join", i, federation.join(i, first.log("invite"))) for i in others}
-            started = time.monotonic()
-            for child in joining.values():
-                while child.exit_code is None and not _has_asked(child):
-                    await self._wait(child, started)
-            asked = [instance.name for instance, child in joining.items() if child.exit_code is None]
-            if asked:
-                await self._step("approve", [first], lambda _: [*federation.NSYNC, "approve", *asked, "--yes"])
-            await asyncio.gather(*(self._ended(child) for child in joining.values()))
-        self._layout = replace(self._layout, instances=tuple(replace(i, joined=True) for i in self._layout.instances))
+        if newcomers := [instance for instance in instances if instance not in members]:
+            await self._admit(founder, newcomers)
+        self._layout = replace(self._layout, instances=tuple(replace(instance, joined=True) for instance in instances))
+
+    async def _admit(self, founder: RucioInstance, newcomers: Sequence[RucioInstance]) -> None:
+        """Invites instances, lets them ask to join, and approves them together."""
+        await self._start_service(founder, "node")  # the newcomers call it
+        await self._step("invite", [founder], lambda _: [*federation.NSYNC, "invite"])
+        joining = []
+        for instance in newcomers:
+            instance.log("join").unlink(missing_ok=True)  # `_has_asked` must not read an earlier start
+            joining.append(self._spawn("join", instance, federation.join(instance, founder.log("invite"))))
+        started = time.monotonic()
+        for child in joining:
+            while child.exit_code is None and not _has_asked(child):
+                await self._wait(child, started)
+        # A 'nsync join' that still runs waits for its approval.
+        if waiting := [child.instance for child in joining if child.exit_code is None]:
+            await self._step("approve", [founder], lambda _: [*federation.NSYNC, "approve", *waiting, "--yes"])
+        await asyncio.gather(*map(self._ended, joining))
 
     async def _open_network(self) -> None:
         try:
@@ -200,8 +204,10 @@ class Supervisor:
     async def _start_services(self) -> None:
         """Starts all services, and waits until each answers."""
         running = {(child.instance, child.role) for child in self._children if child.exit_code is None}
-        wanted = [(i, role) for i in self._layout.instances for role in self._commands(i)]
-        waits = [self._start_service(i, role) for i, role in wanted if (i.name, role) not in running]
+        services = [(instance, role) for instance in self._layout.instances for role in self._commands(instance)]
+        waits = [
+            self._start_service(instance, role) for instance, role in services if (instance.name, role) not in running
+        ]
         self._record()
         await asyncio.gather(*waits)
 
@@ -209,12 +215,12 @@ class Supervisor:
         """Returns the arguments of Python for each service of `instance`."""
         config, tls = str(gunicorn_config(instance)), federation.files(instance).directory
         commands = {"server": ["-m", "gunicorn", "-c", config, "nsync.web.wsgi:application"]}
-        place = [str(instance.storage_port), str(instance.storage)]
+        port_and_folder = [str(instance.storage_port), str(instance.storage)]
         if instance.storage_type == "https":
             certificate = [str(tls / "tls.pem"), str(tls / "tls.key")]
-            commands["storage"] = ["-m", "nsync.testbed.programs.storage", *place, *certificate]
+            commands["storage"] = ["-m", "nsync.testbed.programs.storage", *port_and_folder, *certificate]
         if instance.storage_type == "xrootd":
-            commands["storage"] = ["-m", "nsync.testbed.programs.xrootd", *place]
+            commands["storage"] = ["-m", "nsync.testbed.programs.xrootd", *port_and_folder]
         if self._with_nodes:
             commands["node"] = ["-m", "nsync", "serve"]
         if instance.daemons:
@@ -297,7 +303,7 @@ class Supervisor:
         """Writes down which processes are running, for `nsync testbed status` and `down`."""
         services = [child for child in self._children if child.role in SERVICES]
         children = {i.name: {c.role: c.id for c in services if c.instance == i.name} for i in self._layout.instances}
-        layouts.save(replace(self._layout, run=Run(ProcessId.of(os.getpid()), ready, children)))
+        layouts.save(replace(self._layout, run=Processes(ProcessId.of(os.getpid()), ready, children)))
 
 
 def _has_asked(child: Child) -> bool:
@@ -310,19 +316,20 @@ def _failed(child: Child, what: str) -> StartFailed:
     return StartFailed(f"{child.instance}: {child.role} {what}; its log {child.log} ends with\n{lines or '  nothing'}")
 
 
-def _open(directory: Path, wanted: Plan, say: Say) -> Layout:
-    """Returns the testbed in `directory`, or a new one."""
+def _open(directory: Path, plan: Plan, say: Say) -> Layout:
+    """Returns the testbed in `directory`, or a new one. Raises StartFailed if the plan asks for
+    another kind than the existing one."""
     if not layouts.exists(directory):
-        count, storage = wanted.instances or DEFAULT_COUNT, wanted.storage or layouts.STORAGES[0]
-        db, policy = wanted.db or _best_database(directory, say), wanted.policy or layouts.POLICIES[0]
+        count, storage = plan.instances or DEFAULT_COUNT, plan.storage or layouts.STORAGES[0]
+        db, policy = plan.db or _best_database(directory, say), plan.policy or layouts.POLICIES[0]
         return layouts.plan(directory, count, db, storage, policy)
     layout = layouts.load(directory)
     first = layout.instances[0]
-    has = Plan(len(layout.instances), layout.db, first.storage_type, layouts.POLICIES[bool(first.policy)])
-    for what, value in asdict(wanted).items():
-        if value not in (None, getattr(has, what)):
+    existing = Plan(len(layout.instances), layout.db, first.storage_type, "experiments" if first.policy else "generic")
+    for what, value in asdict(plan).items():
+        if value not in (None, getattr(existing, what)):
             raise StartFailed(
-                f"the testbed in {directory} was made with --{what} {getattr(has, what)}, which cannot change; use"
+                f"the testbed in {directory} was made with --{what} {getattr(existing, what)}, which cannot change; use"
                 f" another --dir for {value}"
             )
     return layout
@@ -339,7 +346,7 @@ def _best_database(directory: Path, say: Say) -> str:
 
 
 @contextmanager
-def held(directory: Path) -> Iterator[None]:
+def locked(directory: Path) -> Iterator[None]:
     """Locks the testbed in `directory`. Only one process can hold the lock, and it ends with the
     process."""
     with (directory / "lock").open("w") as file:

@@ -36,6 +36,7 @@ from aiohttp.typedefs import Handler
 
 from nsync import metrics
 from nsync.clocks import monotonic_ms
+from nsync.net import WILDCARDS
 from nsync.transport.http.quotas import Bucket, Budget, LimitReached
 
 HEADER_S_MAX = 5.0
@@ -103,8 +104,6 @@ def _is_worth_logging(record: logging.LogRecord) -> bool:
 _LOGGER.addFilter(_is_worth_logging)
 
 _NO_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
-
-_WILDCARDS = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}  # noqa: S104 - if the operator asks for one
 
 
 class _Connection(asyncio.Protocol):
@@ -232,7 +231,7 @@ class Listener:
         resolved = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         addresses = [(family, address) for family, _, _, _, address in resolved]
         _, first_address = addresses[0]
-        if first_address[0] in _WILDCARDS.values():
+        if first_address[0] in WILDCARDS.values():
             self._listen_on_wildcards(port)
         else:
             for family, address in addresses:
@@ -243,7 +242,7 @@ class Listener:
 
     def _listen_on_wildcards(self, port: int) -> None:
         """Listens at one port in each address family that this host has. Raises OSError."""
-        for family, wildcard in _WILDCARDS.items():
+        for family, wildcard in WILDCARDS.items():
             try:
                 self._sockets.append(_listening(family, (wildcard, port)))
                 port = self._sockets[0].getsockname()[1]

@@ -98,11 +98,13 @@ class NewCertificate(NamedTuple):
         _write(directory / "tls.pem", self.certificate, 0o644)
 
 
-def new_certificate(now: datetime.datetime, ip: Optional[str] = None) -> NewCertificate:
+def new_certificate(
+    now: datetime.datetime, ip: Optional[str] = None, host_name: Optional[str] = None
+) -> NewCertificate:
     """Returns a new key with a certificate, without writing a file. Peers need only its pin; other
-    clients need it to name the address `ip`."""
+    clients need it to name the address `ip`, or else the `host_name`."""
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "nsync")])
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, host_name or "nsync")])
     builder = (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -114,6 +116,8 @@ def new_certificate(now: datetime.datetime, ip: Optional[str] = None) -> NewCert
     )
     if ip is not None:
         builder = builder.add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address(ip))]), critical=False)
+    elif host_name is not None:
+        builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host_name)]), critical=False)
     certificate = builder.sign(key, hashes.SHA256())
     private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return NewCertificate(private, certificate.public_bytes(Encoding.PEM), _pin(certificate))
