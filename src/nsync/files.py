@@ -52,6 +52,8 @@ def replace(path: Path, data: bytes) -> None:
 
 
 def _replaced(target: Path, data: bytes) -> bool:
+    """Writes a new file and renames it to `target`. Returns False, with nothing changed, if
+    `target` exists and can only be overwritten."""
     fresh, exists = target.with_name(f"{target.name}.new"), target.exists()
     try:
         fresh.unlink(missing_ok=True)

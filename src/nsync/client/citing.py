@@ -28,11 +28,11 @@ def cite(what: Union[str, int], reader: Optional[Reader] = None) -> list[Citatio
 
 
 def _citations(what: Union[str, int], reader: Reader) -> list[Citation]:
-    found: dict[str, Citation] = {}
+    by_did: dict[str, Citation] = {}
     for record in reader.records(what):
         if record["state"] is None:
             raise DataNotFound(printable(f"{did_of(record)} is not open data, and is in no record; cite one that is"))
         for cited in record["within"] or [record]:
-            if did_of(cited) not in found:
-                found[did_of(cited)] = Citation.of(reader.record(cited))
-    return list(found.values())
+            if did_of(cited) not in by_did:
+                by_did[did_of(cited)] = Citation.of(reader.record(cited))
+    return list(by_did.values())

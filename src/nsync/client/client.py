@@ -60,8 +60,8 @@ class NsyncClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no t
     ) -> Found:
         """Finds DIDs, ordered by scope and name. `filters` is text such as
         "datatype=AOD,run_number>=3000"."""
-        wanted = {"name": name, "scope": scope, "type": did_type, "filters": filters or None, "doi": doi}
-        return Found(self, "dids", {**wanted, "instance": instance})
+        params = {"name": name, "scope": scope, "type": did_type, "filters": filters or None, "doi": doi}
+        return Found(self, "dids", {**params, "instance": instance})
 
     def list_instances(self) -> list[dict[str, Any]]:
         """Lists the instances of the federation. `me` is set for the user's own one."""
@@ -105,9 +105,9 @@ class NsyncClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no t
         of all files are through it. `on_skipped` gets the path and the kind of what Rucio cannot
         hold, such as an empty folder; without it, that is refused.
         """
-        target, found = self._upload_target(rse, scope, dataset, create), find(paths, on_skipped)
-        check(target, found, progress)
-        run(target, found, report, progress)
+        target, files = self._upload_target(rse, scope, dataset, create), find(paths, on_skipped)
+        check(target, files, progress)
+        run(target, files, report, progress)
 
     def upload_record(
         self,
@@ -129,20 +129,22 @@ class NsyncClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no t
         otherwise a draft. All is checked before a file is read. Then `on_publish` is called, if
         anything would become public. After an interruption, the same call continues.
         """
-        wanted: dict[str, Any] = {"document": as_text(document), "doi": chosen_doi(doi, document), "publish": publish}
+        request: dict[str, Any] = {"document": as_text(document), "doi": chosen_doi(doi, document), "publish": publish}
         files, target = RecordFiles(dataset, paths, on_skipped), self._upload_target(rse, scope, dataset, create=True)
-        wanted.update(paths=files.paths, length=len(files.named))
+        request.update(paths=files.paths, length=len(files.named))
         with _as_new_version():
-            tried = target.server.try_record(wanted)
-            files.refuse_others(scope, dataset, tried["content"])
+            preview = target.server.try_record(request)
+            files.refuse_others(scope, dataset, preview["content"])
             check(target, files.named, progress)
-            state, warnings = "PUBLIC" if publish else "DRAFT", tuple(tried["warnings"])
-            record = UploadedRecord(f"{scope}:{dataset}", files.sizes, tried["document"], tried["doi"], state, warnings)
-            if publish and tried["changes"]:
+            state, warnings = "PUBLIC" if publish else "DRAFT", tuple(preview["warnings"])
+            record = UploadedRecord(
+                f"{scope}:{dataset}", files.sizes, preview["document"], preview["doi"], state, warnings
+            )
+            if publish and preview["changes"]:
                 on_publish(record)
             run(target, files.named, lambda count: None, progress)
         # What was shown is written, even if somebody has changed the draft meanwhile.
-        target.server.write_record({**wanted, "document": as_text(record.document), "doi": record.doi})
+        target.server.write_record({**request, "document": as_text(record.document), "doi": record.doi})
         return record
 
     def _upload_target(self, rse: str, scope: str, dataset: str, create: bool) -> UploadTarget:
@@ -188,7 +190,8 @@ class NsyncClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no t
         return self._send_request(url, params=params, **release.http_method("GET"))
 
     def _checked(self, answer: Any) -> Any:
-        """Returns an answer that is no error."""
+        """Returns an answer that is no error. Otherwise it raises Rucio's exception, or explains an
+        answer that comes from the web server in front of Rucio."""
         if answer.status_code < 300:
             return answer
         is_too_long = answer.status_code in (414, 431) or (answer.status_code == 400 and "is too large" in answer.text)

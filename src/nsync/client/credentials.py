@@ -37,7 +37,7 @@ def looks_like_jwt(token: str) -> bool:
 
 def is_for_storage(token: str) -> bool:
     """Tells whether a token is a JWT of an identity provider. One that nsync has signed for a guest
-    is not (web.tokens)."""
+    is not (web.guests.tokens)."""
     if not looks_like_jwt(token):
         return False
     try:

@@ -9,7 +9,7 @@ A file gets the first of these paths that no other file wants, and that is no fo
     COLLECTION/WHOLE-NAME~DIGEST            SCOPE/NAME~DIGEST
 
 Any member can have written the names. So what has a meaning in a path is percent-encoded. On
-Windows, so is all that it cannot hold in a name.
+Windows, so is all that it does not allow in a name.
 """
 
 from __future__ import annotations
@@ -61,17 +61,21 @@ class WantedFile(NamedTuple):
 def local_paths(files: Sequence[WantedFile]) -> list[str]:
     """Returns a relative path for each file. Only equal DIDs get equal paths, and their order does
     not matter."""
-    levels = bytearray(len(files))
+    levels = bytearray(len(files))  # for each file, its row of the table in the header
     paths = [_path(file, _AS_RUCIO) for file in files]
-    while clashes := list(_clashes(files, [folded(path) for path in paths])):
-        moved = {at: is_other_scope for at, is_other_scope in clashes if levels[at] < _DIGESTED}
-        if not moved:
-            raise NsyncError(
-                f"{files[clashes[0][0]].did!r} cannot be given a unique local path; download it into another folder"
-            )
-        for at, is_other_scope in moved.items():
-            levels[at] += 2 if levels[at] == _WHOLE and not is_other_scope else 1
-            paths[at] = _path(files[at], levels[at])
+    # A new path can clash with another file's, so this is repeated.
+    while clashes := dict(_clashes(files, [folded(path) for path in paths])):
+        movable = [index for index in clashes if levels[index] < _DIGESTED]
+        if not movable:
+            did = files[min(clashes)].did
+            raise NsyncError(f"{did!r} cannot be given a unique local path; download it into another folder")
+        for index in movable:
+            is_other_scope = clashes[index]
+            if levels[index] == _WHOLE and not is_other_scope:  # a folder for its scope would not help
+                levels[index] = _DIGESTED
+            else:
+                levels[index] += 1
+            paths[index] = _path(files[index], levels[index])
     return paths
 
 
@@ -84,7 +88,7 @@ def with_digest(name: str, of: str, bytes_max: int = FILE_BYTES_MAX) -> str:
 
 
 def unfit_parts(name: str) -> list[str]:
-    """Returns the parts of a name that this system cannot hold as they are."""
+    """Returns the parts of a name that this system does not allow as they are."""
     if sys.platform != "win32":
         return []
     return [part for part in name.split("/") if _UNFIT_ON_WINDOWS.search(part) or re.search(r"[:\\\x00-\x1f]", part)]
@@ -107,10 +111,13 @@ def _clashes(files: Sequence[WantedFile], paths: Sequence[str]) -> Iterator[tupl
             scopes[path].update(did.partition(":")[0] for did in (other, file.did))
     parents = {path.rpartition("/")[0] for path in paths}
     folders = {parent[: slash.start()] for parent in parents for slash in re.finditer("/", f"{parent}/")}
-    return ((at, len(scopes.get(path, ())) > 1) for at, path in enumerate(paths) if path in scopes or path in folders)
+    return (
+        (index, len(scopes.get(path, ())) > 1) for index, path in enumerate(paths) if path in scopes or path in folders
+    )
 
 
 def _path(file: WantedFile, level: int) -> str:
+    """Returns the path of a file by one row of the table in the header."""
     scope, _, name = file.did.partition(":")
     name = file.true_name.lstrip("/") or name  # with all its folders, as in nsync://tree/
     folder = _parts(scope if file.collection is None else file.collection.partition(":")[2])
@@ -128,12 +135,12 @@ def _path(file: WantedFile, level: int) -> str:
 
 def _parts(name: str) -> list[str]:
     """Returns the parts of a name. None of them is empty, `.` or `..`."""
-    fit = _UNFIT.sub(lambda found: _encoded(found[0]), name)
+    fit = _UNFIT.sub(lambda match: _encoded(match[0]), name)
     if not fit.isprintable():
         fit = "".join(char if char.isprintable() else _encoded(char) for char in fit)
     parts = [part for part in fit.removeprefix("/").split("/") if part != "."] if fit else ["%"]
     if sys.platform == "win32":
-        return [_UNFIT_ON_WINDOWS.sub(lambda found: _encoded(found[0]), part) for part in parts]
+        return [_UNFIT_ON_WINDOWS.sub(lambda match: _encoded(match[0]), part) for part in parts]
     return parts
 
 

@@ -60,51 +60,51 @@ class UploadTarget(NamedTuple):
     server: UploadRequests
 
 
-def check(target: UploadTarget, found: Sequence[FileToUpload], progress: OnUploadStep) -> None:
+def check(target: UploadTarget, local_files: Sequence[FileToUpload], progress: OnUploadStep) -> None:
     """Raises what would be refused by the names and sizes of the files, or by the RSE."""
-    target.server.check(_named(target, found), _step("checking", len(found), progress))
+    target.server.check(_named(target, local_files), _step("checking", len(local_files), progress))
     for protocol in rsemanager.get_protocols_ordered(_settings(target), "write")[:1]:
         is_direct = protocol["scheme"] not in (*WEB_SCHEMES, "file")
         if is_direct and (warning := net.bypass_warning(f"{protocol['scheme']}://{protocol['hostname']}")):
             LOG.warning("%s", warning)
 
 
-def run(target: UploadTarget, found: Sequence[FileToUpload], report: OnStored, progress: OnUploadStep) -> None:
+def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnStored, progress: OnUploadStep) -> None:
     """Reads, reserves, sends and registers files that were checked."""
-    files, settings, step = (
-        _named(target, found),
-        _settings(target),
-        partial(_step, total=len(found), progress=progress),
-    )
+    files, settings = _named(target, local_files), _settings(target)
+    step = partial(_step, total=len(files), progress=progress)
     on_read = step("reading")
 
     def read(indexes: Sequence[int]) -> None:
-        for at in indexes:
-            files[at].update(found[at].checksums())
+        for index in indexes:
+            files[index].update(local_files[index].checksums())
             on_read(1)
 
     _in_parts(read, range(len(files)))
+    # A name is reserved for its checksums, and before anything is written under it.
     missing = target.server.reserve(files, step("reserving"))
     failpoint("upload-reserved")
     on_sent, token = step("sending"), target.find_token()
-    unsent = {at for at, file in enumerate(files) if _did(file) in missing}
-    for tell in (report, on_sent):
-        tell(len(files) - len(unsent))
+    unsent = {index for index, file in enumerate(files) if _did(file) in missing}
+
+    def count_stored(count: int) -> None:
+        report(count)
+        on_sent(count)
 
     def send(indexes: Sequence[int], log_level: int = logging.WARNING) -> None:
         target.server.renew()
-        part = [_with_place(files[at], found[at].path) for at in indexes]
+        part = [_with_source(files[index], local_files[index].path) for index in indexes]
         _send(target, deepcopy(settings), token, part, log_level)  # Rucio passes the token on within the settings
-        for at in indexes:
-            found[at].check_unchanged()  # Rucio is content with the right size
+        for index in indexes:
+            local_files[index].check_unchanged()  # Rucio is content with the right size
         failpoint("upload-part")
         unsent.difference_update(indexes)
-        for tell in (report, on_sent):
-            tell(len(part))
+        count_stored(len(part))
 
-    small = [at for at in sorted(unsent) if found[at].bytes <= SMALL_BYTES]
+    count_stored(len(files) - len(unsent))
+    small = [index for index in sorted(unsent) if local_files[index].bytes <= SMALL_BYTES]
     _try_many_at_once(partial(send, log_level=logging.DEBUG), small)
-    _in_parts(send, sorted(unsent))
+    _in_parts(send, sorted(unsent))  # the large files, and the small ones that have failed
     failpoint("upload-stored")
     on_registered = step("registering")
     target.server.register()
@@ -112,8 +112,8 @@ def run(target: UploadTarget, found: Sequence[FileToUpload], report: OnStored, p
     on_registered(len(files))
 
 
-def _named(target: UploadTarget, found: Sequence[FileToUpload]) -> list[dict[str, Any]]:
-    return [{"scope": target.scope, "name": file.name, "bytes": file.bytes} for file in found]
+def _named(target: UploadTarget, local_files: Sequence[FileToUpload]) -> list[dict[str, Any]]:
+    return [{"scope": target.scope, "name": file.name, "bytes": file.bytes} for file in local_files]
 
 
 def _step(name: str, total: int, progress: OnUploadStep) -> OnStored:
@@ -161,7 +161,7 @@ def _in_threads(work: Callable[[Sequence[int]], None], indexes: Sequence[int], s
         list(pool.map(work, [indexes[start : start + size] for start in range(0, len(indexes), size)]))
 
 
-def _with_place(file: File, path: str) -> File:
+def _with_source(file: File, path: str) -> File:
     directory, name = os.path.split(os.path.realpath(path))
     return {**file, "filesize": file["bytes"], "directory": directory, "filename": name}
 
@@ -169,31 +169,44 @@ def _with_place(file: File, path: str) -> File:
 def _send(
     target: UploadTarget, settings: dict[str, Any], token: Optional[str], files: Sequence[File], log_level: int
 ) -> None:
-    """Tries each protocol for writing, in the order of the RSE, until all files are stored."""
-    left, problem = files, RucioException(f"{target.rse} has no protocol for writing")
+    """Tries each protocol for writing, in the order of the RSE, until all files are stored. Raises
+    the problem of a file that no protocol has stored."""
+    unsent = files
+    problem: Exception = RucioException(f"{target.rse} has no protocol for writing")
     for protocol in rsemanager.get_protocols_ordered(settings, "write"):
-        options = {
-            "force_scheme": protocol["scheme"],
-            "sign_service": settings.get("sign_url") if protocol["scheme"] == "https" else None,
-            "auth_token": token,
-            "vo": target.vo,
-            "logger": LOG.log,
-        }
-        problems = _upload(settings, left, options)
-        if homeless := [file for file in left if _may_lack_folder(file, problems.get(_did(file)))]:
-            for file in _make_folders(settings, homeless, token, protocol["scheme"]):
-                del problems[_did(file)]
-                problems.update(_upload(settings, [file], options))
-        if there := [file for file in left if isinstance(problems.get(_did(file)), FileReplicaAlreadyExists)]:
-            replacing = {**options, "delete_existing": True}
-            problems = {did: problem for did, problem in problems.items() if did not in map(_did, there)}
-            problems.update(_upload(settings, _left_over(target, settings, token, there), replacing))
-        left = [file for file in left if _did(file) in problems]
-        if not left:
+        problems = _send_by(protocol["scheme"], target, settings, token, unsent)
+        unsent = [file for file in unsent if _did(file) in problems]
+        if not unsent:
             return
-        problem = problems[_did(left[0])]
-        LOG.log(log_level, "%s: %s", _did(left[0]), problem)
+        problem = problems[_did(unsent[0])]
+        LOG.log(log_level, "%s: %s", _did(unsent[0]), problem)
     raise problem
+
+
+def _send_by(
+    scheme: str, target: UploadTarget, settings: dict[str, Any], token: Optional[str], files: Sequence[File]
+) -> dict[str, Exception]:
+    """Sends files by one protocol. Returns the problem of each file that was not stored."""
+    options = {
+        "force_scheme": scheme,
+        "sign_service": settings.get("sign_url") if scheme == "https" else None,
+        "auth_token": token,
+        "vo": target.vo,
+        "logger": LOG.log,
+    }
+    problems = _upload(settings, files, options)
+    # Missing folders are ruled out first, since Rucio reports them as files that exist.
+    if may_lack_folder := [file for file in files if _may_lack_folder(file, problems.get(_did(file)))]:
+        for file in _make_folders(settings, may_lack_folder, token, scheme):
+            del problems[_did(file)]
+            problems.update(_upload(settings, [file], options))
+    # A file that does exist is either this one, stored by an earlier try, or is replaced.
+    if existing := [file for file in files if isinstance(problems.get(_did(file)), FileReplicaAlreadyExists)]:
+        for file in existing:
+            del problems[_did(file)]
+        replaceable = _replaceable(target, settings, token, existing)
+        problems.update(_upload(settings, replaceable, {**options, "delete_existing": True}))
+    return problems
 
 
 def _upload(settings: dict[str, Any], files: Sequence[File], options: Mapping[str, Any]) -> dict[str, Exception]:
@@ -252,28 +265,29 @@ def _make_folders(settings: dict[str, Any], files: Sequence[File], token: Option
     return absent
 
 
-def _left_over(
-    target: UploadTarget, settings: dict[str, Any], token: Optional[str], there: Sequence[File]
+def _replaceable(
+    target: UploadTarget, settings: dict[str, Any], token: Optional[str], existing: Sequence[File]
 ) -> list[File]:
-    """Returns the files whose places may hold other bytes, from an upload that never ended. Nobody
-    has registered their names, so these bytes can be replaced."""
+    """Returns those of the `existing` files under whose names the storage may have other bytes,
+    from an upload that never ended. Nobody has registered their names, so these bytes can be
+    replaced."""
     with _connected(settings, "read", token) as protocol:
-        others = [file for file in there if not _is_stored(protocol, file)]
-    described = [{key: file[key] for key in ("scope", "name", "bytes", *DIGITS)} for file in others]
-    missing = target.server.find_missing(described) if others else set()
-    return [file for file in others if _did(file) in missing]
+        differing = [file for file in existing if not _is_stored(protocol, file)]
+    described = [{key: file[key] for key in ("scope", "name", "bytes", *DIGITS)} for file in differing]
+    missing = target.server.find_missing(described) if differing else set()
+    return [file for file in differing if _did(file) in missing]
 
 
 def _is_stored(protocol: Any, file: File) -> bool:
     """Tells whether the storage has this content under the name of the file, by a checksum."""
     try:
-        found = dict(protocol.stat(pfn := _pfn(protocol, file)))
+        facts = dict(protocol.stat(pfn := _pfn(protocol, file)))
         if isinstance(protocol, webdav.Default):  # it tells only the size
             asking = {"headers": {"Want-Digest": "adler32, md5;q=0.5"}, "verify": False, "cert": protocol.cert}
             wait_s = protocol.timeout + checksum_wait_s(file["bytes"])
             answer = protocol.session.head(pfn, timeout=wait_s, allow_redirects=True, **asking)
-            found.update(digests_in(answer.headers.get("Digest", "")))
+            facts.update(digests_in(answer.headers.get("Digest", "")))
     except (RucioException, NotImplementedError, OSError):
         return False
-    same = [as_hex(kind, found[kind]) == file[kind] for kind in DIGITS if found.get(kind)]
-    return int(found.get("filesize", -1)) == file["bytes"] and bool(same) and all(same)
+    agreements = [as_hex(kind, facts[kind]) == file[kind] for kind in DIGITS if facts.get(kind)]
+    return int(facts.get("filesize", -1)) == file["bytes"] and bool(agreements) and all(agreements)

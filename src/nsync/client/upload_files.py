@@ -66,28 +66,28 @@ class FileToUpload(NamedTuple):
 def find(paths: Iterable[Union[str, Path]], on_skipped: Optional[OnSkipped]) -> list[FileToUpload]:
     """Returns the files, ordered by name. Reads none of them. Raises UploadRefused or OSError.
 
-    `on_skipped` gets the path and the kind of what Rucio cannot hold. Without it, that is refused.
+    `on_skipped` gets the path and the kind of what Rucio cannot store. Without it, that is refused.
     """
-    found: dict[str, FileToUpload] = {}
+    by_name: dict[str, FileToUpload] = {}
     unfit: list[tuple[str, str]] = []
     for path in map(str, paths):
         os.stat(path)  # what is named must exist
         for file in _walk(path, unfit):
-            if (other := found.setdefault(file.name, file)) is not file:
+            if (other := by_name.setdefault(file.name, file)) is not file:
                 raise UploadRefused(
                     f"{other.path!r} and {file.path!r} would both be named {file.name!r}; upload a folder above them"
                 )
-            if len(found) > FILES_MAX:
+            if len(by_name) > FILES_MAX:
                 raise UploadRefused(f"these are more than {FILES_MAX} files; split them into several uploads")
     if on_skipped is not None:
         for entry in unfit:
             on_skipped(*entry)
     elif unfit:
-        listed = some_of([f"{path!r} ({kind})" for path, kind in unfit])
-        raise UploadRefused(f"Rucio cannot store {listed}; --skip uploads the rest")
-    if not found:
+        examples = some_of([f"{path!r} ({kind})" for path, kind in unfit])
+        raise UploadRefused(f"Rucio cannot store {examples}; --skip uploads the rest")
+    if not by_name:
         raise UploadRefused("there is no file to upload")
-    return sorted(found.values())
+    return sorted(by_name.values())
 
 
 def name_of(path: Union[str, Path]) -> str:
@@ -103,11 +103,11 @@ def _walk(top: str, unfit: list[tuple[str, str]]) -> Iterator[FileToUpload]:
         is_link = os.path.islink(path)
         if is_link and not os.path.exists(path):
             unfit.append((path, "broken link"))
-        elif stat.S_ISREG((found := os.stat(path)).st_mode):
+        elif stat.S_ISREG((status := os.stat(path)).st_mode):
             if not os.access(path, os.R_OK):
                 raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
-            yield FileToUpload(name, path, found.st_size, found.st_mtime_ns)
-        elif not stat.S_ISDIR(found.st_mode):
+            yield FileToUpload(name, path, status.st_size, status.st_mtime_ns)
+        elif not stat.S_ISDIR(status.st_mode):
             unfit.append((path, "special file"))
         elif is_link and path != top:  # it may lead in a circle, or to a whole other disk
             unfit.append((path, "link to a folder"))

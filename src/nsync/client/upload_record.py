@@ -1,7 +1,7 @@
 """Prepares the upload of a folder as a record (docs/started/curator.md, ADR 59).
 
 Its files are named as those of an import, with the name of the dataset as their base folder. So
-each version of a folder has names of its own, and its document holds what else readers need for the
+each version of a folder has names of its own, and its document has what else readers need for the
 true names.
 """
 
@@ -18,8 +18,7 @@ from nsync.errors import some_of
 from nsync.records import doi as dois
 from nsync.records.citation import Citation
 from nsync.records.file_lists import ADDED
-from nsync.records.file_names import is_plain, name_for
-from nsync.records.true_names import TrueNames
+from nsync.records.true_names import TrueNames, is_plain, name_for
 
 NAME_CHARS_MAX = 240
 """Limits the name of a file. Rucio adds `.rucio.upload` at the storage, whose disks allow 255."""
@@ -57,19 +56,19 @@ class RecordFiles:
     """Holds the files of a record. Reads none of them. Raises UploadRefused or OSError."""
 
     def __init__(self, dataset: str, paths: Sequence[Union[str, Path]], on_skipped: Optional[OnSkipped]) -> None:
-        found = find(paths, on_skipped)
+        files = find(paths, on_skipped)
         if len(paths) == 1 and Path(paths[0]).is_dir():  # it is the record, whatever it is called here
-            found = [file._replace(name=file.name.partition("/")[2]) for file in found]
-        if unfit := [ascii(file.path) for file in found if not _is_unicode(file.name)]:
+            files = [file._replace(name=file.name.partition("/")[2]) for file in files]
+        if unfit := [ascii(file.path) for file in files if not _is_unicode(file.name)]:
             raise UploadRefused(f"the name of {some_of(unfit)} is not valid UTF-8; rename it")
-        self.sizes = {file.name: file.bytes for file in found}
+        self.sizes = {file.name: file.bytes for file in files}
         """The size at each true name."""
         self.named: list[FileToUpload] = []
         """The files, with the names of their DIDs."""
         self.paths: dict[str, str] = {}
         """The true names that a reader could not derive."""
         derived = TrueNames({ADDED: {"folder": f"{dataset}/"}})
-        for file in found:
+        for file in files:
             name = name_for(f"{dataset}/{file.name}", is_allowed=_fits, chars_max=NAME_CHARS_MAX)
             self.named.append(file._replace(name=name))
             if derived.of(name) != file.name:
@@ -78,9 +77,9 @@ class RecordFiles:
     def refuse_others(self, scope: str, dataset: str, content: Iterable[str]) -> None:
         """Raises UploadRefused if the dataset has further files. Nobody has reviewed these."""
         own = {f"{scope}:{file.name}" for file in self.named}
-        if others := sorted(set(content) - own):
+        if further := sorted(set(content) - own):
             raise UploadRefused(
-                f"{scope}:{dataset} has files that are not in this upload: {some_of(list(map(repr, others)))}. Give a"
+                f"{scope}:{dataset} has files that are not in this upload: {some_of(list(map(repr, further)))}. Give a"
                 " new version another name, or detach them with 'rucio did content remove'"
             )
 
@@ -129,12 +128,12 @@ def _bare(pasted: Any, where: str) -> str:
 
 
 def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for key, value in pairs:
-        if key in found:
+        if key in values:
             raise ValueError(f"the key {key!r} occurs twice, and one value would be lost")
-        found[key] = value
-    return found
+        values[key] = value
+    return values
 
 
 def _fits(name: str) -> bool:

@@ -43,7 +43,7 @@ class UploadRequests:
         for part in _parts(files):
             try:
                 needed += self._send("POST", "/check", files=part, bytes_before=needed).json()["bytes"]
-            except ConfigError as error:
+            except ConfigError as error:  # release 0.2.0 lacks this path
                 self._takes_parts = False
                 if len(files) > FILES_MAX or "create" in self._about:
                     raise UploadRefused(

@@ -24,8 +24,8 @@ ETA_MAX, PT_MIN = 2.4, 3.0
 """What the detector sees of a muon: its pseudorapidity, and its transverse momentum in GeV."""
 
 _DATE = 0x7C210000
-"""The date in each file, as ROOT encodes it: 2026-01-01. Otherwise each run would give other
-bytes."""
+"""The date in each file, as ROOT encodes it: 2026-01-01. Otherwise the bytes would differ each
+time."""
 _DATE_LOCK = threading.Lock()
 
 Floats = NDArray[np.float64]

@@ -17,7 +17,7 @@ RELEASES_MAX = 999_999
 
 @dataclass(frozen=True)
 class Release:
-    """Describes one release: a record with a DOI, which holds a container, which holds a dataset.
+    """Describes one release: a record with a DOI, in it a container, and in that a dataset.
 
     The record has a flat name, since Rucio's REST interface for open data accepts a name with a
     slash only behind `AllowEncodedSlashes NoDecode`. `container` is None if the experiment has no
@@ -45,7 +45,7 @@ class Profile:
     """Holds the names of one experiment as templates.
 
     `{id}` stands for the release and `{file}` for the number of the file. `{uuid}` stands for a
-    UUID, which is another one in each name and the same in each run.
+    UUID, which differs from name to name and is the same each time.
     """
 
     scopes: tuple[str, ...]
@@ -128,7 +128,7 @@ def doi_prefix(instance: str) -> str:
 
 
 def release(instance: str, profile: str, seed: int, number: int, file_count: int, is_flat: bool = True) -> Release:
-    """Returns the names of release `number`, which are the same in each run with this `seed`.
+    """Returns the names of release `number`, which are always the same for this `seed`.
 
     Unless the record `is_flat`, all names are those that the experiment's own policy demands.
     """
@@ -164,11 +164,11 @@ def release(instance: str, profile: str, seed: int, number: int, file_count: int
 
 
 PUBLISHED = "2026"
-"""The year of each release. It is that of its files, and the same in each run."""
+"""The year of each release. It is that of its files, and never changes."""
 
 
 class Topic(NamedTuple):
-    """Says what the releases of one experiment pretend to hold."""
+    """Says what the releases of one experiment pretend to contain."""
 
     title: str
     experiment: str

@@ -37,7 +37,7 @@ BULK, UPLOAD, NO_BYTES = "bulk", "upload", "no-bytes"
 """
 
 OPEN_DATA = "OpenData=True"
-"""The expression for the RSEs that hold open data."""
+"""The expression for the RSEs that store open data."""
 
 FILES_A_CALL = 500
 """Rucio's schema accepts 1000 files in one call, and SQLite fails with so many."""
@@ -126,6 +126,8 @@ def takes_flat_names(order: ReleaseOrder) -> bool:
 
 
 def _publish(client: Client, order: ReleaseOrder, release: Release) -> Made:
+    """Makes the dataset, its containers and the record's open data, unless the record is PUBLIC.
+    The state comes last, so a PUBLIC record is complete."""
     from rucio.common.exception import OpenDataDataIdentifierAlreadyExists, OpenDataDataIdentifierNotFound
 
     record = {"scope": release.scope, "name": release.record}
@@ -198,8 +200,8 @@ def _make_dataset(client: Client, order: ReleaseOrder, release: Release) -> Made
     if not client.get_did(scope, dataset)["open"]:
         return Made(0, 0)
     rse = _open_data_rse(client)
-    there = {each["name"] for each in client.list_content(scope, dataset)}
-    missing = [(number, name) for number, name in enumerate(release.files, 1) if name not in there]
+    attached = {child["name"] for child in client.list_content(scope, dataset)}
+    missing = [(number, name) for number, name in enumerate(release.files, 1) if name not in attached]
     size = 0
     for part in _parts(missing):
         size += _add_files(client, order, release, rse, part)
@@ -213,9 +215,9 @@ def _open_data_rse(client: Client) -> str:
     """Returns the first RSE for open data. The RSEs of other instances cannot be written."""
     from rucio.common.exception import RSENotFound
 
-    for each in client.list_rses(OPEN_DATA):
-        if client.get_rse(each["rse"])["availability_write"]:
-            return str(each["rse"])
+    for rse in client.list_rses(OPEN_DATA):
+        if client.get_rse(rse["rse"])["availability_write"]:
+            return str(rse["rse"])
     raise RSENotFound(f"no RSE with {OPEN_DATA} can be written; set the attribute at the RSE that is to hold open data")
 
 
@@ -246,11 +248,8 @@ def _make_file(directory: Path, order: ReleaseOrder, release: Release, number: i
     local = f"{number:06d}{PROFILES[order.profile].suffix}"
     if order.via == NO_BYTES:
         drawn = random.Random(seed)  # noqa: S311 (invents sizes)
-        size, adler32, digest = (
-            drawn.randint(LARGE_BYTES_MIN, LARGE_BYTES_MAX),
-            drawn.getrandbits(32),
-            drawn.getrandbits(128),
-        )
+        size = drawn.randint(LARGE_BYTES_MIN, LARGE_BYTES_MAX)
+        adler32, digest = drawn.getrandbits(32), drawn.getrandbits(128)
         checksums = {"bytes": size, "adler32": f"{adler32:08x}", "md5": f"{digest:032x}"}
     else:
         from nsync.producer.content import write_file
@@ -279,7 +278,7 @@ def _store(client: Client, rse: str, directory: str, files: list[dict[str, Any]]
 
     done = rsemanager.upload(client.get_rse(rse), files, source_dir=directory, delete_existing=True)
     if not done["success"]:
-        raise next(each for each in done[1].values() if isinstance(each, Exception))
+        raise next(result for result in done[1].values() if isinstance(result, Exception))
 
 
 def _upload_each(client: Client, release: Release, rse: str, directory: Path, files: list[dict[str, Any]]) -> None:

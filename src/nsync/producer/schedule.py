@@ -19,14 +19,14 @@ ORDERS_A_WORKER = 2
 
 @dataclass
 class SiteProgress:
-    """Counts what this run made at one site."""
+    """Counts what this producer made at one site."""
 
     site: str
     releases: int = 0
-    """Releases that are public now, also those that an earlier run made."""
+    """Releases that are public now, also those that an earlier one made."""
     failed: int = 0
     files: int = 0
-    """Files that this run added."""
+    """Files that this producer added."""
     bytes: int = 0
     behind_s: float = 0.0
     """How much later than planned the last order began."""
@@ -37,7 +37,8 @@ class SiteProgress:
         self.releases += 1
         self.files += made.files
         self.bytes += made.bytes
-        self.without_document += made.lacks_document
+        if made.lacks_document:
+            self.without_document += 1
 
 
 OnRelease = Callable[[SiteProgress, ReleaseOrder, Optional[BaseException]], None]
@@ -69,7 +70,8 @@ class Producer:
                 else:
                     self._finish(None)
             except KeyboardInterrupt:
-                is_complete, order = is_complete and order is None, None
+                if order is not None:  # the loop goes on until the running orders have ended
+                    is_complete, order = False, None
         return is_complete
 
     def _begin(self, order: ReleaseOrder, late_s: float) -> None:

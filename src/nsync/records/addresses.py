@@ -12,9 +12,26 @@ from nsync.core.namespace.storage import StorageProtocol
 from nsync.records.pfn import WEB_SCHEMES
 
 _WEBDAV, _XROOTD = "rucio.rse.protocols.webdav.Default", "rucio.rse.protocols.xrootd.Default"
-SCHEMES = {"root": (1094, _XROOTD), "https": (443, _WEBDAV), "http": (80, _WEBDAV)}
-"""The port and Rucio's class of the schemes for which an RSE is made."""
-_URI = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([A-Za-z0-9._-]*|\[[0-9A-Fa-f:]+\])(?::([0-9]{1,5}))?(/.*)?", re.DOTALL)
+
+
+class SchemeDefaults(NamedTuple):
+    """The usual port of a scheme, and Rucio's class for it."""
+
+    port: int
+    impl: str
+
+
+SCHEMES = {
+    "root": SchemeDefaults(1094, _XROOTD),
+    "https": SchemeDefaults(443, _WEBDAV),
+    "http": SchemeDefaults(80, _WEBDAV),
+}
+"""The schemes for which an RSE is made."""
+_URI = re.compile(
+    r"(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*)://(?P<host>[A-Za-z0-9._-]*|\[[0-9A-Fa-f:]+\])"
+    r"(?::(?P<port>[0-9]{1,5}))?(?P<path>/.*)?",
+    re.DOTALL,
+)
 
 
 class FileAddress(NamedTuple):
@@ -34,16 +51,25 @@ class FileAddress(NamedTuple):
 
 def parse(uri: str) -> FileAddress:
     """Reads an address. Raises ValueError with the cause."""
-    if (found := _URI.fullmatch(uri.strip())) is None or int(found[3] or 0) >= 1 << 16:
+    match = _URI.fullmatch(uri.strip())
+    if match is None or int(match["port"] or 0) >= 1 << 16:
         raise ValueError("should be SCHEME://HOST[:PORT]/PATH, without a user or a password")
-    scheme, path = found[1].lower(), (found[4] or "").lstrip("/")
-    if "?" in path or (scheme in WEB_SCHEMES and "#" in path):
+    written_scheme = match["scheme"].lower()
+    path = _checked_path((match["path"] or "").lstrip("/"), is_web=written_scheme in WEB_SCHEMES)
+    scheme = WEB_SCHEMES.get(written_scheme, written_scheme)
+    default_port = SCHEMES[scheme].port if scheme in SCHEMES else 0
+    return FileAddress(scheme, match["host"].lower(), int(match["port"] or default_port), path)
+
+
+def _checked_path(written: str, is_web: bool) -> str:
+    """Returns the path of an address, decoded if it is a web address. Raises ValueError."""
+    # Checked before decoding, since %3F and %23 are part of a name.
+    if "?" in written or (is_web and "#" in written):
         raise ValueError("has a query or a fragment, which the address of a replica cannot have")
-    path = unquote(path, errors="strict") if scheme in WEB_SCHEMES else path
+    path = unquote(written, errors="strict") if is_web else written
     if {".", ".."} & set(path.split("/")) or (path and not fields.is_text(path, fields.PATH_CHARS_MAX)):
         raise ValueError(f"has '.', '..', a control character or more than {fields.PATH_CHARS_MAX} characters as path")
-    scheme = WEB_SCHEMES.get(scheme, scheme)
-    return FileAddress(scheme, found[2].lower(), int(found[3] or SCHEMES.get(scheme, (0,))[0]), path)
+    return path
 
 
 def protocols_at(folders: Sequence[FileAddress]) -> tuple[StorageProtocol, ...]:
@@ -56,7 +82,7 @@ def protocols_at(folders: Sequence[FileAddress]) -> tuple[StorageProtocol, ...]:
         prefix = ("//" if address.scheme == "root" else "/") + as_folder(address.path)
         protocols.append(
             StorageProtocol(
-                address.scheme, address.host, address.port, prefix, SCHEMES[address.scheme][1], None, rank, rank
+                address.scheme, address.host, address.port, prefix, SCHEMES[address.scheme].impl, None, rank, rank
             )
         )
     if len({folder.server for folder in folders}) < len(folders):

@@ -47,22 +47,25 @@ def creators_of(keys: RecordKeys) -> tuple[Creator, ...]:
 
 
 def _named(values: Iterable[Any]) -> list[Creator]:
-    """Returns those whom the first value names that names anybody."""
-    lists = (value[:CREATORS_MAX] if isinstance(value, list) else [value] for value in values)
-    return next(filter(None, ([creator for creator in map(_author, some) if creator.name] for some in lists)), [])
+    """Returns the creators in the first of these values that names any."""
+    for value in values:
+        entries = value[:CREATORS_MAX] if isinstance(value, list) else [value]
+        if creators := [creator for creator in map(_author, entries) if creator.name]:
+            return creators
+    return []
 
 
 def _author(value: Any) -> Creator:
     """Reads a name, or an author in the form of the portal, DataCite, InvenioRDM or Zenodo."""
-    said = value if isinstance(value, dict) else {"name": value}
-    said = {**said, **forms.as_object(said.get("person_or_org"))}
-    is_organisation = markup.line(said.get("nameType") or said.get("type")).lower() == "organizational"
-    name = _name(said)
+    author = value if isinstance(value, dict) else {"name": value}
+    author = {**author, **forms.as_object(author.get("person_or_org"))}
+    is_organisation = markup.line(author.get("nameType") or author.get("type")).lower() == "organizational"
+    name = _name(author)
     return Creator(
         name,
         is_collaboration=is_organisation or name.lower().endswith(" collaboration"),
-        orcid=_orcid(said),
-        affiliations=RecordKeys(said, None).lines("affiliation", "affiliations"),
+        orcid=_orcid(author),
+        affiliations=RecordKeys(author, None).lines("affiliation", "affiliations"),
     )
 
 
@@ -83,6 +86,6 @@ def _orcid(author: dict[str, Any]) -> str:
         if markup.line(entry.get("nameIdentifierScheme") or entry.get("scheme")).lower() == "orcid":
             identifiers.append(entry.get("nameIdentifier") or entry.get("identifier"))
     for identifier in identifiers:
-        if found := _ORCID.fullmatch(markup.line(identifier)):
-            return f"https://orcid.org/{found[1]}"
+        if match := _ORCID.fullmatch(markup.line(identifier)):
+            return f"https://orcid.org/{match[1]}"
     return ""

@@ -52,7 +52,7 @@ def as_bibtex(citation: Citation) -> str:
         "title": f"{{{_with_formulas(citation.title) or _escaped(citation.did)}}}",  # the braces keep the letter case
         "year": citation.year,
         "howpublished": _escaped(citation.publisher),
-        # Styles read these two unescaped. The link holds any DOI, percent-encoded.
+        # Styles read these two unescaped. The link can carry any DOI, percent-encoded.
         "doi": citation.doi if re.fullmatch(r"[A-Za-z0-9._:/;()+-]+", citation.doi) else "",
         "url": citation.doi and doi.url(citation.doi),
         "note": _escaped(". ".join(filter(None, [*notes, SUSPENDED] if citation.is_suspended else notes))),

@@ -14,7 +14,7 @@ from nsync.records import doi, forms, markup
 from nsync.records.authors import Creator, creators_of
 from nsync.records.description import RecordKeys, describe, tombstone_reason
 from nsync.records.funding import Funder, funders_of
-from nsync.records.related_identifiers import related_identifiers
+from nsync.records.relations import related_identifiers
 
 TEXT_AUTHORS_MAX = 10
 """Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
@@ -90,7 +90,7 @@ class Citation:
         federation decides who bears a DOI (R6.6).
         """
         keys = RecordKeys(record.get("document"), record.get("metadata"))
-        said = describe(record.get("document"), record.get("metadata") or {})
+        description = describe(record.get("document"), record.get("metadata") or {})
         bare, (licence, licence_url) = markup.line(record.get("doi")), _licence(keys)
         years = (re.search(r"(?<![0-9])[12][0-9]{3}(?![0-9])", keys.line(key)) for key in ("date_published", "year"))
         is_suspended = record.get("state") == "SUSPENDED"
@@ -100,17 +100,17 @@ class Citation:
             doi=doi.parse(bare) or "",
             record_id=record.get("record_id"),
             is_suspended=is_suspended,
-            title=said.title,
-            subtitle=said.subtitle,
+            title=description.title,
+            subtitle=description.subtitle,
             creators=creators_of(keys),
-            year=next((found[0] for found in years if found), ""),
+            year=next((match[0] for match in years if match), ""),
             publisher=keys.line("publisher"),
             version=keys.line("version"),
             kind=keys.line("type"),
             licence=licence,
             licence_url=licence_url,
             keywords=keys.lines("keywords"),
-            abstract=said.abstract,
+            abstract=description.abstract,
             size=None if record.get("incomplete") or not record.get("length") else record.get("bytes"),
             related=tuple(related),
             tombstone=tombstone_reason(record.get("document")) if is_suspended else "",
@@ -131,20 +131,25 @@ def as_text(citation: Citation) -> str:
     authors = f"{names[0]} et al." if len(names) > TEXT_AUTHORS_MAX else "; ".join(names)
     title, year = citation.title or citation.did, f"({citation.year or 'no date'})"
     parts = [f"{authors} {year}", title] if authors else [f"{title} {year}"]
-    parts += [citation.version and f"Version {citation.version}", citation.publisher]
-    words = [part if part[-1] in ".?!" else f"{part}." for part in parts if part]
-    if citation.doi or citation.title:
-        words.append(doi.url(citation.doi) if citation.doi else f"Rucio DID {citation.did}")
+    if citation.version:
+        parts.append(f"Version {citation.version}")
+    if citation.publisher:
+        parts.append(citation.publisher)
+    sentences = [part if part.endswith((".", "?", "!")) else f"{part}." for part in parts if part]
+    if citation.doi:
+        sentences.append(doi.url(citation.doi))
+    elif citation.title:  # otherwise the DID is the title already
+        sentences.append(f"Rucio DID {citation.did}")
     if citation.is_suspended:
-        words.append(f"[{SUSPENDED}]")
-    return " ".join(words)
+        sentences.append(f"[{SUSPENDED}]")
+    return " ".join(sentences)
 
 
 def _licence(keys: RecordKeys) -> tuple[str, str]:
     """Returns the name and the address of the licence. Several licences have no common address."""
     for value in keys.values("license", "licence"):
-        listed = value[: forms.ENTRIES_MAX] if isinstance(value, list) else [value]
-        addresses = {name: url for name, url in map(_single_licence, listed) if name}
+        licences = value[: forms.ENTRIES_MAX] if isinstance(value, list) else [value]
+        addresses = {name: url for name, url in map(_single_licence, licences) if name}
         if len(addresses) == 1:
             return addresses.popitem()
         if addresses:
@@ -153,9 +158,9 @@ def _licence(keys: RecordKeys) -> tuple[str, str]:
 
 
 def _single_licence(value: Any) -> tuple[str, str]:
-    said = RecordKeys(value if isinstance(value, dict) else {"name": value}, None)
-    name = " and ".join(said.lines("attribution", "id", "name", "title", "url"))
-    url = markup.link(said.line("url") or name)
+    keys = RecordKeys(value if isinstance(value, dict) else {"name": value}, None)
+    name = " and ".join(keys.lines("attribution", "id", "name", "title", "url"))
+    url = markup.link(keys.line("url") or name)
     if identifier := _SPDX.get(name.lower()):
         return identifier, url or f"https://spdx.org/licenses/{identifier}.html"
     return name, url or ""

@@ -9,59 +9,77 @@ from nsync.records.authors import Creator
 from nsync.records.citation import SUSPENDED, Citation
 from nsync.records.forms import UNAVAILABLE, UNKNOWN_YEAR
 from nsync.records.funding import Funder
-from nsync.records.related_identifiers import IDENTIFIER_TYPES, RELATION_TYPES
+from nsync.records.relations import IDENTIFIER_TYPES, RELATION_TYPES
 
 _TYPES = {"": "Dataset", "dataset": "Dataset", "software": "Software", "documentation": "Text"}
-"""Maps the curators' words to those of DataCite. All others are "Other"."""
+"""Maps the curators' types to those of DataCite. All others are "Other"."""
 
 
 def as_datacite(citation: Citation) -> dict[str, Any]:
     """Returns the attributes of a DOI, as DataCite's REST API takes them."""
-    rights = _said(rights=citation.licence, rightsUri=citation.licence_url)
-    others = {"Rucio DID": citation.did, "Record ID": citation.record_id}
-    related, in_words = _related(citation)
-    texts = [("Abstract", citation.abstract), ("Other", SUSPENDED if citation.is_suspended else "")]
-    texts += [("Other", sentence) for sentence in in_words]
-    return _said(
+    rights = _without_empty(rights=citation.licence, rightsUri=citation.licence_url)
+    related, other_relations = _related(citation)
+    general_type = _TYPES.get(citation.kind.lower(), "Other")
+    return _without_empty(
         doi=citation.doi if re.match(r"10\.[0-9]{4,9}/", citation.doi) else "",
         creators=[_creator(creator) for creator in citation.creators] or [{"name": UNAVAILABLE}],
-        titles=[{"title": citation.title or UNAVAILABLE}]
-        + ([{"title": citation.subtitle, "titleType": "AlternativeTitle"}] if citation.subtitle else []),
+        titles=_titles(citation),
         publisher={"name": citation.publisher or UNAVAILABLE},
         publicationYear=citation.year or UNKNOWN_YEAR,
-        types=_said(resourceTypeGeneral=_TYPES.get(citation.kind.lower(), "Other"), resourceType=citation.kind),
+        types=_without_empty(resourceTypeGeneral=general_type, resourceType=citation.kind),
         version=citation.version,
         subjects=[{"subject": keyword} for keyword in citation.keywords],
-        alternateIdentifiers=[
-            {"alternateIdentifier": str(value), "alternateIdentifierType": kind}
-            for kind, value in others.items()
-            if value is not None
-        ],
+        alternateIdentifiers=_alternate_identifiers(citation),
         relatedIdentifiers=related,
         fundingReferences=[_funder(funder) for funder in dict.fromkeys(citation.funders)],
         sizes=[f"{citation.size} bytes"] if citation.size is not None else [],
         rightsList=[rights] if rights else [],
-        descriptions=[{"description": text, "descriptionType": kind} for kind, text in texts if text],
+        descriptions=_descriptions(citation, other_relations),
         schemaVersion="http://datacite.org/schema/kernel-4",
     )
 
 
+def _titles(citation: Citation) -> list[dict[str, str]]:
+    titles = [{"title": citation.title or UNAVAILABLE}]
+    if citation.subtitle:
+        titles.append({"title": citation.subtitle, "titleType": "AlternativeTitle"})
+    return titles
+
+
+def _alternate_identifiers(citation: Citation) -> list[dict[str, str]]:
+    identifiers = [{"alternateIdentifier": citation.did, "alternateIdentifierType": "Rucio DID"}]
+    if citation.record_id is not None:
+        identifiers.append({"alternateIdentifier": str(citation.record_id), "alternateIdentifierType": "Record ID"})
+    return identifiers
+
+
+def _descriptions(citation: Citation, other_relations: list[str]) -> list[dict[str, str]]:
+    """Returns the abstract, and as "Other" what the schema has no field for."""
+    descriptions = []
+    if citation.abstract:
+        descriptions.append({"description": citation.abstract, "descriptionType": "Abstract"})
+    remarks = [SUSPENDED, *other_relations] if citation.is_suspended else other_relations
+    for remark in remarks:
+        descriptions.append({"description": remark, "descriptionType": "Other"})
+    return descriptions
+
+
 def _related(citation: Citation) -> tuple[list[dict[str, Any]], list[str]]:
     """Returns the related identifiers, and a line of text for each relation that the schema has no
-    words for."""
-    related, in_words = [], []
+    types for."""
+    related, as_text = [], []
     details = dict(zip(citation.related, citation.related_details))
     for relation, kind, identifier in citation.related:
         if relation in RELATION_TYPES and kind in IDENTIFIER_TYPES:
-            said = {"relationType": relation, "relatedIdentifierType": kind, "relatedIdentifier": identifier}
-            related.append({**said, **dict(details.get((relation, kind, identifier), ()))})
+            entry = {"relationType": relation, "relatedIdentifierType": kind, "relatedIdentifier": identifier}
+            related.append({**entry, **dict(details.get((relation, kind, identifier), ()))})
         else:
-            in_words.append(f"{relation}: {kind} {identifier}")
-    return related, in_words
+            as_text.append(f"{relation}: {kind} {identifier}")
+    return related, as_text
 
 
 def _funder(funder: Funder) -> dict[str, Any]:
-    return _said(
+    return _without_empty(
         funderName=funder.name or UNAVAILABLE,
         funderIdentifier=funder.identifier,
         funderIdentifierType=funder.identifier_type,
@@ -73,7 +91,7 @@ def _funder(funder: Funder) -> dict[str, Any]:
 
 def _creator(creator: Creator) -> dict[str, Any]:
     orcid = {"nameIdentifier": creator.orcid, "nameIdentifierScheme": "ORCID", "schemeUri": "https://orcid.org"}
-    return _said(
+    return _without_empty(
         name=creator.name,
         nameType="Organizational" if creator.is_collaboration else ("Personal" if creator.is_person else ""),
         **dict(zip(("familyName", "givenName"), creator.family_and_given)),
@@ -82,5 +100,5 @@ def _creator(creator: Creator) -> dict[str, Any]:
     )
 
 
-def _said(**values: Any) -> dict[str, Any]:
+def _without_empty(**values: Any) -> dict[str, Any]:
     return {key: value for key, value in values.items() if value}

@@ -52,8 +52,8 @@ class RecordKeys:
         """Returns the different texts in the value that wins."""
         for value in self.values(*keys):
             texts = dict.fromkeys(map(markup.line, _leaves(value)))
-            if found := tuple(text for text in texts if text and not forms.is_unknown(text)):
-                return found
+            if lines := tuple(text for text in texts if text and not forms.is_unknown(text)):
+                return lines
         return ()
 
     def line(self, *keys: str) -> str:
@@ -63,9 +63,9 @@ class RecordKeys:
     def paragraphs(self, *keys: str, read_link: markup.LinkReader = markup.link) -> tuple[Paragraph, ...]:
         """Returns the paragraphs of the value that wins, which may hold HTML."""
         for value in self.values(*keys):
-            texts = (one[: markup.TEXT_CHARS_MAX + 1] for one in _leaves(value) if isinstance(one, str))
-            if found := markup.paragraphs("\n\n".join(texts), read_link):
-                return found
+            texts = (leaf[: markup.TEXT_CHARS_MAX + 1] for leaf in _leaves(value) if isinstance(leaf, str))
+            if paragraphs := markup.paragraphs("\n\n".join(texts), read_link):
+                return paragraphs
         return ()
 
 
@@ -76,7 +76,7 @@ def describe(document: Any, metadata: Mapping[str, Any]) -> Description:
     return Description(
         title,
         "" if subtitle == title else subtitle,
-        tuple(islice(dict.fromkeys(one for key in _KEYWORDS for one in keys.lines(key)), LINES_MAX)),
+        tuple(islice(dict.fromkeys(keyword for key in _KEYWORDS for keyword in keys.lines(key)), LINES_MAX)),
         markup.plain(keys.paragraphs("abstract", "description")),
         markup.plain(keys.paragraphs("methodology")),
     )
@@ -90,10 +90,10 @@ def tombstone_reason(document: Any) -> str:
 
 def _leaves(value: Any) -> list[Any]:
     """Returns the first values within lists and objects, in their order."""
-    found = [value]
+    level = [value]
     for _ in range(_LEVELS_MAX):
-        found = list(islice((inner for one in found for inner in _inside(one)), LINES_MAX))
-    return found
+        level = list(islice((inner for outer in level for inner in _inside(outer)), LINES_MAX))
+    return level
 
 
 def _inside(value: Any) -> list[Any]:

@@ -22,7 +22,7 @@ def facets_of(keys: RecordKeys) -> dict[str, list[str]]:
     """Returns the values of each facet. The year is that in which the data were taken or made, if
     the record says it, and else that of its publication."""
     energies = _inner(keys, "collision_information", "energy") or keys.lines("energy")
-    found = {
+    stated = {
         "experiment": experiments_of(keys),
         "type": keys.lines("type", "datatype"),
         "year": _YEAR.findall(" ".join(keys.lines("date_created", "year"))),
@@ -32,7 +32,7 @@ def facets_of(keys: RecordKeys) -> dict[str, list[str]]:
         "category": keys.lines("categories", "category"),
     }
     facets = {}
-    for facet, values in found.items():
+    for facet, values in stated.items():
         different = {compared(value[:VALUE_CHARS_MAX]): value[:VALUE_CHARS_MAX] for value in values}
         facets[facet] = list(different.values())[:VALUES_MAX]
     return facets
@@ -51,7 +51,7 @@ def experiments_of(keys: RecordKeys) -> tuple[str, ...]:
     groups = keys.lines("collaboration")
     if not groups:
         groups = tuple(creator.name for creator in creators_of(keys) if _COLLABORATION.fullmatch(creator.name))
-    return tuple(found[1] if (found := _COLLABORATION.fullmatch(group)) else group for group in groups)
+    return tuple(match[1] if (match := _COLLABORATION.fullmatch(group)) else group for group in groups)
 
 
 def formats_of(keys: RecordKeys) -> tuple[str, ...]:

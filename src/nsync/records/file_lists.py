@@ -20,8 +20,8 @@ ADDED = "_nsync"
 
 def objects_in(value: Any, key: str) -> list[Mapping[str, Any]]:
     """Returns the objects in a list of an object."""
-    listed = value.get(key) if isinstance(value, Mapping) else None
-    return [entry for entry in listed if isinstance(entry, Mapping)] if isinstance(listed, list) else []
+    entries = value.get(key) if isinstance(value, Mapping) else None
+    return [entry for entry in entries if isinstance(entry, Mapping)] if isinstance(entries, list) else []
 
 
 def object_in(value: Any, key: str) -> Mapping[str, Any]:
@@ -70,31 +70,48 @@ def is_on_demand(entry: Mapping[str, Any]) -> bool:
 
 
 def shortfall(document: Any, files: int, files_bytes: int) -> Optional[str]:
-    """Says what a record with so many files lacks, after the words "it has"; None if nothing.
-
-    Either stated number alone proves nothing: real records count the files within an archive, or
-    keep the size of an earlier version. And a release states the sums of its parts.
-    """
+    """Says what a record with so many files lacks, after the words "it has"; None if nothing."""
     stated, indexes = object_in(document, "distribution"), index_files(document)
     stated_files, stated_bytes = whole_number(stated.get("number_files")), whole_number(stated.get("size"))
     if stated_files is not None and files - len(indexes) >= stated_files:
         return None
-    if has_indexes(document) and not is_expanded(document) and files <= len(objects_in(document, "files")):
-        cause = "the files that its indexes list were not imported"
-        if indexes:
-            cause = f"it holds {counted(len(indexes), 'index file')}, and the files listed there were not imported"
-    else:
-        if is_expanded(document):
-            files = max(0, files - len(indexes))
-            files_bytes = max(0, files_bytes - sum(whole_number(index.get("size")) or 0 for index in indexes))
+    if is_expanded(document):  # the stated numbers are those of the data, without the index files
+        files = max(0, files - len(indexes))
+        files_bytes = max(0, files_bytes - _bytes_of(indexes))
+
+    cause = _unexpanded_indexes(document, files)
+    if cause is None:
+        # Either stated number alone proves nothing: real records count the files within an archive,
+        # or keep the size of an earlier version.
         if stated_files is None or stated_bytes is None or files >= stated_files or files_bytes >= stated_bytes:
             return None
-        if any(relation.kind == PART for relation in relations_in(document)):
-            return None
-        cause = "its document states more than its home has registered"
-        if is_on_demand(stated):
-            cause = "its home gives the others only on demand"
+        cause = _why_fewer_than_stated(document)
+    if cause is None:
+        return None
+
     if stated_files is None or files >= stated_files:
         return f"only a part of its data: {cause}"
     sizes = "" if stated_bytes is None else f" ({size(files_bytes)} of {size(stated_bytes)})"
     return f"{files} of {counted(stated_files, 'file')}{sizes}: {cause}"
+
+
+def _bytes_of(entries: list[Mapping[str, Any]]) -> int:
+    return sum(whole_number(entry.get("size")) or 0 for entry in entries)
+
+
+def _unexpanded_indexes(document: Any, files: int) -> Optional[str]:
+    """Says that a record lacks the files that its indexes list; None if it may have them."""
+    if not has_indexes(document) or is_expanded(document) or files > len(objects_in(document, "files")):
+        return None
+    if indexes := index_files(document):
+        return f"it holds {counted(len(indexes), 'index file')}, and the files listed there were not imported"
+    return "the files that its indexes list were not imported"
+
+
+def _why_fewer_than_stated(document: Any) -> Optional[str]:
+    """Says why a record has less than it states; None if it has parts, whose sums it states."""
+    if any(relation.kind == PART for relation in relations_in(document)):
+        return None
+    if is_on_demand(object_in(document, "distribution")):
+        return "its home gives the others only on demand"
+    return "its document states more than its home has registered"

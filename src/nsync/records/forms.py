@@ -25,7 +25,7 @@ def is_unknown(text: str) -> bool:
 
 def in_plain_keys(document: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the document with the plain keys that follow from its other keys. A plain key that
-    it has already is kept."""
+    it has already stays."""
     fields = _unwrapped(document)
     for other_key, plain_key, translate in _TRANSLATIONS:
         if other_key in fields and not fields.get(plain_key):
@@ -35,8 +35,8 @@ def in_plain_keys(document: Mapping[str, Any]) -> dict[str, Any]:
 
 def entries(value: Any) -> list[dict[str, Any]]:
     """Returns the first objects of a list. A single object counts as a list of one."""
-    listed = value[:ENTRIES_MAX] if isinstance(value, list) else [value]
-    return [entry for entry in listed if isinstance(entry, dict)]
+    candidates = value[:ENTRIES_MAX] if isinstance(value, list) else [value]
+    return [entry for entry in candidates if isinstance(entry, dict)]
 
 
 def as_object(value: Any) -> dict[str, Any]:
@@ -77,8 +77,8 @@ def _datacite_kind(types: Any) -> Any:
 
 
 def _invenio_kind(resource_type: Any) -> Any:
-    said = as_object(resource_type)
-    return in_english(said.get("title")) or said.get("id") or said.get("type")
+    fields = as_object(resource_type)
+    return in_english(fields.get("title")) or fields.get("id") or fields.get("type")
 
 
 def _datacite_licences(rights: Any) -> list[dict[str, Any]]:

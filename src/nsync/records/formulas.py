@@ -39,22 +39,25 @@ class Term(NamedTuple):
 
 def split(text: str) -> Iterator[tuple[str, Optional[Term]]]:
     """Yields the pieces of `text`, each with its formula or with None."""
-    start = position = 0
-    while found := _FORMULA.search(text, position):
+    start = search_from = 0
+    while match := _FORMULA.search(text, search_from):
         try:
-            formula = _formula(found[1])
+            formula = _formula(match[1])
         except (ValueError, IndexError):
-            position = found.end() - 1
+            search_from = match.end() - 1  # its closing $ may open a real formula
             continue
-        yield text[start : found.start()], None
-        yield found[0], formula
-        start = position = found.end()
+        yield text[start : match.start()], None
+        yield match[0], formula
+        start = search_from = match.end()
     yield text[start:], None
 
 
 def _formula(text: str) -> Term:
+    """Parses the text between two dollar signs. Raises ValueError or IndexError if it is no
+    formula."""
     if not re.search(r"[\\^_]|\A[A-Za-z]\Z", text):
         raise ValueError("it can be the text between two prices")
+    # A stack with the next sign on top. The added brace ends the whole formula.
     signs = ["}", *reversed(_SIGN.findall(text))]
     parts = _until_brace(signs)
     if signs:

@@ -19,7 +19,7 @@ class Funder(NamedTuple):
     name: str
     identifier: str = ""
     identifier_type: str = ""
-    """DataCite's word for it, such as ROR."""
+    """DataCite's name for the type, such as ROR."""
     award_number: str = ""
     award_url: str = ""
     award_title: str = ""
@@ -28,13 +28,15 @@ class Funder(NamedTuple):
 def funders_of(keys: RecordKeys) -> tuple[Funder, ...]:
     """Returns the funders of the first list that names any. A text is the name of one."""
     for value in keys.values("funding", "fundingReferences", "grants"):
-        listed = value if isinstance(value, list) else [value]
-        if found := tuple(funder for funder in map(_funder, listed) if any(funder)):
-            return found
+        entries = value if isinstance(value, list) else [value]
+        if funders := tuple(funder for funder in map(_funder, entries) if any(funder)):
+            return funders
     return ()
 
 
 def _funder(value: Any) -> Funder:
+    """Reads one entry of a list of funding. Each value is taken from the first of the keys that
+    DataCite, InvenioRDM and Zenodo have for it."""
     entry = value if isinstance(value, dict) else {"name": value}
     funder = forms.as_object(entry.get("funder"))
     award = forms.as_object(entry.get("award")) or entry  # only InvenioRDM has an object for it

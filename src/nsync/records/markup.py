@@ -1,6 +1,6 @@
 """Reads the texts of a document: plain lines, and abstracts that may hold HTML.
 
-Of HTML only paragraphs, list items, code and links are kept, as values. So no markup of a
+Of HTML only paragraphs, list items, code and links remain, as values. So no markup of a
 curator reaches a page. Physicists also write "pT < 20 GeV" and "<pT>", so only a whole tag with a
 name that HTML knows is markup.
 """
@@ -36,7 +36,7 @@ _SIGNS = {"sub": "_", "sup": "^"}
 _NAMES = "|".join(sorted(_BLOCKS | _CELLS | _UNSEEN | _OTHERS))
 _ATTRIBUTE = r"""\s+[a-z][a-z0-9:-]*\s*=\s*(?:"[^"<]*"|'[^'<]*'|[^\s"'<>]+)"""
 _MARKUP = re.compile(
-    rf"(?P<kept></?(?:{_NAMES})(?:{_ATTRIBUTE})*\s*/?>|&#?\w{{1,32}};)|<!--[^<]*?-->|(?P<sign>[<&])",
+    rf"(?P<markup></?(?:{_NAMES})(?:{_ATTRIBUTE})*\s*/?>|&#?\w{{1,32}};)|<!--[^<]*?-->|(?P<sign>[<&])",
     re.IGNORECASE | re.ASCII,
 )
 _UNPRINTABLE = re.compile("[\0-\x08\x0e-\x1b\x7f-\x84\x86-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]")
@@ -96,12 +96,12 @@ def paragraphs(text: str, read_link: LinkReader = link) -> tuple[Paragraph, ...]
     parser.feed(_MARKUP.sub(_only_markup, _printable(text, TEXT_CHARS_MAX)))
     parser.close()
     parser.end_paragraph()
-    return tuple(parser.found)
+    return tuple(parser.paragraphs)
 
 
-def plain(found: tuple[Paragraph, ...]) -> str:
+def plain(parsed: tuple[Paragraph, ...]) -> str:
     """Returns paragraphs as plain text, one on each line."""
-    return "\n".join(f"- {paragraph.text}" if paragraph.kind == "item" else paragraph.text for paragraph in found)
+    return "\n".join(f"- {paragraph.text}" if paragraph.kind == "item" else paragraph.text for paragraph in parsed)
 
 
 def _printable(text: str, chars_max: int) -> str:
@@ -109,10 +109,10 @@ def _printable(text: str, chars_max: int) -> str:
     return _UNPRINTABLE.sub("\ufffd", text[:chars_max]) + ending
 
 
-def _only_markup(found: re.Match[str]) -> str:
+def _only_markup(match: re.Match[str]) -> str:
     """Escapes a sign that begins no markup, and drops a comment. Python's parser would swallow the
     text after such a sign, or raise an error."""
-    return found["kept"] or {"<": "&lt;", "&": "&amp;"}.get(found["sign"], "")
+    return match["markup"] or {"<": "&lt;", "&": "&amp;"}.get(match["sign"], "")
 
 
 class _ParagraphParser(HTMLParser):
@@ -123,7 +123,7 @@ class _ParagraphParser(HTMLParser):
     def __init__(self, read_link: LinkReader) -> None:
         super().__init__()
         self._read_link = read_link
-        self.found: list[Paragraph] = []
+        self.paragraphs: list[Paragraph] = []
         self._phrases: list[Phrase] = []
         self._kind, self._is_unseen, self._is_in_row = "text", False, False
         self._link: Optional[str] = None
@@ -165,6 +165,7 @@ class _ParagraphParser(HTMLParser):
     def end_paragraph(self) -> None:
         """Ends the paragraph, and makes single spaces of its white space."""
         phrases: list[Phrase] = []
+        # Neighbours with the same link become one phrase.
         for address, same in groupby(self._phrases, lambda phrase: phrase.link):
             text = "".join(phrase.text for phrase in same)
             text = re.sub(r"[^\S\n]" if self._kind == "code" else r"\s+", " ", text)
@@ -176,5 +177,5 @@ class _ParagraphParser(HTMLParser):
             phrases.pop()
         if phrases:
             phrases[-1] = Phrase(phrases[-1].text.rstrip(), phrases[-1].link)
-            self.found.append(Paragraph(self._kind, tuple(phrases)))
+            self.paragraphs.append(Paragraph(self._kind, tuple(phrases)))
         self._phrases, self._is_in_row = [], False

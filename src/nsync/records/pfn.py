@@ -14,8 +14,8 @@ _SIGNED = re.compile(r"https?://.*\?(.*&)?(X-Amz-Signature|Signature|temp_url_si
 
 def scheme_of(pfn: str) -> str:
     """Returns the scheme of a PFN in small letters, or "" if it has none."""
-    found = _PFN.fullmatch(pfn)
-    return found[1].lower() if found else ""
+    match = _PFN.fullmatch(pfn)
+    return match[1].lower() if match else ""
 
 
 def is_signed(pfn: str) -> bool:
@@ -34,8 +34,8 @@ def address(pfn: str) -> str:
     Rucio puts a name into a PFN as it is, also with `#`, `?` or `%`. So all after the host is path,
     unless Rucio has signed the URL.
     """
-    found = _PFN.fullmatch(pfn)
-    if not found or found[1].lower() not in WEB_SCHEMES or is_signed(pfn):
+    match = _PFN.fullmatch(pfn)
+    if not match or match[1].lower() not in WEB_SCHEMES or is_signed(pfn):
         return pfn
-    path = quote(found[3], safe="/:@!$&'()*,=", errors="replace")
-    return f"{WEB_SCHEMES[found[1].lower()]}://{found[2]}{path}"
+    path = quote(match[3], safe="/:@!$&'()*,=", errors="replace")
+    return f"{WEB_SCHEMES[match[1].lower()]}://{match[2]}{path}"

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from nsync.records import doi
+from nsync.records import doi, markup
 from nsync.records.description import RecordKeys
 
 NEWER, PARENT, PART, OLDER = "IsPreviousVersionOf", "IsPartOf", "HasPart", "IsNewVersionOf"
@@ -23,7 +23,7 @@ HEADINGS = {
     OTHER: "Related records",
 }
 """The groups of relations, each with what a page calls it. They have DataCite's names, but a group
-holds several types, so a citation takes its types from `related_identifiers`."""
+covers several types, so a citation takes its types from `related_identifiers`."""
 
 IMPORTED = "record-"
 """Stands before the recid in the name of an imported dataset."""
@@ -57,49 +57,120 @@ class Relation(NamedTuple):
 
 def relations_in(document: Any) -> list[Relation]:
     """Returns the relations that name a record, each once."""
-    found = dict.fromkeys(relation for relation, _ in with_entries(document))
-    return [relation for relation in found if relation.recid or relation.doi or relation.title]
+    distinct = dict.fromkeys(relation for relation, _ in _with_entries(document))
+    return [relation for relation in distinct if relation.recid or relation.doi or relation.title]
 
 
-def with_entries(document: Any) -> Iterator[tuple[Relation, Mapping[str, Any]]]:
+def _with_entries(document: Any) -> Iterator[tuple[Relation, Mapping[str, Any]]]:
     """Yields each relation with the entry of the document from which it was read."""
     keys = RecordKeys(document, None)
-    for listed in keys.values("relations", "relatedIdentifiers", "related_identifiers"):
-        if isinstance(listed, list):
-            yield from ((_relation(entry, keys), entry) for entry in listed if isinstance(entry, Mapping))
+    for entries in keys.values("relations", "relatedIdentifiers", "related_identifiers"):
+        if isinstance(entries, list):
+            yield from ((_relation(entry, keys), entry) for entry in entries if isinstance(entry, Mapping))
 
 
-def written_type(entry: Mapping[str, Any]) -> str:
+def _written_type(entry: Mapping[str, Any]) -> str:
     """Returns the type of a relation as its entry has it."""
-    said = RecordKeys(entry, None).line("relationType", "relation", "type")
-    return said or RecordKeys(entry.get("relation_type"), None).line("id")
+    written = RecordKeys(entry, None).line("relationType", "relation", "type")
+    return written or RecordKeys(entry.get("relation_type"), None).line("id")
 
 
 def related_of(record: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Returns `related` of a record that a server has described. An older server has none, and then
     a recid stands for the dataset that an import makes of it."""
-    if isinstance(listed := record.get("related"), list):
-        return [entry for entry in listed if isinstance(entry, dict) and str(entry.get("relation")) in HEADINGS]
-    found = []
+    if isinstance(stated := record.get("related"), list):
+        return [entry for entry in stated if isinstance(entry, dict) and str(entry.get("relation")) in HEADINGS]
+    related = []
     for relation in relations_in(record.get("document")):
         name = relation.recid and IMPORTED + relation.recid
-        found.append({**relation._asdict(), "relation": relation.kind, "scope": record["scope"], "name": name})
-    return found
+        related.append({**relation._asdict(), "relation": relation.kind, "scope": record["scope"], "name": name})
+    return related
 
 
 def _relation(entry: Mapping[str, Any], record: RecordKeys) -> Relation:
-    said = RecordKeys(entry, None)
-    description = said.line("description")
-    its_doi = doi.parse(said.line("doi", "relatedIdentifier", "identifier")) or ""
-    kind = _kind(written_type(entry).lower(), description.lower(), record)
-    return Relation(kind, said.line("title"), description, said.line("recid"), its_doi)
+    entry_keys = RecordKeys(entry, None)
+    description = entry_keys.line("description")
+    its_doi = doi.parse(entry_keys.line("doi", "relatedIdentifier", "identifier")) or ""
+    kind = _kind(_written_type(entry).lower(), description.lower(), record)
+    return Relation(kind, entry_keys.line("title"), description, entry_keys.line("recid"), its_doi)
 
 
 def _kind(written: str, description: str, record: RecordKeys) -> str:
+    """Returns the group of a relation. For the portal's vague types, its description decides."""
     if written in ("isparentof", "ischildof", "isrelatedto"):
-        for words, kind in _BY_DESCRIPTION.items():
-            if re.search(words, description):
+        for pattern, kind in _BY_DESCRIPTION.items():
+            if re.search(pattern, description):
                 return kind
     if written == "ischildof" and not description and "Derived" in record.lines("type"):
         return SOURCE
     return _KINDS.get(written, OTHER)
+
+
+# ---- the relations in a citation, with the types that the document states
+#
+# A relation is a claim about two works, and `IsCitedBy` is the opposite of `Cites`. So a type is
+# only translated where DataCite has one of the same meaning.
+
+RELATION_TYPES = (
+    *("IsCitedBy", "Cites", "IsSupplementTo", "IsSupplementedBy", "IsContinuedBy", "Continues", "IsDescribedBy"),
+    *("Describes", "HasMetadata", "IsMetadataFor", "HasVersion", "IsVersionOf", "IsNewVersionOf"),
+    *("IsPreviousVersionOf", "IsPartOf", "HasPart", "IsPublishedIn", "IsReferencedBy", "References"),
+    *("IsDocumentedBy", "Documents", "IsCompiledBy", "Compiles", "IsVariantFormOf", "IsOriginalFormOf"),
+    *("IsIdenticalTo", "IsReviewedBy", "Reviews", "IsDerivedFrom", "IsSourceOf", "IsRequiredBy", "Requires"),
+    *("IsObsoletedBy", "Obsoletes", "IsCollectedBy", "Collects"),
+)
+IDENTIFIER_TYPES = (
+    *("ARK", "arXiv", "bibcode", "DOI", "EAN13", "EISSN", "Handle", "IGSN", "ISBN", "ISSN", "ISTC", "LISSN", "LSID"),
+    *("PMID", "PURL", "UPC", "URL", "URN", "w3id"),
+)
+"""The types of DataCite's schema 4.5."""
+
+_RELATIONS = {name.lower(): name for name in RELATION_TYPES}
+_IDENTIFIERS = {name.lower(): name for name in IDENTIFIER_TYPES} | {"ads": "bibcode"}
+_DETAILS = ("resourceTypeGeneral", "relatedMetadataScheme", "schemeUri", "schemeType")
+
+
+class RelatedIdentifier(NamedTuple):
+    """Holds one relation. Its types are DataCite's if there are such, and else as they were
+    written."""
+
+    relation: str
+    kind: str
+    identifier: str
+
+
+def related_identifiers(record: Mapping[str, Any]) -> dict[RelatedIdentifier, tuple[tuple[str, str], ...]]:
+    """Returns the relations of a record, each with the further keys that DataCite has for it."""
+    by_recid = {str(other.get("recid")): other for other in related_of(record)}
+    identifiers = {}
+    for relation, entry in _with_entries(record.get("document")):
+        entry_keys = RecordKeys(entry, None)
+        kind, identifier = _identifier(entry_keys, relation, by_recid.get(relation.recid, {}))
+        if identifier:
+            details = tuple((key, entry_keys.line(key)) for key in _DETAILS if entry_keys.line(key))
+            identifiers[RelatedIdentifier(_type(relation, _written_type(entry)), kind, identifier)] = details
+    return identifiers
+
+
+def _type(relation: Relation, written: str) -> str:
+    if written.lower() in _RELATIONS:
+        return _RELATIONS[written.lower()]
+    if relation.kind == OTHER:  # a group for pages, which says nothing
+        return written or "isRelatedTo"
+    return relation.kind
+
+
+def _identifier(entry_keys: RecordKeys, relation: Relation, local_record: Mapping[str, Any]) -> tuple[str, str]:
+    """Returns the type and the text of what names the other work. A recid means nothing outside its
+    portal, so the DOI or the page of the record that has it stands for it."""
+    written = entry_keys.line("relatedIdentifier", "identifier")
+    scheme = entry_keys.line("relatedIdentifierType", "scheme")
+    if written and scheme and scheme.lower() != "doi":
+        return _IDENTIFIERS.get(scheme.lower(), scheme), written
+    if its_doi := relation.doi or doi.parse(markup.line(local_record.get("doi"))):
+        return "DOI", its_doi
+    if url := markup.link(local_record.get("url")) or markup.link(written or entry_keys.line("url")):
+        return "URL", url
+    if relation.recid:
+        return "record id", relation.recid
+    return ("identifier", written) if written else ("title", relation.title)

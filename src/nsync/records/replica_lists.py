@@ -55,18 +55,20 @@ class ReplicaLister:
         self._site = site
 
     def join(self, files: Sequence[FileInRucio]) -> Iterator[_Json]:
-        """Yields each file in the form of the public
-        routes. The replicas of the user's own instance come first."""
+        """Yields each file with its replicas, in the form of the public routes. The replicas of the
+        user's own instance come first."""
         for start in range(0, len(files), FILES_AT_ONCE):
             part = [file._asdict() for file in files[start : start + FILES_AT_ONCE]]
-            readable = self._ask(part, ignore_availability=False)
-            replicas = {did: self._best_first(file) for did, file in readable.items()}
-            known = self._ask([file for file in part if not replicas.get(_did(file))], all_states=True)
+            available = self._ask(part, ignore_availability=False)
+            readable = {did: self._best_first(line) for did, line in available.items()}
+            # Only to learn why a file cannot be read.
+            in_any_state = self._ask([file for file in part if not readable.get(_did(file))], all_states=True)
             for file in part:
-                said, its = readable.get(_did(file), {}), replicas.get(_did(file), [])
-                problem = None if its else self._problem(said, known.get(_did(file), {}))
-                md5 = said.get("md5") or known.get(_did(file), {}).get("md5")
-                yield {**file, "md5": md5, "replicas": its, "problem": problem}
+                did = _did(file)
+                line, full_line = available.get(did, {}), in_any_state.get(did, {})
+                replicas = readable.get(did, [])
+                problem = None if replicas else self._problem(line, full_line)
+                yield {**file, "md5": line.get("md5") or full_line.get("md5"), "replicas": replicas, "problem": problem}
 
     def _ask(self, files: Sequence[_Json], **options: bool) -> dict[tuple[str, str], _Json]:
         if not files:
@@ -87,13 +89,13 @@ class ReplicaLister:
         order = sorted(on_disk, key=lambda pfn: (on_disk[pfn]["rse"] in origins, on_disk[pfn]["priority"]))
         return [{"rse": (rse := on_disk[pfn]["rse"]), "instance": origins.get(rse, me), "pfn": pfn} for pfn in order]
 
-    def _problem(self, readable: _Json, known: _Json) -> str:
+    def _problem(self, available: _Json, in_any_state: _Json) -> str:
         """Returns why a file cannot be read, from its available replicas and from all."""
-        if any(not self._is_tape(replica) for replica in readable.get("pfns", {}).values()):
+        if any(not self._is_tape(replica) for replica in available.get("pfns", {}).values()):
             return "archive"
-        tapes = {replica["rse"] for replica in known.get("pfns", {}).values() if self._is_tape(replica)}
+        tapes = {replica["rse"] for replica in in_any_state.get("pfns", {}).values() if self._is_tape(replica)}
         tapes.update(self._rses.tapes)
-        states = known.get("states", {})
+        states = in_any_state.get("states", {})
         if any(state == "AVAILABLE" for rse, state in states.items() if rse not in tapes):
             return "storage-down"
         if any(state == "AVAILABLE" for state in states.values()):

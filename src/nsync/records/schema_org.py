@@ -16,7 +16,7 @@ def as_schema_org(citation: Citation, url: str, downloads: list[dict[str, Any]])
     """Returns the JSON-LD of the record whose page is `url`. `downloads` are its files that HTTP
     serves, each with `name`, `bytes` and `url`."""
     funders = dict.fromkeys(funder.name for funder in citation.funders)
-    said = {
+    dataset = {
         "@context": "https://schema.org",
         "@type": "Dataset",
         "name": citation.title or citation.did,
@@ -42,12 +42,12 @@ def as_schema_org(citation: Citation, url: str, downloads: list[dict[str, Any]])
             for download in downloads
         ],
     }
-    return {key: value for key, value in said.items() if value}
+    return {key: value for key, value in dataset.items() if value}
 
 
 def _creator(creator: Creator) -> dict[str, Any]:
     kind = "Person" if creator.is_person else ""
     if creator.is_collaboration:
         kind = "Organization"
-    said = {"@type": kind, "name": creator.name, "sameAs": creator.orcid}
-    return {key: value for key, value in said.items() if value}
+    values = {"@type": kind, "name": creator.name, "sameAs": creator.orcid}
+    return {key: value for key, value in values.items() if value}

@@ -62,7 +62,7 @@ class _Term(NamedTuple):
     is_prefix: bool
     is_excluded: bool
     synonyms: tuple[str, ...] = ()
-    """The phrases that a record may have in its place."""
+    """The phrases that a record may have instead."""
 
     @property
     def plain(self) -> str:
@@ -75,19 +75,43 @@ class _Term(NamedTuple):
 def parse(text: str, is_loose: bool = False) -> SearchText:
     """Returns what a text asks for. If it `is_loose`, which is the second try, words may go on, and
     only quotes keep them together."""
-    terms, ignored = _terms(text)
-    groups = _grouped(terms)
-    meant = [group for group in groups if not _is_filler(group)] or groups
-    ignored += [group[0].words[0] for group in groups if group not in meant]
-    meant = _with_synonyms(meant)
+    terms, signs = _terms(text)
+    groups, fillers = _without_fillers(_grouped(terms))
+    # Synonyms are looked up after the stop words are gone, since the table has none, and before
+    # a term is taken apart, since they belong to the whole term.
+    groups = _with_synonyms(groups)
     if is_loose:
-        meant = [loose for group in meant for loose in _loosened(group)]
-    choices = [tuple(spelling for term in group for spelling in _spellings(term, is_loose)) for group in meant]
-    excluded = [spelling for term in terms if term.is_excluded for spelling in _spellings(_alone(term))]
-    notes = [f"not searched for: {' '.join(dict.fromkeys(ignored))}"] if ignored else []
+        groups = [loose for group in groups for loose in _loosened(group)]
+    choices = [_choice(group, is_loose) for group in groups]
+    excluded: list[Spelling] = []
+    for term in terms:
+        if term.is_excluded:
+            excluded += _spellings(_alone(term))
+    return SearchText(tuple(dict.fromkeys(choices)), tuple(excluded), _notes(terms, [*signs, *fillers]))
+
+
+def _without_fillers(groups: list[list[_Term]]) -> tuple[list[list[_Term]], list[str]]:
+    """Returns the groups that are searched for, and the words that are not. A text with nothing
+    but stop words is searched for as it is."""
+    meaningful = [group for group in groups if not _is_filler(group)]
+    if not meaningful:
+        return groups, []
+    return meaningful, [group[0].words[0] for group in groups if _is_filler(group)]
+
+
+def _choice(group: list[_Term], is_loose: bool) -> tuple[Spelling, ...]:
+    """Returns the spellings of which a record must have one."""
+    return tuple(spelling for term in group for spelling in _spellings(term, is_loose))
+
+
+def _notes(terms: list[_Term], ignored: list[str]) -> tuple[str, ...]:
+    """Says what was not searched for as it was typed."""
+    notes = []
+    if ignored:
+        notes.append(f"not searched for: {' '.join(dict.fromkeys(ignored))}")
     if any(len(word) > words.WORD_CHARS_MAX for term in terms for word in term.words):
         notes.append(f"only the first {words.WORD_CHARS_MAX} characters of a word are compared")
-    return SearchText(tuple(dict.fromkeys(choices)), tuple(excluded), tuple(notes))
+    return tuple(notes)
 
 
 def _terms(text: str) -> tuple[list[_Term], list[str]]:
@@ -96,8 +120,8 @@ def _terms(text: str) -> tuple[list[_Term], list[str]]:
     text = _LABEL.sub("", text)
     for typed in _TERM.finditer(words.normalised(text).translate(_TYPOGRAPHY)):
         body = typed["body"]
-        if found := words.split(body):
-            terms.append(_Term(found, body.startswith('"'), bool(typed["star"]), bool(typed["minus"])))
+        if term_words := words.split(body):
+            terms.append(_Term(term_words, body.startswith('"'), bool(typed["star"]), bool(typed["minus"])))
             signs += _SIGN.findall(body)
         else:
             signs.append(typed[0])
@@ -135,14 +159,14 @@ def _with_synonyms(groups: list[list[_Term]]) -> list[list[_Term]]:
     So `Higgs boson` asks for (Higgs) and (boson or Higgs). A record that has the typed words is
     still found, wherever it has them.
     """
-    found: list[list[_Term]] = []
-    while rest := groups[len(found) :]:
+    done: list[list[_Term]] = []
+    while rest := groups[len(done) :]:
         if phrase := _first_phrase(rest):
-            others = synonyms.of([word for term in phrase for word in term.words])
-            found += [[term._replace(synonyms=others)] for term in phrase]
+            alternatives = synonyms.of([word for term in phrase for word in term.words])
+            done += [[term._replace(synonyms=alternatives)] for term in phrase]
         else:
-            found.append([_alone(term) for term in rest[0]])
-    return found
+            done.append([_alone(term) for term in rest[0]])
+    return done
 
 
 def _first_phrase(groups: list[list[_Term]]) -> list[_Term]:
@@ -174,32 +198,38 @@ def _loosened(group: list[_Term]) -> list[list[_Term]]:
 
 def _spellings(term: _Term, is_loose: bool = False) -> list[Spelling]:
     """Returns the spellings of a term and of its synonyms, each once."""
-    found = _own_spellings(term, is_loose)
+    spellings = _own_spellings(term, is_loose)
     for synonym in term.synonyms:
         its_words = words.split(synonym)
         if all(len(word) == 1 for word in its_words):  # e+e- is a beam, and ee a final state
-            found.append(Spelling(tuple(map(words.folded, its_words))))
+            spellings.append(Spelling(tuple(map(words.folded, its_words))))
         else:
-            found += _own_spellings(_Term(its_words, is_quoted=False, is_prefix=False, is_excluded=False))
-    return list(dict.fromkeys(found))
+            spellings += _own_spellings(_Term(its_words, is_quoted=False, is_prefix=False, is_excluded=False))
+    return list(dict.fromkeys(spellings))
 
 
 def _own_spellings(term: _Term, is_loose: bool = False) -> list[Spelling]:
+    """Returns the spellings of a term without its synonyms: its words, their parts, and all joined
+    into one.
+
+    A single word without quotes or a star also counts in any English form, as a prefix in the
+    second try, and as an energy in the other unit.
+    """
     whole = tuple(map(words.folded, term.words))
     parts = tuple(part for word in term.words for part in words.parts_of(word))
     joined = words.folded("".join(whole))
     phrases = [whole, parts]
     if not joined.isdecimal() and len(joined) < words.WORD_CHARS_MAX:  # 1-3 is not 13
         phrases.append((joined,))
-    found = [Spelling(phrase, term.is_prefix) for phrase in dict.fromkeys(phrases)]
+    spellings = [Spelling(phrase, term.is_prefix) for phrase in dict.fromkeys(phrases)]
     if term.is_quoted or term.is_prefix or len(whole) > 1:
-        return found
+        return spellings
     if joined.isalpha():
-        found[0] = Spelling(whole, is_stemmed=True)
+        spellings[0] = Spelling(whole, is_stemmed=True)
     if is_loose and len(joined) >= PREFIX_CHARS_MIN and not joined.isdecimal():
-        found.append(Spelling(whole, is_prefix=True))
+        spellings.append(Spelling(whole, is_prefix=True))
     if energy := _ENERGY.fullmatch(joined):
         unit, exponent = _OTHER_UNIT[energy[2]]
         number = Decimal(energy[1].replace("p", ".")).scaleb(exponent).normalize()
-        found.append(Spelling((f"{number:f}{unit}".replace(".", "p"),)))
-    return found
+        spellings.append(Spelling((f"{number:f}{unit}".replace(".", "p"),)))
+    return spellings

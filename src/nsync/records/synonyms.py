@@ -85,5 +85,5 @@ def _key(phrase: Sequence[str]) -> str:
 
 
 _BY_KEY = {
-    _key(typed.split()): tuple(found.split(", ")) for row, found in SYNONYMS.items() for typed in row.split(", ")
+    _key(typed.split()): tuple(spelt.split(", ")) for row, spelt in SYNONYMS.items() for typed in row.split(", ")
 }

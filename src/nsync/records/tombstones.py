@@ -43,7 +43,7 @@ def tombstone_of(record: Mapping[str, Any]) -> Optional[dict[str, Any]]:
 
 
 def citation_in(tombstone: Mapping[str, Any]) -> Citation:
-    """Returns the citation that a tombstone holds."""
+    """Returns the citation in a tombstone."""
     document = {**tombstone["datacite"], "tombstone": tombstone["reason"]}
     named = {key: tombstone[key] for key in ("scope", "name", "doi")}
     return Citation.of({**named, "state": "SUSPENDED", "document": document})

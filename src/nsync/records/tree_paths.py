@@ -71,7 +71,7 @@ class FileTree:
 
 
 def _folders_above(path: str) -> Iterator[str]:
-    """Yields the folders that hold a path: the nearest first, and the root last."""
+    """Yields the folders that contain a path: the nearest first, and the root last."""
     while path:
         path = path.rpartition("/")[0]
         yield path

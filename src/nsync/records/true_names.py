@@ -1,13 +1,14 @@
-"""Finds the true name of an imported file: its path below the base folder of its record (ADR 41).
+"""Names the DID of an imported or uploaded file after its path, and finds its true name again: its
+path below the base folder of its record (ADR 41).
 
-It needs only the name of the DID and the document of the record, and no replica.
+To find it, only the name of the DID and the document of the record are needed, and no replica.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from hashlib import sha256
@@ -19,14 +20,37 @@ from nsync.records.file_lists import ADDED, index_files, object_in, objects_in
 SLASH = "--"
 """Stands for a slash in the name of a DID."""
 MARK_CHARS = 16
+NAME_CHARS_MAX = 250
+"""The width of Rucio's own schema."""
 
 _MARKED = re.compile(rf"[0-9a-f]{{{MARK_CHARS}}}\.")
 _CORRECTED = re.compile(r"[0-9]+-[0-9a-f]*\.")
 
 
 def mark_of(path: str) -> str:
-    """Returns the hash with which a name begins that cannot hold its path."""
+    """Returns the hash with which a name begins that cannot contain its path."""
     return sha256(path.encode(errors="surrogatepass")).hexdigest()[:MARK_CHARS]
+
+
+def is_plain(name: str) -> bool:
+    """Tells whether a name has only what Rucio's own schema allows."""
+    return len(name) <= NAME_CHARS_MAX and re.fullmatch("[A-Za-z0-9][A-Za-z0-9._/-]*", name) is not None
+
+
+def name_for(
+    path: str, prefix: str = "", is_allowed: Callable[[str], bool] = is_plain, chars_max: int = NAME_CHARS_MAX
+) -> str:
+    """Returns the name of the DID for a path: the path with SLASH for each slash. Rucio's client
+    makes no folders for a name, and some schemas refuse slashes.
+
+    If that name is not allowed, or another path could have it too, a hash of the path stands before
+    as much of its end as fits into `chars_max`.
+    """
+    name = path.replace("/", SLASH)
+    if not re.search("[-/]{2}", path) and is_allowed(prefix + name):
+        return prefix + name
+    start = f"{prefix}{mark_of(path)}."
+    return start + re.sub("[^A-Za-z0-9._-]", "_", name)[len(start) - chars_max :]
 
 
 def may_have_true_name(name: str) -> bool:
@@ -43,8 +67,8 @@ def as_keys(paths: Sequence[str]) -> dict[str, Any]:
 def paths_of(file: Mapping[str, Any]) -> list[str]:
     """Returns the true names of a listed file; none if its listing has none."""
     others = file.get("other_paths")
-    said = [file.get("path"), *(others if isinstance(others, list) else ())]
-    return [path for path in said if isinstance(path, str) and path]
+    candidates = [file.get("path"), *(others if isinstance(others, list) else ())]
+    return [path for path in candidates if isinstance(path, str) and path]
 
 
 def common_folder(paths: Iterable[str]) -> str:
@@ -67,7 +91,7 @@ class TrueNames:
         """Returns the base folder; None if the document tells of no files."""
         if isinstance(folder := self._added.get("folder"), str):
             return folder
-        return common_folder(self._listed) if self._listed else None
+        return common_folder(self._file_paths) if self._file_paths else None
 
     def of(self, name: str) -> str:
         """Returns the true name of a file; its name if it has no other that is safe."""
@@ -81,6 +105,7 @@ class TrueNames:
         return bool(self._indexes) and f"{self.folder}{self.of(name)}" in self._indexes
 
     def _derived(self, name: str) -> Optional[str]:
+        """Returns the true name that follows from the name of a DID; None if none does."""
         if self.folder is None or not may_have_true_name(name):
             return None
         path = name.replace(SLASH, "/")
@@ -92,12 +117,12 @@ class TrueNames:
         return path.removeprefix(self.folder) if path.startswith(self.folder) else None
 
     @cached_property
-    def _listed(self) -> list[str]:
+    def _file_paths(self) -> list[str]:
         return list(_paths(objects_in(self._document, "files")))
 
     @cached_property
     def _by_mark(self) -> dict[str, str]:
-        return {mark_of(path): path for path in self._listed}
+        return {mark_of(path): path for path in self._file_paths}
 
     @cached_property
     def _indexes(self) -> set[str]:

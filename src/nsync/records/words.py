@@ -37,11 +37,11 @@ _GREEK_NAMES = (
     " Phi Chi Psi Omega"
 )
 _GREEK = {code: name for alpha in (0x391, 0x3B1) for code, name in enumerate(_GREEK_NAMES.split(), alpha)}
-"""The names of the capital and the small letters. Unicode has two places for sigma."""
+"""The names of the capital and the small letters. Unicode has two codes for sigma."""
 
 
 class IndexedWords:
-    """Collects the words of a record. What is added first is kept if there are too many."""
+    """Collects the words of a record. What is added first stays if there are too many."""
 
     def __init__(self) -> None:
         self._words: dict[str, None] = {}
@@ -93,7 +93,7 @@ def normalised(text: str) -> str:
     if not text.isascii():
         unaccented = (char for char in unicodedata.normalize("NFKD", text) if not unicodedata.combining(char))
         text = "".join(unaccented).translate(_GREEK)
-    text = _UNIT.sub(lambda found: f"{found[1]}{found[2].upper()}eV", text)
+    text = _UNIT.sub(lambda match: f"{match[1]}{match[2].upper()}eV", text)
     return _DECIMAL.sub(r"\1p\2", text)
 
 

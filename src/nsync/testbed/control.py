@@ -93,8 +93,8 @@ def kill(layout: Layout, name: str, role: str) -> None:
     parent = psutil.Process(process.pid)
     parent.suspend()  # gunicorn would replace a killed worker, and the new one would keep the port
     family = [*parent.children(recursive=True), parent]
-    for each in family:
-        each.kill()
+    for member in family:
+        member.kill()
     while any(map(_runs, family)):
         time.sleep(0.01)
 
@@ -139,7 +139,8 @@ def _check_running(layout: Layout) -> None:
 
 
 def _follow(supervisor: subprocess.Popen[bytes], directory: Path, progress: BinaryIO, say: Say) -> None:
-    """Prints what the supervisor reports until the testbed is ready."""
+    """Prints what the supervisor reports until the testbed is ready. Raises StartFailed, with the
+    supervisor's error, if it ends before."""
     ready, ended, failure = False, False, ""
     while not ready and not ended:
         time.sleep(POLL_S)

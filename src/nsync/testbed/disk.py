@@ -34,20 +34,20 @@ def paths(instance: RucioInstance, did: Did, rse: Optional[str] = None) -> list[
             client.get_did(did.scope, did.name)  # for an unknown DID, Rucio lists no replicas and no error
             files = list(client.list_replicas([{"scope": did.scope, "name": did.name}], all_states=True))
         except RucioException as error:
-            said = str(error).splitlines()[0].rstrip(".")
-            raise NsyncError(f"{instance.name} cannot list {did} ({said}); check the name") from error
-    found = [
+            cause = str(error).splitlines()[0].rstrip(".")
+            raise NsyncError(f"{instance.name} cannot list {did} ({cause}); check the name") from error
+    on_disk = [
         _path(instance, url)
         for file in sorted(files, key=lambda file: (file["scope"], file["name"]))
         for url, replica in sorted(file["pfns"].items())
         if replica["rse"] in ([rse] if rse else own)
     ]
-    if not found:
+    if not on_disk:
         raise NsyncError(
             f"{instance.name} stores no file of {did}{f' at {rse}' if rse else ''}; 'rucio replica list file'"
             " shows who does"
         )
-    return found
+    return on_disk
 
 
 def _path(instance: RucioInstance, url: str) -> Path:

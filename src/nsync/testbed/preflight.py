@@ -19,7 +19,7 @@ def check(policy_package: Optional[str] = None) -> None:
             "the testbed needs Linux: nodes connect from loopback addresses of their own; run it in a container or a VM"
         )
     # nsync installs a file below `rucio`, so this folder can be there without the package.
-    missing = [name for name in _PACKAGES if (found := find_spec(name)) is None or found.origin is None]
+    missing = [name for name in _PACKAGES if (spec := find_spec(name)) is None or spec.origin is None]
     if missing:
         install = " ".join([f"{sys.executable} -m pip install 'rucio-nsync[testbed]'", *release.pins()])
         raise ConfigError(f"the testbed needs {', '.join(missing)}; run: {install}")

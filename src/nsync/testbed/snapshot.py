@@ -112,6 +112,7 @@ def shared_rows(connection: Connection, instance: str) -> SharedRows:
 
 
 def _shared_rows(connection: Connection, instance: str) -> SharedRows:
+    """Does the work of `shared_rows`, while the names of scopes can be translated."""
     rows = {
         table: frozenset(map(tuple, connection.execute(_in_catalogue_names(query))))
         for table, query in _QUERIES.items()
@@ -134,12 +135,14 @@ def _documents(connection: Connection, table: str, query: str) -> Iterator[tuple
 
 
 def _replicas(connection: Connection, instance: str) -> Iterator[tuple[Any, ...]]:
+    """Yields the replicas that are shared: all at the RSEs of others, and those own ones that the
+    catalogue shows."""
     shared = _shown_keys(connection, fields.REPLICA).union(_in_sheets(connection, instance))
     for scope, name, rse, origin, shared_name, *rest, state in connection.execute(_in_catalogue_names(_REPLICAS)):
-        place = shared_rse(instance, rse, origin, shared_name)
-        if origin is not None or key_column(Replica(Did(scope, name), place)) in shared:
+        shared_as = shared_rse(instance, rse, origin, shared_name)
+        if origin is not None or key_column(Replica(Did(scope, name), shared_as)) in shared:
             shown = "T" if origin is None and state == "D" else state  # BAD, as other instances write it
-            yield (scope, name, place.instance, place.rse, *rest, shown)
+            yield (scope, name, shared_as.instance, shared_as.rse, *rest, shown)
 
 
 def _rses(connection: Connection, instance: str) -> Iterator[tuple[Any, ...]]:
@@ -148,13 +151,13 @@ def _rses(connection: Connection, instance: str) -> Iterator[tuple[Any, ...]]:
     shared = _shown_keys(connection, fields.RSE)
     protocols, attributes = connection.execute(text(_PROTOCOLS)).all(), connection.execute(text(_ATTRIBUTES)).all()
     for rse_id, rse, origin, shared_name, kind in connection.execute(text(_RSES)):
-        place = shared_rse(instance, rse, origin, shared_name)
+        shared_as = shared_rse(instance, rse, origin, shared_name)
         own = [protocol for protocol in protocols if protocol.rse_id == rse_id]
         priorities = release.without_zero([protocol.read_wan for protocol in own])
         its_protocols = sorted((*protocol[1:-1], priority) for protocol, priority in zip(own, priorities))
-        if key_column(place) in shared and its_protocols:
-            its_attributes = sorted((key, str(value)) for at, key, value in attributes if at == rse_id)
-            yield (place.instance, place.rse, tuple(its_protocols), tuple(its_attributes), kind)
+        if key_column(shared_as) in shared and its_protocols:
+            its_attributes = sorted((key, str(value)) for its_rse, key, value in attributes if its_rse == rse_id)
+            yield (shared_as.instance, shared_as.rse, tuple(its_protocols), tuple(its_attributes), kind)
 
 
 def _shown_keys(connection: Connection, kind: int) -> set[bytes]:
@@ -173,13 +176,13 @@ def _in_sheets(connection: Connection, instance: str) -> Iterator[bytes]:
         for sheet in PackedColumns(
             reader, RunIndex(connection, reader, name_hashes(connection)), scope, files
         ).sheets():
-            rses = [Rse(instance, place.rse) for place in sheet.locations if place.instance == instance]
+            rses = [Rse(instance, location.rse) for location in sheet.locations if location.instance == instance]
             yield from (key_column(Replica(Did(scope, name), rse)) for rse in rses for name in sheet.names)
 
 
 def _in_catalogue_names(query: str) -> TextClause:
     """Returns the query with the catalogue's names of scopes in place of Rucio's."""
-    return text(_SCOPES.sub(lambda found: scope_names.swapped_sql(found[0]), query))
+    return text(_SCOPES.sub(lambda match: scope_names.swapped_sql(match[0]), query))
 
 
 _SCOPES = re.compile(r"\b(?!e\.)[a-z]+\.scope\b|\bchild_scope\b")

@@ -46,14 +46,14 @@ class InstanceStatus:
 def answers(url: str) -> bool:
     """Tells whether the service at `url` answers `GET /ping`. Certificates are not checked, because
     nothing secret is sent. Of XRootD it asks only for the handshake."""
-    place = urlsplit(url)
-    if place.scheme == "root":
-        return _shakes_hands(place.hostname, place.port or 0)
-    connection = http.client.HTTPConnection(place.netloc, timeout=PING_TIMEOUT_S)
-    if place.scheme == "https":
+    parts = urlsplit(url)
+    if parts.scheme == "root":
+        return _shakes_hands(parts.hostname, parts.port or 0)
+    connection = http.client.HTTPConnection(parts.netloc, timeout=PING_TIMEOUT_S)
+    if parts.scheme == "https":
         anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         anybody.check_hostname, anybody.verify_mode = False, ssl.CERT_NONE
-        connection = http.client.HTTPSConnection(place.netloc, timeout=PING_TIMEOUT_S, context=anybody)
+        connection = http.client.HTTPSConnection(parts.netloc, timeout=PING_TIMEOUT_S, context=anybody)
     try:
         connection.request("GET", "/ping")
         return connection.getresponse().status == http.client.OK

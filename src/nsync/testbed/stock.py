@@ -59,6 +59,7 @@ def reader(instance: RucioInstance, home: Path, *arguments: str) -> str:
 def _run(
     instance: RucioInstance, environment: dict[str, str], *command: str, code: int = 0, stderr: int = subprocess.PIPE
 ) -> str:
+    """Runs a command, and returns its output. Raises CommandFailed unless it exits with `code`."""
     done = subprocess.run(
         command,
         env=environment,
@@ -70,8 +71,8 @@ def _run(
     )
     if done.returncode != code:
         what = " ".join(command).replace(f"{sys.executable} -m ", "").replace(RUCIO, "rucio")
-        said = done.stdout + (done.stderr or "")
-        raise CommandFailed(f"{instance.name}: '{what}' ended with code {done.returncode}:\n{said}")
+        output = done.stdout + (done.stderr or "")
+        raise CommandFailed(f"{instance.name}: '{what}' ended with code {done.returncode}:\n{output}")
     return done.stdout
 
 
@@ -98,11 +99,11 @@ def on_disk(instance: RucioInstance, release: Release) -> list[Path]:
 
 def stored(instance: RucioInstance, release: Release) -> dict[str, str]:
     """Returns the SHA-256 of the files of `release` in the storage of `instance`, by name."""
-    found: dict[str, str] = {}
+    by_name: dict[str, str] = {}
     for path in on_disk(instance, release):
         with suppress(FileNotFoundError):  # a transfer deletes its destination first
-            found.update(digests([path]))
-    return found
+            by_name.update(digests([path]))
+    return by_name
 
 
 def digests(paths: Iterable[Path]) -> dict[str, str]:

@@ -135,10 +135,10 @@ def test_nothing_outside_the_storages_is_read_or_written(stand_in: StandIn, tmp_
 def test_the_address_of_another_host_names_no_place(tmp_path: Path, storage: str) -> None:
     (atlas,) = instances = layout.plan(tmp_path, 1, storage=storage).instances
     own = atlas.urls.get("storage", "file://localhost")
-    assert copying.place(instances, f"{own}{atlas.storage}/f")
+    assert copying.file_at(instances, f"{own}{atlas.storage}/f")
     for other in (own.replace(LOOPBACK, "a.invalid").replace("localhost", "a.invalid"), f"{own}@a.invalid", "x://["):
         with pytest.raises(copying.CopyFailed):
-            copying.place(instances, f"{other}{atlas.storage}/f")
+            copying.file_at(instances, f"{other}{atlas.storage}/f")
 
 
 def test_a_cancelled_job_copies_no_file_that_has_not_begun(stand_in: StandIn) -> None:

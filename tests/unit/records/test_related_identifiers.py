@@ -7,7 +7,7 @@ from datacite import schema45
 
 from nsync.records.citation import Citation
 from nsync.records.datacite import as_datacite
-from nsync.records.related_identifiers import IDENTIFIER_TYPES, RELATION_TYPES
+from nsync.records.relations import IDENTIFIER_TYPES, RELATION_TYPES
 from tests.support.web.described_records import record
 
 

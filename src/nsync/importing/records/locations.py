@@ -68,6 +68,7 @@ class Locations:
         return self._protocols[rse.removesuffix(ON_DEMAND)]
 
     def _learn(self, name: str, protocols: Sequence[StorageProtocol]) -> None:
+        """Notes the folders of an RSE at each of its servers, the longest prefix first."""
         self._protocols[name] = protocols
         for protocol in protocols:
             scheme = WEB_SCHEMES.get(protocol.scheme, protocol.scheme)
@@ -79,5 +80,5 @@ class Locations:
 
 def _name(address: FileAddress) -> str:
     """Names an RSE after its server, as ROOT_EOS-EXAMPLE-ORG."""
-    port = "" if address.port == SCHEMES[address.scheme][0] else f"_{address.port}"
+    port = "" if address.port == SCHEMES[address.scheme].port else f"_{address.port}"
     return f"{address.scheme}_{'-'.join(re.findall('[a-z0-9]+', address.host))}{port}".upper()

@@ -21,9 +21,17 @@ from nsync.importing.writer.desired_state import shared_document
 from nsync.importing.writer.items import ImportedDid, ImportedFile, OpenDataValues
 from nsync.records import doi
 from nsync.records.file_lists import ADDED, INDICES, has_indexes, index_files, objects_in, whole_number
-from nsync.records.file_names import is_plain, name_for
 from nsync.records.relations import IMPORTED
-from nsync.records.true_names import MARK_CHARS, SLASH, TrueNames, common_folder, mark_of, may_have_true_name
+from nsync.records.true_names import (
+    MARK_CHARS,
+    SLASH,
+    TrueNames,
+    common_folder,
+    is_plain,
+    mark_of,
+    may_have_true_name,
+    name_for,
+)
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 
 RULES = {

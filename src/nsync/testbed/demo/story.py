@@ -170,7 +170,7 @@ class _Demonstration:
 
         here, (_, release, *_) = self._instances[0], releases
         masses = [mass for path in stock.downloaded(here, release) for mass in dimuon_masses(path)]
-        counts = [sum(low <= mass < low + MASSES_GEV.step for mass in masses) for low in MASSES_GEV]
+        counts = [len([mass for mass in masses if low <= mass < low + MASSES_GEV.step]) for low in MASSES_GEV]
         self._say(f"{here.name} opens {release.did}; the mass of its {len(masses)} pairs of muons, in GeV:")
         for low, count in zip(MASSES_GEV, counts):
             bar = "█" * round(BAR_CHARACTERS * count / max(counts))
@@ -207,10 +207,10 @@ class _Demonstration:
         host, home, last = self._instances[0], self._instances[1], self._instances[-1]
         guest, rse = f"guest-{home.name}", lent_rse(host)
         asked = ("query", "*opendata-*", "--type", "container", "--instance", "all", "--json")
-        found = json.loads(stock.nsync(home, "alice", *asked))
+        answer = json.loads(stock.nsync(home, "alice", *asked))
         self._say(
-            f"alice of {home.name} queries {', '.join(found['instances'])} for *opendata-*:"
-            f" {len(found['dids'])} records"
+            f"alice of {home.name} queries {', '.join(answer['instances'])} for *opendata-*:"
+            f" {len(answer['dids'])} records"
         )
         stock.rucio(host, "scope", "add", SCOPE, "--account", "root")
         stock.rucio(host, "did", "add", "--type", "dataset", f"{SCOPE}:together")
@@ -235,21 +235,21 @@ class _Demonstration:
         home, directory = self._instances[1], self._layout.directory / "reader"
         directory.mkdir()
         read = partial(stock.reader, home, directory)
-        listed = json.loads(read("-m", "nsync", "query", "--json"))["dids"]
-        self._say(f"a reader has no account and no rucio.cfg; {home.name} shows her {len(listed)} public DIDs")
-        word, place = TITLE_WORD, "title"
+        public = json.loads(read("-m", "nsync", "query", "--json"))["dids"]
+        self._say(f"a reader has no account and no rucio.cfg; {home.name} shows her {len(public)} public DIDs")
+        word, field = TITLE_WORD, "title"
         if home.database is None:
-            word, place = release.record, "name (Rucio on SQLite stores no titles)"
+            word, field = release.record, "name (Rucio on SQLite stores no titles)"
         with ExitStack() as outage:
             if not home.in_containers:
                 control.kill(self._layout, home.name, "server")
                 outage.callback(control.start, self._layout, home.name, "server")
                 self._say(f"the Rucio server of {home.name} is killed; she still knows no other address")
-            found = json.loads(read("-m", "nsync", "query", "--text", word, "--json"))["dids"]
-            titles = {f"{one['scope']}:{one['name']}": one["title"] for one in found}
+            hits = json.loads(read("-m", "nsync", "query", "--text", word, "--json"))["dids"]
+            titles = {f"{hit['scope']}:{hit['name']}": hit["title"] for hit in hits}
             if release.did not in titles:
                 raise DemoFailed(f"the reader's search for {word!r} finds {sorted(titles)}, and not {release.did}")
-            self._say(f"she finds {release.did} by {word!r} in its {place}: {titles[release.did] or release.doi}")
+            self._say(f"she finds {release.did} by {word!r} in its {field}: {titles[release.did] or release.doi}")
             url, events = json.loads(read("-c", _STREAM, release.doi))
         if events != EVENTS_A_FILE:
             raise DemoFailed(f"the reader has read {events} events of {url}, which has {EVENTS_A_FILE}")
@@ -263,11 +263,11 @@ class _Demonstration:
             here, next_ = self._instances[index], (index + 1) % len(self._instances)
             release, expected = releases[next_], stock.stored(self._instances[next_], releases[next_])
             stock.download(here, release)
-            found = stock.digests(stock.downloaded(here, release))
-            if found != expected:
-                wrong = sorted(name for name in expected if found.get(name) != expected[name])
+            digests = stock.digests(stock.downloaded(here, release))
+            if digests != expected:
+                wrong = sorted(name for name in expected if digests.get(name) != expected[name])
                 raise DemoFailed(f"{here.name}: of {release.did} these files are missing or differ: {', '.join(wrong)}")
-            return len(found)
+            return len(digests)
 
         with ThreadPoolExecutor(len(self._instances)) as pool:
             return sum(pool.map(check, range(len(self._instances))))
@@ -320,8 +320,8 @@ class Preservation:
         self._wait_for_both(right)
         self._type(home, "copies", doi)
         lost = self._lose_files()
-        found = self._type(home, "verify", doi, code=exit_codes.ATTENTION)
-        if missed := [name for name in lost if name not in found]:
+        output = self._type(home, "verify", doi, code=exit_codes.ATTENTION)
+        if missed := [name for name in lost if name not in output]:
             raise DemoFailed(f"'nsync verify' has not named {' and '.join(missed)}")
         started = time.monotonic()
         wait(lambda: self._wrong_files(home, right))
@@ -370,6 +370,6 @@ class Preservation:
         dataset = Did(self.release.scope, self.release.dataset)
         for name, engine in self.engines.items():
             with engine.connect() as connection:
-                one = copies.of(connection, [dataset]).get(dataset)
-            if one is None or one.is_due or one.copies != 2:
+                count = copies.of(connection, [dataset]).get(dataset)
+            if count is None or count.is_due or count.copies != 2:
                 yield f"{name} has not counted two copies of {dataset}"

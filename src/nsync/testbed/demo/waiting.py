@@ -40,25 +40,25 @@ class DemoFailed(NsyncError):
 def wait(faults: Callable[[], Iterable[str]]) -> None:
     """Waits until `faults` yields nothing. Raises DemoFailed with what it has yielded last."""
     deadline = time.monotonic() + VISIBLE_TIMEOUT_S
-    while found := list(faults()):
+    while remaining := list(faults()):
         if time.monotonic() > deadline:
-            raise DemoFailed(f"after {VISIBLE_TIMEOUT_S} s:\n" + "\n".join(found))
+            raise DemoFailed(f"after {VISIBLE_TIMEOUT_S} s:\n" + "\n".join(remaining))
         time.sleep(POLL_S)
 
 
 def agree(engines: Mapping[str, Engine], public: Iterable[Release], suspended: Iterable[Release] = ()) -> None:
     """Waits until all instances have these releases in these states, and their shared rows are
     equal."""
-    expected = [(d, PUBLIC) for d in public] + [(d, SUSPENDED) for d in suspended]
+    expected = [(release, PUBLIC) for release in public] + [(release, SUSPENDED) for release in suspended]
     wait(lambda: [*_incomplete(engines, expected), *_differences(engines)])
 
 
 def _incomplete(engines: Mapping[str, Engine], expected: list[tuple[Release, str]]) -> Iterator[str]:
     for name, engine in engines.items():
         for release, state in expected:
-            found, wanted = open_files(engine, release, state), len(release.files)
-            if found != wanted:
-                yield f"{name} shows {found} of {wanted} files of {release.did} in state {state}"
+            shown, total = open_files(engine, release, state), len(release.files)
+            if shown != total:
+                yield f"{name} shows {shown} of {total} files of {release.did} in state {state}"
 
 
 def _differences(engines: Mapping[str, Engine]) -> Iterator[str]:

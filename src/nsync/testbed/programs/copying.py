@@ -77,7 +77,7 @@ def copy(
 
     `checksum` is as `ADLER32:0a1b2c3d`.
     """
-    origin, target = place(instances, source), place(instances, destination)
+    origin, target = file_at(instances, source), file_at(instances, destination)
     with _blaming("SOURCE"):
         if not origin.exists():
             raise OSError("No such file or directory")
@@ -123,13 +123,14 @@ def _copy_with_gfal2(source: str, destination: str, checksum: Optional[str], che
         _run(*command, source, destination, variables=variables)
 
 
-def place(instances: Sequence[RucioInstance], url: str) -> StoredFile:
+def file_at(instances: Sequence[RucioInstance], url: str) -> StoredFile:
     """Returns the file at `url`. Raises CopyFailed unless it is in a storage of `instances`."""
     try:
         parts = urlsplit(url)
     except ValueError as error:
         raise CopyFailed(f"{url} is not a URL: {error}") from error
-    for instance in instances if ".." not in parts.path.split("/") else ():
+    may_leave_storage = ".." in parts.path.split("/")
+    for instance in () if may_leave_storage else instances:
         if instance.storage_type == "files":
             is_local = parts.scheme == "file" and parts.netloc in ("", "localhost", "localhost:0")
             if is_local and instance.storage in Path("/", parts.path.lstrip("/")).parents:
@@ -150,17 +151,17 @@ def _blaming(end: str) -> Iterator[None]:
 def _compare(file: Path, checksum: Optional[str]) -> None:
     if not checksum:
         return
-    algorithm, _, wanted = checksum.lower().partition(":")
+    algorithm, _, expected = checksum.lower().partition(":")
     adler32, md5 = zlib.adler32(b""), hashlib.md5(usedforsecurity=False)
     with file.open("rb") as opened:
         while chunk := opened.read(CHUNK_BYTES):
             adler32 = zlib.adler32(chunk, adler32)
             md5.update(chunk)
-    found = {"adler32": f"{adler32:08x}", "md5": md5.hexdigest()}.get(algorithm)
-    if found is None:
+    computed = {"adler32": f"{adler32:08x}", "md5": md5.hexdigest()}.get(algorithm)
+    if computed is None:
         raise OSError(f"cannot compute the checksum {algorithm}")
-    if found != wanted.zfill(len(found)):
-        raise OSError(f"CHECKSUM MISMATCH: the {algorithm} is {found}, and Rucio has {wanted}")
+    if computed != expected.zfill(len(computed)):
+        raise OSError(f"CHECKSUM MISMATCH: the {algorithm} is {computed}, and Rucio has {expected}")
 
 
 class _OnDisk:
@@ -249,7 +250,7 @@ class _ByXrootd:
 
 
 def _run(*command: str, variables: Optional[Mapping[str, str]] = None) -> None:
-    """Runs a program, with further variables in its environment. Raises OSError with its words."""
+    """Runs a program, with further variables in its environment. Raises OSError with its output."""
     environment = {**os.environ, **(variables or {})}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=XRDCP_S_MAX, check=False)
     if done.returncode:

@@ -125,10 +125,10 @@ def allow_transfers(url: str) -> None:
     The RSEs of other instances get both from nsync, because `[nsync] fts` is set.
     """
     with db_session(DatabaseOperationType.WRITE) as session:
-        known = {rse["id"]: list_rse_attributes(rse["id"], session=session) for rse in list_rses(session=session)}
-        local = [rse_id for rse_id, attributes in known.items() if "nsync_origin" not in attributes]
+        by_rse = {rse["id"]: list_rse_attributes(rse["id"], session=session) for rse in list_rses(session=session)}
+        local = [rse_id for rse_id, attributes in by_rse.items() if "nsync_origin" not in attributes]
         for rse_id in local:
-            if "fts" not in known[rse_id]:
+            if "fts" not in by_rse[rse_id]:
                 add_rse_attribute(rse_id, "fts", url, session=session)
         for source, destination in permutations(local, 2):
             if not get_distances(source, destination, session=session):

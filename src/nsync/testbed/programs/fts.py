@@ -121,8 +121,8 @@ class Jobs:
             job = self._jobs.get(job_id)
             if job is None:
                 return {"job_id": job_id, "http_status": "404 Not Found", "http_message": "no such job"}
-            found = {"job_id": job_id, "http_status": "200 Ok", "http_message": None, "job_state": job.state}
-            return {**found, "job_metadata": job.metadata, "files": [file.report() for file in job.files]}
+            summary = {"job_id": job_id, "http_status": "200 Ok", "http_message": None, "job_state": job.state}
+            return {**summary, "job_metadata": job.metadata, "files": [file.report() for file in job.files]}
 
     def cancel(self, job_id: str) -> None:
         with self._lock:

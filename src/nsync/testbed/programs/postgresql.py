@@ -138,10 +138,10 @@ def find_user() -> User:
         return User(None, None)
     for name in ("postgres", "nobody"):
         try:
-            found = pwd.getpwnam(name)
+            entry = pwd.getpwnam(name)
         except KeyError:
             continue
-        user = User(found.pw_uid, found.pw_gid)
+        user = User(entry.pw_uid, entry.pw_gid)
         if user.can("/bin/sh", "-c", "true"):
             return user
     raise NoServer(
@@ -161,10 +161,10 @@ def find_binaries() -> Path:
     on_path = shutil.which("initdb")
     debian = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: float(path.parent.name), reverse=True)
     candidates = [*([Path(on_path).resolve().parent] if on_path else []), *debian]
-    found = next(filter(is_complete, candidates), None)
-    if found is None:
+    directory = next(filter(is_complete, candidates), None)
+    if directory is None:
         raise NoServer(WAY_OUT)
-    return found
+    return directory
 
 
 def is_complete(directory: Path) -> bool:
@@ -179,7 +179,7 @@ def main(plan: ServerPlan) -> None:
     try:
         if not Path(plan.data, "PG_VERSION").exists():
             make_cluster(plan)
-        keep(plan)
+        serve(plan)
     except Exception as error:  # whoever started the server reads this text
         print(f"{error}\n{tail(plan)}", flush=True)
         sys.exit(1)
@@ -188,7 +188,7 @@ def main(plan: ServerPlan) -> None:
             shutil.rmtree(plan.directory, ignore_errors=True)
 
 
-def keep(plan: ServerPlan) -> None:
+def serve(plan: ServerPlan) -> None:
     """Runs the server until this process is terminated, or for a temporary one until standard input
     ends."""
     server = start(plan)
@@ -218,7 +218,7 @@ def make_cluster(plan: ServerPlan) -> None:
 def start(plan: ServerPlan) -> subprocess.Popen[bytes]:
     """Starts the server. Returns when it accepts connections."""
     command = [f"{plan.binaries}/postgres", "-D", plan.data]
-    command += [word for name, value in plan.settings.items() for word in ("-c", f"{name}={value}")]
+    command += [argument for name, value in plan.settings.items() for argument in ("-c", f"{name}={value}")]
     server = subprocess.Popen(
         command, stdout=log(plan), stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL, **as_user(plan)
     )

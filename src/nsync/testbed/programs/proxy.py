@@ -22,7 +22,7 @@ from nsync.testbed.layout import RucioInstance
 
 POLL_S = 0.1
 BUFFER_BYTES = 1 << 16
-"""How many bytes are held for each direction. A slow reader slows down the writer, as in a
+"""How many bytes are buffered for each direction. A slow reader slows down the writer, as in a
 real network."""
 
 

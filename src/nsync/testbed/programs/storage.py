@@ -54,7 +54,7 @@ class Storage:
             application.router.add_route(method, "/{path:.*}", handler)
         return application
 
-    def _place(self, url: str) -> Path:
+    def _path_of(self, url: str) -> Path:
         """Returns the file of `url`. Names with a leading slash give `//`, which counts as one."""
         parts = [part for part in unquote(urlsplit(url).path).split("/") if part]
         if {".", ".."} & set(parts):
@@ -62,36 +62,36 @@ class Storage:
         return self._directory.joinpath(*parts)
 
     def _file(self, request: web.Request) -> Path:
-        place = self._place(request.raw_path)
-        if not place.is_file():
+        path = self._path_of(request.raw_path)
+        if not path.is_file():
             raise web.HTTPNotFound
-        return place
+        return path
 
     async def _get(self, request: web.Request) -> web.StreamResponse:
-        if self._place(request.raw_path).is_dir():  # the plugin asks for the directory of an RSE first
+        if self._path_of(request.raw_path).is_dir():  # the plugin asks for the directory of an RSE first
             return web.Response()
-        place = self._file(request)
-        wanted = re.search(r"adler32|md5", request.headers.get("Want-Digest", "").lower())
-        headers = {"Digest": await asyncio.to_thread(_digest, place, wanted[0])} if wanted else {}
-        return web.FileResponse(place, chunk_size=CHUNK_BYTES, headers=headers)
+        path = self._file(request)
+        algorithm = re.search(r"adler32|md5", request.headers.get("Want-Digest", "").lower())
+        headers = {"Digest": await asyncio.to_thread(_digest, path, algorithm[0])} if algorithm else {}
+        return web.FileResponse(path, chunk_size=CHUNK_BYTES, headers=headers)
 
     async def _put(self, request: web.Request) -> web.Response:
         """Stores a file as a whole: until its last byte is here, nobody sees it."""
-        place = self._place(request.raw_path)
+        path = self._path_of(request.raw_path)
         with TemporaryDirectory(dir=self._directory, prefix=".put-") as directory:
             part = Path(directory, "file")
             with part.open("wb") as file:  # noqa: ASYNC230 (what takes long is done in a thread)
                 async for chunk in request.content.iter_chunked(CHUNK_BYTES):
                     await asyncio.to_thread(file.write, chunk)
-            _rename(part, place)
+            _rename(part, path)
         return web.Response(status=201)
 
     async def _move(self, request: web.Request) -> web.Response:
-        _rename(self._file(request), self._place(request.headers["Destination"]))
+        _rename(self._file(request), self._path_of(request.headers["Destination"]))
         return web.Response(status=201)
 
     async def _make_directory(self, request: web.Request) -> web.Response:
-        self._place(request.raw_path).mkdir(parents=True, exist_ok=True)
+        self._path_of(request.raw_path).mkdir(parents=True, exist_ok=True)
         return web.Response(status=201)
 
     async def _delete(self, request: web.Request) -> web.Response:
@@ -99,9 +99,9 @@ class Storage:
         return web.Response(status=204)
 
     async def _properties(self, request: web.Request) -> web.Response:
-        place = self._file(request)
-        href = f"/{place.relative_to(self._directory)}"
-        text = _PROPERTIES.format(href=escape(href), size=place.stat().st_size)
+        path = self._file(request)
+        href = f"/{path.relative_to(self._directory)}"
+        text = _PROPERTIES.format(href=escape(href), size=path.stat().st_size)
         return web.Response(status=207, text=text, content_type="application/xml")
 
 
@@ -109,10 +109,10 @@ async def _pong(_request: web.Request) -> web.Response:
     return web.Response()
 
 
-def _digest(place: Path, algorithm: str) -> str:
+def _digest(path: Path, algorithm: str) -> str:
     """Returns a checksum as RFC 3230 writes it: adler32 in hex, and md5 in base64."""
     adler32, md5 = 1, hashlib.md5(usedforsecurity=False)
-    with place.open("rb") as file:
+    with path.open("rb") as file:
         while chunk := file.read(CHUNK_BYTES):
             if algorithm == "md5":
                 md5.update(chunk)
