@@ -48,6 +48,7 @@ def dimuon_masses(path: Path) -> Floats:
 
 
 def _write_collisions(path: Path, rng: np.random.Generator, events: int) -> None:
+    """Writes a ROOT file with the muons of each event that a detector would see."""
     muons = _muons_of_z(rng, events)
     pt, eta = np.hypot(muons[..., 0], muons[..., 1]), np.arcsinh(muons[..., 2] / np.hypot(muons[..., 0], muons[..., 1]))
     is_seen = (pt > PT_MIN) & (np.abs(eta) < ETA_MAX)

@@ -282,6 +282,7 @@ def _store(client: Client, rse: str, directory: str, files: list[dict[str, Any]]
 
 
 def _upload_each(client: Client, release: Release, rse: str, directory: Path, files: list[dict[str, Any]]) -> None:
+    """Uploads and registers files one by one, as `rucio upload` does."""
     from rucio.client.uploadclient import UploadClient
 
     UploadClient(client).upload(

@@ -129,6 +129,8 @@ class _ParagraphParser(HTMLParser):
         self._link: Optional[str] = None
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, Optional[str]]]) -> None:
+        """Begins a paragraph, a link or an unseen element, or writes the sign that stands for a
+        tag."""
         if tag == "br" and self._kind != "text":
             self.handle_data("\n")
         elif tag in _BLOCKS:

@@ -133,6 +133,8 @@ def _clean_environment() -> dict[str, str]:
 
 
 def _server_sections(instance: RucioInstance) -> Sections:
+    """Returns the rucio.cfg of the server, the daemons and the node, without the section
+    [client]."""
     return {
         "common": {
             "logdir": str(instance.home / "log"),

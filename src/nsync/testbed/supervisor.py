@@ -115,6 +115,8 @@ class Supervisor:
             layouts.save(replace(self._layout, run=None))
 
     async def _start(self) -> None:
+        """Starts everything, each step after those that it needs. The network opens before the
+        federation is founded, since the instances join through it."""
         self._record()
         for instance in self._layout.instances:
             write_files(instance)

@@ -127,6 +127,7 @@ class Download:
         postponed: set[str] = set()
 
         def handle(file: PlannedFile) -> Optional[FileResult]:
+            """Works on one file in a thread. Returns None if it is postponed."""
             reported_bytes = 0
 
             def reached(count: int) -> None:

@@ -160,8 +160,8 @@ class FileTransfer:
     def _at_chosen_rses(self) -> list[Json]:
         if chosen := [replica for replica in self._replicas if replica["rse"] in self._context.rses]:
             return chosen
-        others = some_of(sorted({replica["rse"] for replica in self._replicas}))
-        why = f"it has no replica at {' or '.join(self._context.rses)}, but at {others}"
+        other_rses = some_of(sorted({replica["rse"] for replica in self._replicas}))
+        why = f"it has no replica at {' or '.join(self._context.rses)}, but at {other_rses}"
         raise NotFetched("no-replica", why, results.FILE_NOT_FOUND)
 
     def _from_replicas(self, replicas: Sequence[Json], part: PartFile) -> Path:

@@ -105,8 +105,8 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def info(self, path: str, **options: Any) -> Json:
         """Returns `name`, `type` and `size`; for a file its checksums, and for a directory the
         summary of its record."""
-        known = self._find(path)
-        return tree_info(self._strip_protocol(path), known) if self._in_tree(path) else known.info()
+        entry = self._find(path)
+        return tree_info(self._strip_protocol(path), entry) if self._in_tree(path) else entry.info()
 
     def modified(self, path: str) -> datetime:
         """Returns the same time for all files, since none ever changes. DuckDB asks for it."""
@@ -153,8 +153,8 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         """Lists all files below a path."""
         if self._in_tree(path):
             return super().find(path, maxdepth, withdirs, detail, **options)
-        known = self._find(path)
-        return _shown([*([known] if withdirs else []), *self._files(known)], detail)
+        entry = self._find(path)
+        return _shown([*([entry] if withdirs else []), *self._files(entry)], detail)
 
     def walk(
         self, path: str, maxdepth: Optional[int] = None, topdown: bool = True, on_error: Any = "omit", **options: Any
@@ -298,14 +298,14 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             return self._shared.lookup.find(self._strip_protocol(path))
 
     def _file(self, path: str) -> KnownFile:
-        if isinstance(known := self._find(path), KnownDirectory):
+        if isinstance(entry := self._find(path), KnownDirectory):
             folder = self._strip_protocol(path).rstrip("/")
             raise IsADirectoryError(errno.EISDIR, printable(f"{path} is a directory; its files are {folder}/*"))
-        return known
+        return entry
 
-    def _files(self, known: Known) -> list[KnownFile]:
+    def _files(self, entry: Known) -> list[KnownFile]:
         with _as_os_errors():
-            return self._shared.lookup.files(known)
+            return self._shared.lookup.files(entry)
 
     def _type(self, path: str) -> Optional[str]:
         try:

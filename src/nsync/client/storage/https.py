@@ -184,6 +184,7 @@ class Connections:
         return locality
 
     def _ask_locality(self, url: str, token: Optional[str]) -> Optional[str]:
+        """Asks once with PROPFIND. Returns None if the answer has no locality."""
         headers = {"Depth": "0", "Content-Type": "application/xml"}
         answer = self._follow("PROPFIND", url, token, headers, SILENCE_S, _ASK_LOCALITY)
         try:

@@ -75,7 +75,7 @@ def _identity(file: ImportedFile) -> Identity:
 def mirrors_of(tx: RucioTransaction, did: Did) -> list[str]:
     """Names the other instances with replicas of a dataset's files, and the local rules on it."""
     ranges = current_sums(tx).of({did: fields.DATASET}).get(did, ())
-    rses = tx.rows.rses({at.rse_id for spread, _ in files_in(ranges) for at in spread.replicas})
+    rses = tx.rows.rses({replica.rse_id for placement, _ in files_in(ranges) for replica in placement.replicas})
     rules = look_up(tx.session, "c.rse_expression", "rules c", AT_ROW, [names_of(did)])
     instances = {rse.fact.instance for rse in rses.values()} - {tx.me.name}
     return [*sorted(instances), *sorted({f"a local rule at {expression}" for (expression,) in rules})]

@@ -359,6 +359,7 @@ class Planner:
         return order
 
     def _planned(self, did: Did, is_marked: bool, is_content: bool) -> PlannedDid:
+        """Collects what the round needs to know of a selected DID."""
         rows_below = (self._rows.get(child) for child in self._below([did]))
         state = self._states[did]
         return PlannedDid(
@@ -380,8 +381,8 @@ class Planner:
     def _stamp(self, did: Did) -> str:
         """Returns a digest of what the source's listings say about a DID. It changes when they
         do."""
-        said = json.dumps([self._rows[did], sorted(self._listed_states.get(did, ()))], sort_keys=True)
-        return sha256(said.encode()).hexdigest()[:32]
+        text = json.dumps([self._rows[did], sorted(self._listed_states.get(did, ()))], sort_keys=True)
+        return sha256(text.encode()).hexdigest()[:32]
 
     def _is_fresh(self, did: Did) -> bool:
         stored = self._imported.get(did)

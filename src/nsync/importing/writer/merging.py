@@ -13,7 +13,7 @@ So a second import changes nothing, even if two items disagree.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields
@@ -47,9 +47,8 @@ def merged(
         written = {item: part.values[key] for item, part in parts.items() if key in part.values}
         asked = {item: values[key] for item, values in desired.items() if key in values}
 
-        if in_row is None or in_row in written.values():
-            # Items outside this batch are taken to ask for what they wrote last.
-            outside = {item: written[item] for item in written if item not in desired and parts[item].is_listed}
+        if in_row is None or in_row in written.values():  # the value is the importer's to change
+            outside = _asked_outside_batch(written, parts, desired)
             is_pinned = _is_pinned(in_row, outside, parts, source)
             target = in_row if is_pinned else _chosen(in_row, written, asked, outside)
             stated = asked
@@ -76,6 +75,13 @@ def _keys_to_decide(parts: Mapping[int, ImportedPart], desired: Mapping[int, Val
             keys.update(parts[item].values)
     keys.discard(MADE)  # a mark of the importer, which no row has
     return sorted(keys)
+
+
+def _asked_outside_batch(
+    written: Mapping[int, Any], parts: Mapping[int, ImportedPart], batch: Collection[int]
+) -> dict[int, Any]:
+    """Returns what the other items that still list the DID ask for: the value they wrote last."""
+    return {item: value for item, value in written.items() if item not in batch and parts[item].is_listed}
 
 
 def _is_pinned(in_row: Any, outside: Mapping[int, Any], parts: Mapping[int, ImportedPart], source: str) -> bool:

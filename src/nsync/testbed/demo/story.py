@@ -122,6 +122,7 @@ class _Demonstration:
         self._visible_s = dict.fromkeys(engines, 0.0)
 
     def run(self) -> Report:
+        """Plays the steps in the order of the header. Each works on the data of those before it."""
         everybody = [list(self._instances)]
         self._say(f"each instance publishes a release of {self._file_count} files, named as its experiment does")
         for ready in [self._producer.submit(prepare, producer_site(i), profile_of(i.name)) for i in self._instances]:

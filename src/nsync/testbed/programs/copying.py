@@ -149,6 +149,7 @@ def _blaming(end: str) -> Iterator[None]:
 
 
 def _compare(file: Path, checksum: Optional[str]) -> None:
+    """Raises OSError unless a file has the checksum, which is written as `ADLER32:0a1b2c3d`."""
     if not checksum:
         return
     algorithm, _, expected = checksum.lower().partition(":")
@@ -254,5 +255,5 @@ def _run(*command: str, variables: Optional[Mapping[str, str]] = None) -> None:
     environment = {**os.environ, **(variables or {})}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=XRDCP_S_MAX, check=False)
     if done.returncode:
-        said = done.stderr.replace("\0", "").strip()  # XRootD's client prints a NUL, which PostgreSQL refuses
-        raise OSError(said or f"{command[0]} ended with code {done.returncode}")
+        errors = done.stderr.replace("\0", "").strip()  # XRootD's client prints a NUL, which PostgreSQL refuses
+        raise OSError(errors or f"{command[0]} ended with code {done.returncode}")

@@ -183,6 +183,8 @@ def server(port: int, jobs: Jobs, is_well: Callable[[], bool], address: str = LO
         do_GET = do_POST = do_DELETE = _answer  # noqa: N815 (the names are those of http.server)
 
         def _route(self, path: list[str]) -> tuple[HTTPStatus, Any]:
+            """Returns the status and the JSON of the answer to a request. Raises ValueError for a
+            malformed one."""
             size = int(self.headers.get("Content-Length", 0))
             if not 0 <= size <= BODY_BYTES_MAX:
                 raise ValueError(f"a request may have {BODY_BYTES_MAX} bytes")

@@ -94,6 +94,9 @@ class Network:
         self._cut = names | {self._addresses[name] for name in names if name in self._addresses}
 
     async def _listen(self, instance: RucioInstance) -> asyncio.Server:
+        """Listens at the charter's port of an instance. It forwards each connection to the node,
+        and resets one that crosses the cut."""
+
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             address = writer.get_extra_info("peername") or ("gone already",)
             ends = frozenset((address[0], instance.name))
