@@ -88,9 +88,9 @@ _SHARE, _PERIOD = param_types.Form("share", _share), param_types.Form("period", 
 @click.option(
     "--repair-limit", type=_SIZE, help="With --continuous: repair at most this many bytes per day. Default: 1TB."
 )
-@click.option("--restart", is_flag=True, help="Start from the beginning instead of resuming an interrupted run.")
+@click.option("--restart", is_flag=True, help="Start from the beginning instead of resuming.")
 @click.option("--print-unit", is_flag=True, help="Print a systemd unit that runs this command with --continuous.")
-@yes_option("Repair even if --max-bad is exceeded. A single run also skips the grace period.")
+@yes_option("Repair even if --max-bad is exceeded. Without --continuous, also skip the grace period.")
 @json_option("Print JSON. With --continuous: one line for each round.")
 def verify(
     data: tuple[str, ...],
@@ -118,7 +118,8 @@ def verify(
     storage never counts as damage. Tape is not verified.
 
     The results at shared RSEs are signed, and 'nsync copies' shows them everywhere. An interrupted
-    run resumes when you restart it. Runs with the same data, --rse and --read share the work.
+    verification resumes when you restart it. Commands with the same data, --rse and --read share
+    the work.
 
     Exit codes: 0 all files are intact, 1 failed, 3 files were not verified, 4 files are bad, 5 a
     storage system is down, 130 interrupted.

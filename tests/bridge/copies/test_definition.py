@@ -252,7 +252,7 @@ def test_two_copies_of_a_machine_do_not_correct_each_other_for_ever(federation, 
     assert has_signed == [False, False]
 
 
-# ---- letting go
+# ---- releasing copies
 
 
 def test_a_copy_that_does_not_answer_rightly_is_none(federation):

@@ -317,7 +317,7 @@ _ROWS = (
     HealthCheck("mirror-stuck", QUICK, mirrors.blocked,
                 "1 mirror is stalled", "{} mirrors are stalled",
                 fix="nsync mirror list", needs=Needs.KNOWN_RUCIO, doctor="mirrors",
-                advice="A [mirror](mirrors.md#what-holds-a-mirror-up) is stalled, or exceeds its budget."),
+                advice="A [mirror](mirrors.md#what-blocks-a-mirror) is stalled, or exceeds its budget."),
     HealthCheck("source-waits", QUICK, checks.waiting,
                 "removals of 1 source wait for your approval", "removals of {} sources wait for your approval",
                 fix="nsync import source list", doctor="sources",

@@ -71,13 +71,14 @@ class Mirroring:
         """Brings all mirrors up to date, if something may have changed. An error of one mirror is
         logged, and blocks no other one."""
         now_s = time.monotonic()
+        # All mirrors are planned after a changeset, while counts are due, and from time to time.
         plans_all = self._changed.is_set() or self._is_behind or now_s > self._planned_s + PLAN_S
         if plans_all:
             self._planned_s = now_s
         is_retry = now_s > self._retried_s + RETRY_S
         if is_retry:
             self._retried_s = now_s
-        self._changed.clear()
+        self._changed.clear()  # before the reading, so that a changeset during this round causes another
         self._is_behind = False
         self._read_s = 0.0
 

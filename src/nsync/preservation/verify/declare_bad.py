@@ -60,7 +60,7 @@ def why_not_at(tx: RucioTransaction, bad: FileCopy, target: LocalRse) -> Optiona
     """Says why Rucio would not bring a new copy to this RSE, and what to do; None if it would."""
     if is_sidecar():
         return "a sidecar cannot declare files bad or copy them"
-    # These two come first: the advice below would then be refused, or lead nowhere.
+    # These two come first: where they apply, the advice below would be refused, or lead nowhere.
     if not _is_fetched_to_same_path(tx, bad, target):
         return (
             f"{target.name} is not deterministic, and Rucio would write the file to another address than the published"
@@ -68,8 +68,9 @@ def why_not_at(tx: RucioTransaction, bad: FileCopy, target: LocalRse) -> Optiona
         )
     if not tx.session.execute(select(models.RSE.availability_write).where(models.RSE.id == target.id)).scalar():
         return f"{target.name} is closed for writing"
-    accounts, name = _locking_accounts(tx, bad), Did(swapped(bad.did.scope), bad.did.name)
+    accounts = _locking_accounts(tx, bad)
     if not accounts:
+        name = Did(swapped(bad.did.scope), bad.did.name)
         return (
             "no rule locks it, so Rucio would delete it and fetch nothing; add one, best on its dataset:"
             f" 'rucio rule add {name} --copies 1 --rses {target.name}'"

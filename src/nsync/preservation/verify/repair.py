@@ -387,6 +387,7 @@ def _why_not(tx: RucioTransaction, own: FileCopy, intact: FileCopy, intact_now: 
     target, source = rses[own.rse_id], rses[intact.rse_id]
     if not intact.is_like(intact_now) or local_copies.never_asked(source) or local_copies.never_asked(target):
         return f"the intact copy at {source.name}, or one of the RSEs, has changed meanwhile; {AGAIN}"
+    # The next two come before the reasons that advise a copy by hand, which would be harmful here.
     if other := local_copies.other_file_at(tx.session, own):
         return (
             f"{other} has the same address and other content, so a repair would overwrite that. If one corrects the"
@@ -405,7 +406,7 @@ def _by_hand(own: FileCopy, good: FileCopy) -> str:
 
 
 def _address(copy: FileCopy) -> str:
-    return without_signature(copy.pfns[0]) if copy.pfns else "its place"
+    return without_signature(copy.pfns[0]) if copy.pfns else "its location"
 
 
 # ---- When a bad replica has waited long enough, and how much is declared in a day

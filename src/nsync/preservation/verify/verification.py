@@ -200,7 +200,9 @@ class Verification:
             self._note_alive(tx)
         if resumed is not None:
             since = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(resumed.began_ms // 1000))
-            self._watcher.note(f"Resuming the run that began at {since} UTC. --restart starts from the beginning.")
+            self._watcher.note(
+                f"Resuming the verification that began at {since} UTC. --restart starts from the beginning."
+            )
 
     def _note_alive(self, tx: RucioTransaction) -> None:
         """Stores that the verification is at work, and renews this worker's heartbeat."""

@@ -27,7 +27,8 @@ verified = Table(
 
 `latest` is the check that was begun last, and `whole` the last one that left out no file. `trouble`
 says why files were left out. `signed_as` is the name of the RSE in the signed result, which is to
-be made again while `is_changed`. `by_run` has the check that the workers of each run share."""
+be made again while `is_changed`. `by_run` has the check that the workers of each verification
+share."""
 
 bad_copy = Table(
     "nsync_bad_copy",
@@ -56,7 +57,7 @@ verify_run = Table(
     Column("seen_ms", BigInteger, nullable=False),
     Column("by_reading", Boolean, nullable=False, server_default=false()),
 )
-"""The runs that have not ended, each by the digest of what it was asked for."""
+"""The verifications that have not ended, each by the digest of what it was asked for."""
 
 
 # ---- Defines the tables of the counted copies. Scopes have their common names.
