@@ -69,7 +69,7 @@ def test_a_forged_token_uses_up_nothing(site: Site, monkeypatch: Patch) -> None:
 def test_a_thread_is_held_until_the_answer_is_sent_however_it_ends(site: Site, monkeypatch: Patch) -> None:
     client, token = application().test_client(), guest_token("cms", "atlas")
     limit(monkeypatch, 1000, burst_s=10)
-    monkeypatch.setattr(views, "_wanted", None)
+    monkeypatch.setattr(views, "_did_search", None)
     assert [ask(client, token, "GET", "/nsync/dids").status_code for _ in range(3)] == [500] * 3
     unread = [client.get(DID, headers={"X-Rucio-Auth-Token": token}) for _ in range(2)]
     other = guest_token("cms", "atlas", "bob")

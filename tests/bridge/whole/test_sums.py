@@ -176,7 +176,7 @@ def listed(at, holders, limit):
     with at.bridge.database.reading() as tx:
         view, found, following = PublicView(tx.session, Audience.OWN_USER, tx.charter, at.name), [], ""
         while following is not None:
-            rows, following = file_pages._children(view, holders, file_pages._read(following), limit)
+            rows, following = file_pages._children(view, holders, file_pages._cursor_in(following), limit)
             found += [Did(row.scope, row.name) for row in rows]
     return found
 

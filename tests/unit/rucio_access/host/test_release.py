@@ -74,9 +74,9 @@ def test_the_release_is_named_that_asks_who_may_publish(installed: str, fixed: O
 def test_the_commands_in_messages_exist_in_each_release(installed: str) -> None:
     program = """
 import rucio.cli.account, rucio.cli.rse
-from nsync.rucio_access.host.release import worded
+from nsync.rucio_access.host.release import adapt_commands
 for text in ("rucio rse attribute set", "rucio account limit set", "rucio account attribute unset"):
-    _, noun, group, verb = worded(text).split()
+    _, noun, group, verb = adapt_commands(text).split()
     assert verb in getattr(getattr(rucio.cli, noun), group).commands, text
 """
     environment = {**os.environ, "PYTHONPATH": str(rucio_releases.installed(installed))}
