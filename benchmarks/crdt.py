@@ -136,7 +136,9 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         for step, purpose in STEPS.items():
             our_us, their_us = _median(ours, step), _median(theirs, step)
             what = f"times the CPU of pycrdt {purpose}, in a {kind} of {size:,}: {number(our_us)} and {number(their_us)} µs"
-            yield Row(f"crdt_{kind}_{step}", our_us / their_us, what)
+            yield Row(
+                f"crdt_{kind}_{step}", our_us / their_us, what, {"ours": our_us, "rival": their_us, "units": size}
+            )
         growth = _median(ours, "single") / _median(smaller, "single")
         yield Row(f"crdt_{kind}_growth", growth, f"times the CPU for one more key in this {kind} as in a tenth of it")
 

@@ -121,7 +121,8 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     small, large = (in_own_process(__name__, directory, size) for size in (count // 10, count))
     both = f"{number(large['ours'])} and {number(large['bare'])} µs"
     what = f"times the CPU of the bare rows to publish and pull a file, in a stream of {count:,}: {both}"
-    yield Row("library_bulk", large["ours"] / large["bare"], what)
+    figures = {"ours": large["ours"], "rival": large["bare"], "units": count}
+    yield Row("library_bulk", large["ours"] / large["bare"], what, figures)
     yield Row("library_growth", large["ours"] / small["ours"], "times the CPU for a file as in a tenth of them")
     yield Row("library_memory", large["MiB"], f"MiB for both namespaces; {number(small['MiB'])} for a tenth")
     yield Row("library_read", small["read"], "µs of CPU to read a file of that tenth")
@@ -135,7 +136,11 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         theirs = crdt.steps_us(crdt.PycrdtMap, kind, size)
         steps = "; ".join(f"{number(ours[step])} and {number(theirs[step])} µs {to}" for step, to in crdt.STEPS.items())
         ratio = (ours["write"] + ours["send"]) / (theirs["write"] + theirs["send"])
-        yield Row(f"library_{kind}", ratio, f"times the CPU of pycrdt to write and send a {kind} of {size:,}: {steps}")
+        what = f"times the CPU of pycrdt to write and send a {kind} of {size:,}: {steps}"
+        figures = {"units": size}
+        for step in crdt.STEPS:
+            figures |= {step: ours[step], f"rival_{step}": theirs[step]}
+        yield Row(f"library_{kind}", ratio, what, figures)
 
 
 if __name__ == "__main__":

@@ -165,9 +165,10 @@ def _latency(server: Any, template: str, directory: Path, size: Size) -> Iterato
                 its.append(_publish(source, [target], turn) * 1000)
                 time.sleep(rng.uniform(*PAUSE_S))
     ours, released, rival = (statistics.median(its[WARM_TURNS:]) for its in spent)
-    spread = f"{min(spent[0][WARM_TURNS:]):.0f} to {max(spent[0][WARM_TURNS:]):.0f} in {size.turns} turns"
+    slowest = max(spent[0][WARM_TURNS:])
+    spread = f"{min(spent[0][WARM_TURNS:]):.0f} to {slowest:.0f} in {size.turns} turns"
     what = f"ms from the COMMIT of a public dataset of {FILES} files until a peer shows it, median; {spread}"
-    yield Row(NAMES[0], ours, f"{what}; logical replication {rival:.2g} ms")
+    yield Row(NAMES[0], ours, f"{what}; logical replication {rival:.2g} ms", {"rival": rival, "slowest": slowest})
     yield Row(NAMES[1], ours / released, f"of the {released:.0f} ms of release 0.2.0")
 
 
@@ -248,7 +249,7 @@ def _lag(server: Any, members: Sequence[Member], seconds: int) -> Iterator[Row]:
     quarters = [statistics.median(lags[len(lags) * at // 4 : len(lags) * (at + 1) // 4]) for at in range(4)]
     what = f"s, the longest lag of a node while {len(members)} members each commit {rate:.0f} small changes a second"
     medians = ", ".join(f"{one:.1f}" for one in quarters)
-    yield Row(NAMES[3], max(lags), f"{what} for {seconds} s; the median of each quarter: {medians} s")
+    yield Row(NAMES[3], max(lags), f"{what} for {seconds} s; the median of each quarter: {medians} s", {"rate": rate})
     what = (
         f"s after the last commit until all show all; {sum(map(len, commits.values()))} commits made {made} changesets"
     )

@@ -10,7 +10,8 @@ from typing import NamedTuple, Optional
 
 class Row(NamedTuple):
     """Holds one measurement. `what` continues the number: its unit, and what was measured beside it
-    in the same run. `figures` has further numbers, from which the pages are made."""
+    in the same run. `figures` has further numbers, from which the pages are made. Usually `ours`
+    and `rival` are the two sides of a comparison in one unit, and `units` is its size."""
 
     name: str
     value: float

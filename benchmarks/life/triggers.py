@@ -42,7 +42,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
 def _ratio(name: str, ours: Sequence[float], theirs: Sequence[float]) -> Row:
     with_them, without = statistics.median(ours), statistics.median(theirs)
     what = f"times the seconds of a call of {BATCH:,} files without triggers: {with_them:.3g} and {without:.3g}, medians of {len(ours)}"
-    return Row(name, with_them / without, what)
+    return Row(name, with_them / without, what, {"ours": with_them, "rival": without, "units": BATCH})
 
 
 def _in_turn(with_triggers: Any, without_triggers: Any, made: Sequence[File]) -> tuple[list[float], list[float]]:

@@ -124,24 +124,20 @@ def _small_events(both: Pair, data: Shape) -> Iterator[Row]:
         f"CPU ms for the unit: one replica in a record of 5 files; {title_s * 1000:.0f} for its title",
     )
     spent_s = median_s(shape.add_replica, atlas, ATLAS, LARGEST, SECOND_RSE)
-    yield Row(
-        "real_replica_largest",
-        spent_s / unit_s,
-        f"units for one replica in a record of {data.records[LARGEST]:,} files",
-    )
+    largest, below_top = data.records[LARGEST], sum(data.blocks.values())
+    what = f"units for one replica in a record of {largest:,} files"
+    yield _beside("real_replica_largest", spent_s, unit_s, what, largest)
     spent_s = median_s(shape.add_replica, cms, CMS, min(data.blocks), SECOND_RSE)
-    yield Row(
-        "real_replica_container", spent_s / unit_s, f"units below a container of {sum(data.blocks.values()):,} files"
+    yield _beside(
+        "real_replica_container", spent_s, unit_s, f"units below a container of {below_top:,} files", below_top
     )
-    yield Row(
-        "real_title_largest",
-        median_s(shape.change_title, atlas, ATLAS, LARGEST) / title_s,
-        "small titles for the title of that record",
-    )
+    spent_s = median_s(shape.change_title, atlas, ATLAS, LARGEST)
+    what = "times the CPU for the title of a small record, for the title of that record"
+    yield _beside("real_title_largest", spent_s, title_s, what, largest)
     yield Row(
         "real_title_container",
         median_s(shape.change_title, cms, CMS, TOP) / title_s,
-        "small titles for that of the container",
+        "times that CPU for the title of the container",
     )
     yield Row(
         "real_mirror", both.cost_s(mirror) / unit_s, "units for 40 replicas of that record at a mirror, one a second"
@@ -180,17 +176,11 @@ def _readers(both: Pair, data: Shape) -> Iterator[Row]:
         return least_s(f"{path}&after={quote(json.loads(get(path)[1])['next'] or '')}")
 
     page, list_s = f"page?scope={ATLAS}&name={LARGEST}", second_page_s(LARGEST)
-    yield Row(
-        "real_page_largest",
-        least_s(page) / list_s,
-        f"lists of 100 files for the page of that record; a list takes {list_s * 1000:.0f} ms",
-    )
+    what = f"lists of 100 files for the page of that record; a list takes {list_s * 1000:.0f} ms"
+    yield _beside("real_page_largest", least_s(page), list_s, what, data.records[LARGEST])
     yield Row("real_citation", least_s(f"{page}&cite=bibtex") / list_s, "such lists for its citation")
-    yield Row(
-        "real_page_container",
-        least_s(f"page?scope={CMS}&name={TOP}") / list_s,
-        "such lists for the page of the container",
-    )
+    spent_s, what = least_s(f"page?scope={CMS}&name={TOP}"), "such lists for the page of the container"
+    yield _beside("real_page_container", spent_s, list_s, what, sum(data.blocks.values()))
     smaller = min(data.records, key=lambda name: abs(data.records[name] - max(300, data.records[LARGEST] // 20)))
     yield Row(
         "real_listing_growth",
@@ -216,12 +206,12 @@ def _each_file(both: Pair, data: Shape) -> Iterator[Row]:
         SELECT f.*, jsonb_build_object('lumi', hashtext(child_name)), 'F', now(), now() FROM ({files}) f""",
     )
     what = f"times the CPU of a column on each of {data.records[CHANGED]:,} files ({column_s:.1f} s) for JSON on each"
-    yield Row("real_json", json_s / column_s, what)
-    yield Row(
-        "real_withdraw",
-        both.cost_s(both.nsync, "atlas", "did", "withdraw", did) / column_s,
-        "times for their withdrawal",
-    )
-    yield Row(
-        "real_undo", both.cost_s(both.nsync, "atlas", "did", "withdraw", did, "--undo") / column_s, "times for its undo"
-    )
+    yield _beside("real_json", json_s, column_s, what, data.records[CHANGED])
+    spent_s = both.cost_s(both.nsync, "atlas", "did", "withdraw", did)
+    yield _beside("real_withdraw", spent_s, column_s, "times for their withdrawal", data.records[CHANGED])
+    spent_s = both.cost_s(both.nsync, "atlas", "did", "withdraw", did, "--undo")
+    yield _beside("real_undo", spent_s, column_s, "times for its undo", data.records[CHANGED])
+
+
+def _beside(name: str, spent_s: float, baseline_s: float, what: str, files: int) -> Row:
+    return Row(name, spent_s / baseline_s, what, {"ours": spent_s, "rival": baseline_s, "units": files})

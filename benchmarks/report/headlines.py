@@ -5,22 +5,23 @@ A sentence whose rows are not measured is left out, or says so.
 
 from __future__ import annotations
 
+import math
 import textwrap
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Optional
 
 from benchmarks.life.family import times_logical
-from benchmarks.life.workloads import BULK
+from benchmarks.life.workloads import ATTACHMENTS, BULK, SINGLE
 from benchmarks.report.recorded import Result
 from benchmarks.results import Row
 
 Results = Mapping[str, Result]
 
 COLUMNS, FILES, CHANGED_FILES = 100, 10_000_000, 1_000_000
-"""Give the width of prose, and the sizes for which capacity is computed."""
+"""The width of prose, and the sizes for which capacity is computed."""
 NOT_MEASURED = "not yet measured"
 CHANGES = ("second_replica", "replicas_deleted", "mirror_replica", "column_changed")
-"""Names the workloads that change each file of the release."""
+"""The workloads that change each file of the release."""
 
 
 def fill(text: str, first: str = "") -> list[str]:
@@ -37,48 +38,99 @@ def by_name(results: Results) -> dict[str, Row]:
     return {row.name: row for result in results.values() for row in result.rows}
 
 
-def _about(*values: float) -> str:
-    """Returns a value with two digits, or the range of several."""
-    ends = dict.fromkeys(f"{float(f'{value:.2g}'):,.10g}" for value in (min(values), max(values)))
-    return " to ".join(ends)
+def _about(value: float) -> str:
+    """Returns a value with two digits."""
+    return f"{float(f'{value:.2g}'):,.10g}"
 
 
 # ---- the README
 
 
 def readme(results: Results) -> Iterator[str]:
+    """Each figure is the worst of the cases that its sentence covers, or the sentence names the
+    case."""
     rows = by_name(results)
-    texts = _life(rows) if "life" in results else [f"The speed from Rucio to Rucio is {NOT_MEASURED}."]
+    if "life" in results:
+        texts = [_new_files(rows), _other_changes(rows), _disk(rows)]
+    else:
+        texts = [f"The speed from Rucio to Rucio is {NOT_MEASURED}."]
     if "live" in results:
-        texts.append(
-            f"**Delay:** a small dataset is visible at an idle peer {_about(rows['commit_to_visible_ms'].value)} ms"
-            f" after its commit. The delay reached {_about(rows['eight_members_lag_s'].value)} s when eight members"
-            " shared the machine and all wrote continuously."
-        )
+        texts.append(_delay(rows))
     for text in texts:
         yield from fill(text, "- ")
 
 
-def _life(rows: Mapping[str, Row]) -> list[str]:
-    others = [times_logical(rows[f"life_{name}"].figures) for name in (*CHANGES, "datasets_public", "datasets_shared")]
-    release = rows["life_release"].figures
-    return [
-        f"**New files:** sharing a large release takes {_about(times_logical(release))} times the CPU of PostgreSQL's logical"
-        " replication, which signs and merges nothing. This includes the triggers, both nodes and their databases,"
-        " comparing the result and counting copies, but not HTTP, TLS or compression.",
-        f"**Other bulk changes:** adding or deleting replicas, changing a column and publishing many small datasets take"
-        f" {_about(*others)} times its CPU, measured in the same way.{_attachments(rows)} Single small changes cost far"
-        " more per file.",
-        f"**Disk:** a new file takes {_about(release['nsync_bytes'] + release['rucio_bytes'])} bytes at every member,"
-        " including Rucio's own rows and all indexes.",
+def _times_logical(rows: Mapping[str, Row], workload: str) -> str:
+    return _about(times_logical(rows[f"life_{workload}"].figures))
+
+
+def _worst_times_logical(rows: Mapping[str, Row], workloads: Iterable[str]) -> int:
+    """Returns the factor of the worst of these workloads, rounded up."""
+    return math.ceil(max(times_logical(rows[f"life_{name}"].figures) for name in workloads))
+
+
+def _new_files(rows: Mapping[str, Row]) -> str:
+    files = rows["life_release"].figures["units"]
+    return (
+        f"**New files:** sharing a release of {files:,.0f} files takes {_times_logical(rows, 'release')} times the CPU"
+        " of PostgreSQL's logical replication, which signs and merges nothing. This includes the triggers, both nodes"
+        " and their databases, comparing the result and counting copies, but not HTTP, TLS or compression."
+    )
+
+
+def _other_changes(rows: Mapping[str, Row]) -> str:
+    sentences = [
+        "**Other changes:** adding or deleting a replica of each of these files, or changing a column, takes up to"
+        f" {_worst_times_logical(rows, CHANGES)} times its CPU."
     ]
+    if "life_attached" in rows:
+        sentences.append(
+            f"Attaching {rows['life_attached'].figures['units']:,.0f} known files to a second dataset takes"
+            f" {_times_logical(rows, 'attached')} times, and detaching them {_times_logical(rows, 'detached')} times."
+        )
+    sentences.append(
+        f"A changeset of one file or one small dataset takes up to {_worst_times_logical(rows, SINGLE)} times,"
+        " without comparing and counting."
+    )
+    if "real_withdraw" in rows:
+        withdrawal = rows["real_withdraw"].figures
+        sentences.append(
+            f"Withdrawing {withdrawal['units']:,.0f} files takes {_about(withdrawal['ours'])} CPU seconds."
+        )
+    return " ".join(sentences)
 
 
-def _attachments(rows: Mapping[str, Row]) -> str:
-    if "life_attached" not in rows:
-        return ""
-    attached, detached = (_about(times_logical(rows[name].figures)) for name in ("life_attached", "life_detached"))
-    return f" Attaching known files to a second dataset takes {attached} times, and detaching them {detached} times."
+def _disk(rows: Mapping[str, Row]) -> str:
+    new, changed = (sum(_bytes_per_file(rows, workload)) for workload in ("release", CHANGES[-1]))
+    return (
+        f"**Disk:** at every member, a file of that release takes {_about(new)} bytes with Rucio's rows and all"
+        f" indexes, and {_about(changed)} after four bulk changes. A public dataset of 1 to 10 files takes"
+        f" {_about(sum(_small_dataset_kb(rows)))} kB."
+    )
+
+
+def _bytes_per_file(rows: Mapping[str, Row], workload: str) -> tuple[float, float]:
+    """Returns the size of nsync's and of Rucio's tables after a workload, for each file of the
+    release."""
+    figures = rows[f"life_{workload}"].figures
+    return figures["nsync_bytes"], figures["rucio_bytes"]
+
+
+def _small_dataset_kb(rows: Mapping[str, Row]) -> list[float]:
+    """Returns how much a small public dataset adds to nsync's tables, and to Rucio's."""
+    files, datasets = rows["life_release"].figures["units"], rows["life_datasets_public"].figures["units"]
+    sizes = zip(_bytes_per_file(rows, CHANGES[-1]), _bytes_per_file(rows, "datasets_public"))
+    return [(after - before) * files / datasets / 1000 for before, after in sizes]
+
+
+def _delay(rows: Mapping[str, Row]) -> str:
+    idle = rows["commit_to_visible_ms"]
+    return (
+        f"**Delay:** an idle peer shows a dataset of five files {_about(idle.value)} ms after its commit (median; the"
+        f" slowest took {math.ceil(idle.figures['slowest'])} ms). The delay reached"
+        f" {math.ceil(rows['eight_members_lag_s'].value)} s when eight members shared the machine and all wrote"
+        " continuously."
+    )
 
 
 # ---- capacity
@@ -90,7 +142,7 @@ def portal(results: Results) -> Iterator[str]:
         return
     rows = by_name(results)
     load, sizes = rows["real_load_minutes"], rows["real_disk_bytes"].figures
-    largest_ms = rows["real_unit_ms"].value * rows["real_replica_largest"].value
+    largest_ms = rows["real_replica_largest"].figures["ours"] * 1000
     lines = [
         ("publishing, receiving, comparing and counting them", f"{_about(load.value)} CPU minutes"),
         ("one new replica in the largest record, with all that follows", f"{_about(largest_ms)} CPU ms"),
@@ -118,16 +170,10 @@ def disk(results: Results) -> Iterator[str]:
         return
     lines, rows = [], by_name(results)
     for at, name in enumerate(("release", *CHANGES)):
-        sizes = (
-            f"{_about(rows[f'life_{name}'].figures[f'{whose}_bytes'] * FILES / 1e9)} GB" for whose in ("nsync", "rucio")
-        )
+        sizes = (f"{_about(size * FILES / 1e9)} GB" for size in _bytes_per_file(rows, name))
         lines.append((f"{'then' if at else 'after'} {BULK[name].title}", *sizes))
     yield from table(("ten million files, with indexes", "nsync's tables", "Rucio's tables"), lines)
-    before, small = rows[f"life_{CHANGES[-1]}"].figures, rows["life_datasets_public"].figures
-    files = rows["life_release"].figures["units"]
-    ours, theirs = (
-        _about((small[name] - before[name]) * files / small["units"] / 1000) for name in ("nsync_bytes", "rucio_bytes")
-    )
+    ours, theirs = map(_about, _small_dataset_kb(rows))
     yield ""
     yield f"A PUBLIC dataset of 1 to 10 files takes {ours} kB in nsync's tables, and {theirs} kB in Rucio's."
 
@@ -164,6 +210,12 @@ def time(results: Results) -> Iterator[str]:
             "all the time",
         ),
         ("receiving it", by_cpu(CHANGES, "receiver", CHANGED_FILES), "all the time"),
+        (
+            "publishing one million attachments or detachments of known files",
+            by_cpu(list(ATTACHMENTS), "sender", CHANGED_FILES),
+            "all the time",
+        ),
+        ("receiving these", by_cpu(list(ATTACHMENTS), "receiver", CHANGED_FILES), "all the time"),
         (
             "catching up with ten million files and their history",
             by_cpu(["new_member"], "receiver", FILES),

@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 
 from benchmarks.families import FAMILIES
-from benchmarks.life.family import times_logical
+from benchmarks.life.family import times_logical, whole_us
 from benchmarks.life.workloads import WORKLOADS
-from benchmarks.report import headlines, picture, recorded
+from benchmarks.report import comparisons, headlines, misses, picture, recorded
 from benchmarks.report.headlines import Results, fill, table
 from benchmarks.results import Row, number
 
@@ -44,62 +45,23 @@ def _workload_rows(results: Results) -> dict[str, Row]:
 
 
 def _line(name: str, row: Row) -> picture.Line:
-    return picture.Line(WORKLOADS[name].title, row.value, row.figures["logical"] / row.figures["floor"])
+    return picture.Line(WORKLOADS[name].title, whole_us(row.figures), row.figures["logical"])
 
 
 def _workloads(results: Results) -> Iterator[str]:
     if "life" not in results:
-        yield "The workloads are not yet measured."
+        yield f"The workloads are {headlines.NOT_MEASURED}."
         return
-    rows = _workload_rows(results)
     yield from (f"![The CPU of each workload with nsync and with logical replication.]({Path(PICTURE).name})", "")
-    heads: tuple[str, ...] = (
-        "workload",
-        "all, × logical replication",
-        "transfer, × bare rows",
-        "triggers",
-        "comparing",
-    )
-    yield from table(heads, [_ratios(name, row) for name, row in rows.items()])
-    yield from ("", "The same in CPU microseconds for each file, dataset or changeset:", "")
-    heads = ("workload", "size", "sender", "receiver", "logical replication", "bare rows (least to most)", "growth")
-    yield from table(heads, [_microseconds(name, row) for name, row in rows.items()])
+    heads = ("workload", "size", "nsync, CPU for each", "logical replication", "times as much")
+    yield from table(heads, [_cells(name, row.figures) for name, row in _workload_rows(results).items()])
 
 
-def _ratios(name: str, row: Row) -> tuple[str, ...]:
-    us = row.figures
-    beside = [number(us[key] / us["floor"]) if us[key] else "" for key in ("writer", "checks")]
-    return (
-        WORKLOADS[name].title,
-        f"**{number(times_logical(us))}**",
-        number(row.value),
-        *beside,
-    )
-
-
-def _microseconds(name: str, row: Row) -> tuple[str, ...]:
-    (title, unit, _), us = WORKLOADS[name], {key: number(value) if value else "" for key, value in row.figures.items()}
-    floors = f"{us['floor']} ({us['floor_least']} to {us['floor_most']})"
-    return title, f"{us['units']} {unit}s", us["sender"], us["receiver"], us["logical"], floors, us.get("growth", "")
-
-
-def _rows(results: Results) -> Iterator[str]:
-    lines = []
-    for family in FAMILIES:
-        if family not in results:
-            lines.append((f"`{family}`", headlines.NOT_MEASURED))
-            continue
-        label = f"`{family}`"
-        for row in filter(_is_listed, results[family].rows):
-            lines.append((label, f"**{number(row.value)}** {row.what}"))
-            label = ""
-    yield from table(("family", "result"), lines)
-
-
-def _is_listed(row: Row) -> bool:
-    """Leaves out the workloads, which have their own tables, and comparisons with past releases."""
-    is_workload = row.name in {f"life_{name}" for name in WORKLOADS}
-    return not is_workload and "_vs_released" not in row.name
+def _cells(name: str, figures: Mapping[str, float]) -> tuple[str, ...]:
+    workload = WORKLOADS[name]
+    size = f"{number(figures['units'])} {workload.unit}s"
+    ours, rival = f"**{number(whole_us(figures))} µs**", f"{number(figures['logical'])} µs"
+    return workload.title, size, ours, rival, number(times_logical(figures))
 
 
 def _run(results: Results) -> Iterator[str]:
@@ -116,11 +78,14 @@ def _run(results: Results) -> Iterator[str]:
         loads = [load for family in families if (load := results[family].load) is not None]
         busy = f" The load was at most {max(loads)} when a family began." if loads else ""
         yield from fill(f"{subject} are from one run of commit {run.commit}, on {run.machine}.{busy}", "- ")
+    if missing := [f"`{family}`" for family in FAMILIES if family not in results]:
+        yield from fill(f"These families are {headlines.NOT_MEASURED}: {', '.join(missing)}.", "- ")
 
 
 _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "workloads": _workloads,
-    "rows": _rows,
+    **{mark: partial(comparisons.compared, lines) for mark, lines in comparisons.TABLES.items()},
+    "misses": misses.missed,
     "run": _run,
     "headlines": headlines.readme,
     "portal": headlines.portal,
@@ -130,4 +95,4 @@ _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "joining": headlines.joining,
     "network": headlines.network,
 }
-"""Gives for the name of each mark the lines that follow it."""
+"""The function that yields the lines after each mark, by the name of the mark."""

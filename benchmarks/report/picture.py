@@ -13,24 +13,24 @@ from typing import NamedTuple
 
 from benchmarks.results import number
 
-WIDTH, LEFT, RIGHT, TOP, ROW, BOTTOM = 820, 300, 690, 78, 32, 52
-"""Give the layout, in pixels."""
+WIDTH, LEFT, RIGHT, TOP, ROW, BOTTOM = 820, 300, 670, 78, 32, 52
+"""The layout, in pixels."""
 NSYNC_X, LOGICAL_X = 750, 800
-"""Say where the two columns of values end."""
+"""The right ends of the two columns of values."""
 _STYLE = """<style>
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
-.back { fill: #ffffff } .grid { stroke: #d8dee4 } .bare { stroke: #59636e } .gap { stroke: #afb8c1; stroke-width: 2 }
+.back { fill: #ffffff } .grid { stroke: #d8dee4 } .gap { stroke: #afb8c1; stroke-width: 2 }
 .nsync { fill: #0969da } .logical { fill: #bc4c00 }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3 }
-  .back { fill: #0d1117 } .grid { stroke: #2a313c } .bare { stroke: #9198a1 } .gap { stroke: #59636e }
+  .back { fill: #0d1117 } .grid { stroke: #2a313c } .gap { stroke: #59636e }
   .nsync { fill: #58a6ff } .logical { fill: #f0883e }
 }
 </style>"""
 
 
 class Line(NamedTuple):
-    """Holds the CPU of one workload, in times that of the bare rows."""
+    """Holds the CPU microseconds for each file, dataset or changeset of one workload."""
 
     title: str
     nsync: float
@@ -48,8 +48,8 @@ class _Axis(NamedTuple):
 
 
 def draw(lines: Sequence[Line]) -> str:
-    powers = [math.log10(value) for line in lines for value in (line.nsync, line.logical, 1)]
-    axis = _Axis(math.floor(min(0, *powers)), math.ceil(max(powers)))
+    powers = [math.log10(value) for line in lines for value in (line.nsync, line.logical)]
+    axis = _Axis(math.floor(min(powers)), math.floor(max(powers)) + 1)
     bottom = TOP + ROW * len(lines)
     size = f'width="{WIDTH}" height="{bottom + BOTTOM}"'
     parts = [
@@ -74,13 +74,10 @@ def _legend() -> Iterator[str]:
 def _grid(axis: _Axis, bottom: int) -> Iterator[str]:
     for power in range(axis.least, axis.most + 1):
         x = axis.x(10**power)
-        yield f'<path class="{"grid" if power else "bare"}" d="M{x} {TOP}V{bottom}"/>'
+        yield f'<path class="grid" d="M{x} {TOP}V{bottom}"/>'
         yield _text(x, bottom + 13, number(10**power), "middle")
     yield from (_circle(NSYNC_X - 8, TOP - 12), _square(LOGICAL_X - 8, TOP - 12))
-    yield _text(axis.x(1), TOP - 12, "the bare rows", "middle")
-    yield _text(
-        (LEFT + RIGHT) / 2, bottom + 35, "CPU of the transfer, in times that of the bare rows; less is better", "middle"
-    )
+    yield _text((LEFT + RIGHT) / 2, bottom + 35, "CPU µs for each file, dataset or changeset; less is better", "middle")
 
 
 def _line(line: Line, axis: _Axis, y: int) -> Iterator[str]:
@@ -88,12 +85,8 @@ def _line(line: Line, axis: _Axis, y: int) -> Iterator[str]:
     yield _text(LEFT - 14, y, line.title, "end")
     yield f'<path class="gap" d="M{theirs} {y}H{ours}"/>'
     yield from (_square(theirs, y), _circle(ours, y))
-    yield _text(NSYNC_X, y, _rounded(line.nsync), "end", "nsync")
-    yield _text(LOGICAL_X, y, _rounded(line.logical), "end", "logical")
-
-
-def _rounded(value: float) -> str:
-    return f"{value:,.0f}" if value >= 20 else f"{value:.1f}"
+    yield _text(NSYNC_X, y, number(line.nsync), "end", "nsync")
+    yield _text(LOGICAL_X, y, number(line.logical), "end", "logical")
 
 
 def _circle(x: float, y: int) -> str:

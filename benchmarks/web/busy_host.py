@@ -89,7 +89,7 @@ def _row(name: str, what: str, port: int, user: Sender, guests: Sequence[Sender]
     with_, without = statistics.median(busy), statistics.median(quiet)
     rates = ", ".join(f"{count / ROUNDS / TURN_S:.0f} × {status}" for status, count in sorted(statuses.items()))
     found = f"{with_:.1f} and {without:.1f} ms; {what}, and gets {rates} a second"
-    return Row(name, with_ / without, f"times a local user's usual latency: {found}")
+    return Row(name, with_ / without, f"times a local user's usual latency: {found}", {"ours": with_, "rival": without})
 
 
 def _reach_the_limit(port: int, guest: Sender) -> None:

@@ -62,7 +62,8 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             for name, count in zip(NAMES, (many, few)):
                 what = f"files a second for a guest's {count:,} files of 1 kB, at a round trip of 280 ms"
                 beside = f"{baseline:.3g} for {few} files with four threads, as for large files"
-                yield Row(name, _rate(guest, NSYNC, directory / name, count), f"{what}; {beside}")
+                rate = _rate(guest, NSYNC, directory / name, count)
+                yield Row(name, rate, f"{what}; {beside}", {"rival": baseline, "units": count})
 
 
 def _far_guest(home: RucioInstance, directory: Path, port: int) -> dict[str, str]:

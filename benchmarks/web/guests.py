@@ -72,7 +72,6 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             guests = [cpu_ms(guest_token("cms", "atlas")) for _ in range(ROUNDS)]
     bare = statistics.median(without for _, without in turns)
     more = statistics.median(with_ - without for with_, without in turns)
-    yield Row(
-        NAMES[0], more, f"ms of CPU more for a read and a write of a user of this instance, of {bare:.2f} without nsync"
-    )
+    what = f"ms of CPU more for a read and a write of a user of this instance, of {bare:.2f} without nsync"
+    yield Row(NAMES[0], more, what, {"ours": bare + more, "rival": bare})
     yield Row(NAMES[1], statistics.median(guests), "ms of CPU for a read of a user of another instance")

@@ -114,13 +114,17 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
         return ms(lambda session: list(list_dids(scope, [{"name": name}], type_, limit=PAGE, session=session)))
 
     prefix, one = "data15_13TeV.00266*", "data15_13TeV.00266000.physics_Main.merge.DAOD"
-    what = f"ms for {PAGE} DIDs by a prefix in one scope; Rucio's `list_dids`: {rucios(prefix, 'all'):.3g}"
-    yield Row(NAMES[0], ours("bench3", prefix), what)
+    rival = rucios(prefix, "all")
+    what = f"ms for {PAGE} DIDs by a prefix in one scope; Rucio's `list_dids`: {rival:.3g}"
+    yield Row(NAMES[0], ours("bench3", prefix), what, {"rival": rival})
     yield Row(NAMES[1], ours(None, prefix), f"ms for the same in all {SCOPES} scopes, which have {dids:,} DIDs")
-    what = f"ms for {PAGE} datasets of a scope; Rucio's `list_dids`: {rucios('*', 'collection'):.3g}"
-    yield Row(NAMES[2], ours("bench3", "*", "collection"), what)
+    rival = rucios("*", "collection")
+    what = f"ms for {PAGE} datasets of a scope; Rucio's `list_dids`: {rival:.3g}"
+    yield Row(NAMES[2], ours("bench3", "*", "collection"), what, {"rival": rival})
     get = ms(lambda session: get_did(InternalScope("bench3"), one, session=session))
-    yield Row(NAMES[3], ours("bench3", one), f"ms for one DID by its name; Rucio's `get_did`: {get:.3g}")
+    yield Row(
+        NAMES[3], ours("bench3", one), f"ms for one DID by its name; Rucio's `get_did`: {get:.3g}", {"rival": get}
+    )
 
     def ask_too_much(session: Any) -> None:
         with suppress(OperationalError):
@@ -130,4 +134,5 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
         NAMES[4],
         ms(ask_too_much, 1) / 1000,
         "s for files by metadata that none has, in all scopes, until the answer or the refusal",
+        {"units": dids},
     )

@@ -141,10 +141,13 @@ def _first_pages(sizes: dict[int, Any]) -> Iterator[Row]:
     worst = max(growth, key=growth.__getitem__)
     typical = [statistics.median(ms[name, size] for name in QUERIES) for size in sizes]
     what = f"ms for the first {PAGE} of {many:,} records, median of {len(QUERIES)} searches"
-    yield Row(NAMES[0], typical[1], f"{what}; of {many // 10:,}: {typical[0]:.3g}", {"records": many})
+    yield Row(
+        NAMES[0], typical[1], f"{what}; of {many // 10:,}: {typical[0]:.3g}", {"rival": typical[0], "units": many}
+    )
     yield Row(NAMES[1], statistics.median(growth.values()), "times as long with ten times the records")
     yield Row(NAMES[2], growth[worst], f"times as long for {worst}, which grows most")
-    yield Row(NAMES[3], filter_s * 1000, f"ms for a filter that none of {many:,} documents meets; it reads them all")
+    what = f"ms for a filter that none of {many:,} documents meets; it reads them all"
+    yield Row(NAMES[3], filter_s * 1000, what, {"units": many})
 
 
 def _made_up(count: int) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -212,7 +215,8 @@ def _listing(count: int) -> Row:
 
             record_s, ours_s, rucios_s = _seconds(_get, client, "record", did), _seconds(ours), _seconds(rucios)
     what = f"files a second in pages, of a dataset of {count:,}, whose record takes {record_s:.2g} s"
-    return Row(NAMES[4], count / ours_s, f"{what}; Rucio's `list_replicas` in one piece: {count / rucios_s:,.0f}")
+    what = f"{what}; Rucio's `list_replicas` in one piece: {count / rucios_s:,.0f}"
+    return Row(NAMES[4], count / ours_s, what, {"rival": count / rucios_s, "units": count})
 
 
 def _analyse(instance: Any) -> None:

@@ -88,22 +88,24 @@ def _download(members: Any, large: Path, url: str, directory: Path) -> Row:
             run(command, os.environ, Path(target))
 
     did = _publish(members, large, url)
-    return _compare(
+    row = _compare(
         "download_vs_xrdcp",
         lambda: fetch(sys.executable, "-m", "nsync", "download", did),
         lambda: fetch("xrdcp", "--silent", f"{url}/{large.name}", "."),
         DOWNLOAD_ROUNDS,
         f"`xrdcp`, for {large.stat().st_size / 1e9:g} GB with start and checksum",
     )
+    return row._replace(figures={**row.figures, "units": large.stat().st_size / 1e6})
 
 
 def _compare(name: str, ours: Callable[[], None], rival: Callable[[], None], rounds: int, what: str) -> Row:
     pairs = [(timed(ours).wall_s, timed(rival).wall_s) for _ in range(rounds)]
     ratios = sorted(ours_s / rival_s for ours_s, rival_s in pairs)
-    medians = " and ".join(f"{statistics.median(seconds):.2f}" for seconds in zip(*pairs))
+    our_median_s, rival_median_s = (statistics.median(seconds) for seconds in zip(*pairs))
+    medians = f"{our_median_s:.2f} and {rival_median_s:.2f}"
     spread = f"{ratios[0]:.3g} to {ratios[-1]:.3g} in {rounds} rounds"
     what = f"times the time of {what}, at a round trip of {1000 * ROUND_TRIP_S:.0f} ms: {medians} s; {spread}"
-    return Row(name, statistics.median(ratios), what)
+    return Row(name, statistics.median(ratios), what, {"ours": our_median_s, "rival": rival_median_s})
 
 
 def _publish(members: Any, path: Path, url: str) -> str:

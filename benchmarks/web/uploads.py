@@ -49,7 +49,8 @@ def _compare(atlas: RucioInstance, directory: Path, ours: int, size: int) -> Row
         rates[who] = count / seconds_of(client_environment(atlas), *program, "upload", *where, str(folder))
     what = f"times the rate of Rucio's command, for folders of {ours:,} and {theirs} files of {size // 1000:,} kB"
     found = f"{rates['nsync']:.3g} and {rates['rucio']:.3g} files a second"
-    return Row(directory.name, rates["nsync"] / rates["rucio"], f"{what}: {found}")
+    figures = {"ours": rates["nsync"], "rival": rates["rucio"], "units": ours}
+    return Row(directory.name, rates["nsync"] / rates["rucio"], f"{what}: {found}", figures)
 
 
 @contextmanager

@@ -13,11 +13,11 @@ import pytest
 from benchmarks.__main__ import main
 from benchmarks.families import FAMILIES, GOALS
 from benchmarks.life.workloads import WORKLOADS
-from benchmarks.report import pages, recorded
+from benchmarks.report import comparisons, headlines, misses, pages, recorded
 from benchmarks.results import Row
 
 ROOT = Path(__file__).parents[2]
-FIGURES = ("units", "floor", "floor_least", "floor_most", "writer", "checks", "nsync_bytes", "rucio_bytes", "records")
+FOLLOWER_FIGURES = {"files": 1000, "us": 30, "core_us": 20, "small_ms": 4, "large_ms": 5}
 
 
 def test_the_pages_and_the_picture_are_those_of_the_recorded_results() -> None:
@@ -30,7 +30,52 @@ def test_the_pages_and_the_picture_are_those_of_the_recorded_results() -> None:
 def test_each_recorded_row_and_each_goal_is_still_measured() -> None:
     for family, result in recorded.read(ROOT).items():
         assert [row.name for row in result.rows] == list(FAMILIES[family].names)
-    assert set(GOALS) <= {name for family in FAMILIES.values() for name in family.names}
+    assert {*GOALS, *misses.ABANDONED} <= {name for family in FAMILIES.values() for name in family.names}
+
+
+def test_each_line_of_the_page_names_a_row_that_is_measured() -> None:
+    """A line with a wrong name would be left out like one that is not yet recorded."""
+    measured = {name for family in FAMILIES.values() for name in family.names}
+    for mark, lines in comparisons.TABLES.items():
+        assert f"<!-- measured: {mark} -->" in (ROOT / pages.PAGE).read_text(encoding="utf-8")
+        if mark != "follow" or "follow" in FAMILIES:
+            assert {line.row for line in lines} <= measured
+
+
+def results_of(*rows: Row) -> headlines.Results:
+    return {"any": recorded.Result(recorded.Run("commit", "machine", 1), None, rows)}
+
+
+def test_a_table_shows_the_lines_that_are_recorded() -> None:
+    lines = comparisons.TABLES["follow"]
+    assert list(comparisons.compared(lines, {})) == ["This is not yet measured."]
+    results = results_of(Row("follow_vs_core", 1.5, "", FOLLOWER_FIGURES), Row("follow_memory", 200, ""))
+    assert list(comparisons.compared(lines, results))[2:] == [
+        "| write each of 1,000 new files | **30 CPU µs** | Rucio's own bulk functions | 20 CPU µs |",
+        "| the memory for these files | **200 MiB** |  |  |",
+    ]
+
+
+def test_a_miss_is_shown_even_if_no_table_has_its_row() -> None:
+    met = (Row("copies_growth", 2, "times"), Row("real_undo", 3, "times"))
+    assert list(misses.missed(results_of(*met))) == ["No recorded result misses its goal."]
+    results = results_of(*met, Row("status_growth", 2.5, "times as long"), Row("life_disk_bytes", 251, "bytes"))
+    assert list(misses.missed(results))[2:] == [
+        "| `status_growth`: times as long | 2.5 | ≤ 2 |",
+        "| bytes in nsync's tables for a new file | 251 | ≤ 250, abandoned |",
+    ]
+
+
+@pytest.mark.parametrize("workload", [*headlines.CHANGES, "one_file", "one_dataset"])
+def test_the_readme_gives_the_worst_workload_that_a_sentence_covers(workload: str) -> None:
+    results = recorded.read(ROOT)
+    slow = {"sender": 990, "receiver": 0, "checks": 0, "writer": 0, "logical": 1}
+    rows = [
+        row._replace(figures={**row.figures, **slow}) if row.name == f"life_{workload}" else row
+        for row in results["life"].rows
+    ]
+    lines = headlines.readme({**results, "life": results["life"]._replace(rows=rows)})
+    assert "up to 990 times" in " ".join(line.strip() for line in lines)
 
 
 class Checkout:
@@ -65,11 +110,12 @@ class Checkout:
     ) -> tuple[int, list[str]]:
         """Returns the exit code, and the families that were measured."""
         measured = []
+        names = {name for row in headlines.by_name(recorded.read(ROOT)).values() for name in row.figures}
+        figures = {**dict.fromkeys(names, 10), **FOLLOWER_FIGURES, "sender": 50, "receiver": 20, "logical": 14}
 
         def measure(family: str, _: Optional[Path], entries: int) -> Optional[list[Row]]:
             measured.append(family)
             meanwhile()
-            figures = {**dict.fromkeys(FIGURES, 10), "sender": 50, "receiver": 20, "logical": 14}
             return None if family in failing else [Row(name, 7, "things", figures) for name in FAMILIES[family].names]
 
         return main(arguments, self.root, measure), measured
@@ -91,10 +137,10 @@ def test_a_run_changes_nothing_unless_it_is_recorded(checkout: Checkout) -> None
 def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Checkout) -> None:
     assert checkout.run("--record") == (0, list(FAMILIES))
     assert f"from one run of commit {checkout.code}" in checkout.text()
-    assert "| a release of new files | **5.71** | 7 | 1 | 1 |" in checkout.text()
-    assert "| one column of each file changed | **5.71** | 7 | 1 | 1 |" in checkout.text()
-    assert "not yet measured" not in checkout.text() + checkout.text("README.md")
-    assert "a large release takes 5.7 times the CPU" in checkout.text("README.md")
+    assert "| a release of new files | 10 files | **80 µs** | 14 µs | 5.71 |" in checkout.text()
+    assert "| download 10 files of 1 MB, without an account | **10 files/s** | `rucio download` |" in checkout.text()
+    assert "are not yet measured" not in checkout.text() and "not yet" not in checkout.text("README.md")
+    assert "a release of 10 files takes 5.7 times the CPU" in checkout.text("README.md")
     assert "a second dataset takes 5.7 times, and detaching them 5.7 times" in checkout.text("README.md")
     assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
     labels = set(ElementTree.parse(checkout.root / pages.PICTURE).getroot().itertext())
@@ -103,7 +149,7 @@ def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Chec
 
 def test_a_run_goes_on_with_the_family_that_failed_also_after_its_pages_were_committed(checkout: Checkout) -> None:
     assert checkout.run("--record", failing=["life"]) == (1, list(FAMILIES))
-    assert "| `life` | not yet measured |" in checkout.text()
+    assert "These families are not yet measured: `life`." in checkout.text()
     assert not (checkout.root / pages.PICTURE).exists()
     checkout.commit()
     assert checkout.run("--record") == (0, ["life"])
