@@ -68,6 +68,7 @@ nav:
   - Operator:
       - started/operator.md
       - Set up:
+          - operator/footprint.md
           - operator/installing.md
           - operator/configuration.md
           - operator/storage.md
