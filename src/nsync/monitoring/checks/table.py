@@ -387,7 +387,7 @@ _ROWS = (
                 "1 public collection was erased", "{} public collections were erased",
                 is_note=True, doctor="erased collections",
                 advice="A PUBLIC collection was erased here in the last seven days, perhaps by the"
-                       " [reaper](completeness.md#what-complete-means)."),
+                       " [reaper](completeness.md#lost-data)."),
     HealthCheck("unsigned", QUICK, federation.unsigned,
                 "a proposal waits for other members",
                 fix="nsync charter show", is_note=True, doctor="proposals",
