@@ -118,8 +118,8 @@ OPTIONS = {
     ),
     "metrics": ConfigOption("The `ADDRESS:PORT` at which the node serves [Prometheus metrics](monitoring.md#metrics)."),
     "sleep_time": ConfigOption(
-        "Seconds after which an idle node looks for scheduled work. The node notices changes in Rucio within 0.15 s"
-        " regardless.",
+        "Seconds after which an idle node looks for scheduled work. It does not delay changes in Rucio: the node"
+        " notices those within 0.15 s, or with `capture = poll` within `poll_interval`.",
         default="0.5",
     ),
     "gossip_interval": ConfigOption(
