@@ -11,7 +11,7 @@ from typing import Optional
 
 # ---- in the status report of a peer
 
-# Nodes up to commit 7a2bc27c send no code with the reason of a parked fact, and read none.
+# Nodes up to 0.3.1.dev0 send no code with the reason of a parked fact, and read none.
 _ENDINGS_BY_CODE = {
     "own-storage": re.compile(r"else \S+ must change it$"),
     "bad-name": re.compile(r"or the schema here must allow it$"),
