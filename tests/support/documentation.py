@@ -8,7 +8,8 @@ what people type, one after another, and what they see:
 
 `atlas$` is the operator of atlas, and `alice@cms$` is a user of cms. These blocks are played
 (tests/integration/documentation/test_console_blocks.py), and so are the programs in ```python that
-follow them. In all other blocks, it is only checked that the commands exist.
+follow them. The four starting pages are played too (test_starting_pages.py there). In all other
+blocks, it is only checked that the commands exist.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from __future__ import annotations
 import ast
 import re
 import shlex
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -61,6 +63,14 @@ def steps(document: Path) -> list[Step]:
     return found
 
 
+def blocks(document: Path) -> list[str]:
+    """Returns the fenced blocks of code, and then the indented ones. Continued lines are joined."""
+    text = document.read_text(encoding="utf-8").replace("\\\n", " ")
+    fenced = [code for _, code in _FENCED.findall(text)]
+    indented = [textwrap.dedent(block) for block in _INDENTED.findall(_FENCED.sub("", text))]
+    return [block.strip() for block in (*fenced, *indented)]
+
+
 def commands(document: Path) -> Iterator[list[str]]:
     """Yields the words of each command of nsync and Rucio that a document names, wherever it
     stands."""
@@ -71,7 +81,7 @@ def commands(document: Path) -> Iterator[list[str]]:
     lines += [" ".join(code.split()) for code in re.findall(r"`([^`]+)`", _INDENTED.sub("\n", text))]
     for line in lines:
         if not _DRAWING.search(line):
-            yield from _commands_in(_PROMPT.sub("", line))
+            yield from commands_in_line(line)
 
 
 def commands_in_texts(module: Path) -> Iterator[list[str]]:
@@ -83,6 +93,11 @@ def commands_in_texts(module: Path) -> Iterator[list[str]]:
         text = "".join(value for value in values if isinstance(value, str))
         for command in _QUOTED.findall(text):
             yield from _commands_in(" ".join(command.split()))
+
+
+def commands_in_line(line: str) -> Iterator[list[str]]:
+    """Yields the words of each command in a line of a block, which may begin with a prompt."""
+    return _commands_in(_PROMPT.sub("", line))
 
 
 def _commands_in(line: str) -> Iterator[list[str]]:
