@@ -85,6 +85,7 @@ nav:
           - operator/conflicts.md
           - operator/databases.md
           - operator/capacity.md
+          - operator/upgrading.md
       - Preserve:
           - operator/copies.md
           - operator/mirrors.md

@@ -58,8 +58,8 @@ class Installed(World):
         return done
 
     def upgrade(self, at):
-        manual = (venvs.ROOT / "docs/operator/installing.md").read_text()
-        install = re.search(r"pip install '[^`\n]*", manual.partition("## Updating")[2])[0]
+        manual = (venvs.ROOT / "docs/operator/upgrading.md").read_text()
+        install = re.search(r"pip install '[^`\n]*", manual)[0]
         self.kill(at, "node")
         at.log("node").rename(at.log("released-node"))
         self.back_up(at)

@@ -1,5 +1,5 @@
 """Gives the database of a release without an anchor its first one. The upgrade changes no entry
-unless the operator has agreed (docs/operator/installing.md)."""
+unless the operator has agreed (docs/operator/upgrading.md)."""
 
 from __future__ import annotations
 
