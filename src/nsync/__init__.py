@@ -3,6 +3,7 @@
     Namespace       reads the shared namespace, follows its changes, publishes in it, and gossips
     crdt            has the replicated set and map, in memory
     daemon          runs the node of a Rucio instance
+    foreign         checks other members' data for a Rucio; it is imported as `nsync.foreign`
     dataset, …      make the statements that one can publish
     the others      are the types and errors that these hand out (docs/compatibility.md)
 
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
     from nsync.library.arguments import Name
     from nsync.library.changes import Change, ChangeStream
     from nsync.library.gossiping import Gossiping
-    from nsync.library.reading import FileReplica
+    from nsync.library.reading import DidDetails, FileReplica
     from nsync.library.statements import (
         Deferred,
         Said,
@@ -127,7 +128,7 @@ _NAMES_IN = {
     "nsync.library.arguments": ("Name",),
     "nsync.library.changes": ("Change", "ChangeStream"),
     "nsync.library.gossiping": ("Gossiping",),
-    "nsync.library.reading": ("FileReplica",),
+    "nsync.library.reading": ("DidDetails", "FileReplica"),
     "nsync.library.statements": (
         "Deferred",
         "Said",
@@ -172,6 +173,7 @@ __all__ = [
     "DamagedSegment",
     "Deferred",
     "Did",
+    "DidDetails",
     "DidEntry",
     "Explanation",
     "Fact",

@@ -188,7 +188,7 @@ def overlaps(rses: Mapping[str, Iterable[StorageProtocol]]) -> dict[str, set[str
 
 
 def addresses_below(protocols: Iterable[StorageProtocol], path: str) -> set[object]:
-    """Returns the locations of a path at an RSE, in a normal form. It needs no class of a protocol."""
+    """Returns the addresses of a path at an RSE in a normal form, without a protocol's class."""
     return {area._replace(path=_normal(area.path + path)) for protocol in protocols for area in _areas(protocol)}
 
 

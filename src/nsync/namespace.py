@@ -3,13 +3,15 @@
 Namespace.open("sqlite:///here.db", charter, key)    in a database of its own
 Namespace.join("directory", invitation, …)           the same, as a member of a federation
 Namespace.of_rucio()                                 beside a Rucio, to read
+Namespace.of_sidecar(url, instance)                  from another host, to read
 """
 
 from __future__ import annotations
 
 import math
+import re
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from itertools import chain
 from pathlib import Path
@@ -27,6 +29,7 @@ from nsync.core.charter.invitation import Invitation
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import JSON_PREFIX
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
+from nsync.core.namespace.large_values import large_field
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
 from nsync.library import arguments, clock_guard, duties, guards, packing, reading
@@ -35,12 +38,13 @@ from nsync.library.changes import ChangeStream
 from nsync.library.content import ContentPage, Listing, pages
 from nsync.library.database import LibraryDatabase
 from nsync.library.publishing import Publication
-from nsync.library.reading import FileReplica
+from nsync.library.reading import DidDetails, FileReplica
 from nsync.library.statements import Said, attach, container, dataset, detach, file, grant
 from nsync.net import EgressProxy
 from nsync.records.doi import keys as doi_keys
 from nsync.signing import SigningKey, verify
-from nsync.store import feed, migrations, restating, schema
+from nsync.store import backlog, feed, migrations, restating, schema
+from nsync.store.catalogue import withdrawals
 from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
 from nsync.store.logs.progress import Progress
@@ -64,7 +68,7 @@ T = TypeVar("T")
 
 class Namespace:
     """Reads the shared namespace from one database, and publishes in it. Any thread may use it. Get
-    it from `open`, `join` or `of_rucio`."""
+    it from `open`, `join`, `of_rucio` or `of_sidecar`."""
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey] = None, moment: Optional[Transaction] = None) -> None:
         self.log = log
@@ -142,6 +146,35 @@ class Namespace:
             moment = None if live else Transaction(stack.enter_context(transactions.reading(engine)), settings.charter)
             opened = cls(PeerLog(engine, settings.charter, verify), moment=moment)
             opened._database.rucio_instance = settings.me.name
+            opened.cursor()  # the first read takes the snapshot
+            opened._opened = stack.pop_all()
+        return opened
+
+    @classmethod
+    def of_sidecar(cls, url: str, instance: str) -> Namespace:
+        """Opens the database of a sidecar, to read. Each call sees what its node has applied since.
+
+        `url` begins with `postgresql://`, and its role needs only SELECT. `instance` is the name of
+        the sidecar. No rucio.cfg is read. Raises ConfigError, and TransportError.
+        """
+        with ExitStack() as stack:
+            engine = open_store(re.sub("^postgres(ql)?:", "postgresql+psycopg:", url))
+            stack.callback(engine.dispose)
+            with guards.public_errors(engine), transactions.reading(engine) as connection:
+                charter = guards.charter_of_node(connection, instance)
+            opened = cls(PeerLog(engine, charter, verify))
+            opened._database.rucio_instance = instance
+            opened._opened = stack.pop_all()
+        return opened
+
+    def snapshot(self) -> Namespace:
+        """Returns the namespace as it is now, to read. It keeps a transaction open, so close it
+        soon. A namespace in memory answers nothing else until then."""
+        engine = self.log.engine
+        with self._database.guard(writes=False), ExitStack() as stack:
+            moment = self._database.transaction_on(stack.enter_context(transactions.reading(engine)))
+            opened = Namespace(PeerLog(engine, moment.charter, verify), moment=moment)
+            opened._database.rucio_instance = self._database.rucio_instance
             opened.cursor()  # the first read takes the snapshot
             opened._opened = stack.pop_all()
         return opened
@@ -313,7 +346,9 @@ class Namespace:
         if isinstance(wait, bool) or not isinstance(wait, (int, float)) or not wait >= 0:
             raise ValueError(f"wait={wait!r} is not a number of seconds; math.inf waits until the namespace is closed")
         if wait and self._database.moment is not None:
-            raise ValueError("wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)")
+            raise ValueError(
+                "wait: a snapshot never changes; wait on a live namespace, such as Namespace.of_rucio(live=True)"
+            )
         with self._database.guard(writes=False):
             return ChangeStream(self._database, None if since is None else FeedCursor.read(since), wait)
 
@@ -347,17 +382,26 @@ class Namespace:
         return chain.from_iterable(reading.names(self._database.read, None, "*", arguments.did_types("all")))
 
     def dids(
-        self, scope: Optional[str] = None, opendata: Optional[str] = None, name: str = "*", did_type: str = ""
+        self,
+        scope: Optional[str] = None,
+        opendata: Optional[str] = None,
+        name: str = "*",
+        did_type: str = "",
+        after: Optional[Name] = None,
     ) -> Iterator[tuple[Did, DidEntry]]:
-        """Reads the DIDs of one scope or of all scopes, each with its entry.
+        """Reads the DIDs of one scope or of all scopes, each with its entry, sorted by scope and
+        name.
 
         In `name`, `*` stands for any text. `did_type` is "file", "dataset", "container",
-        "collection" or "all". `opendata` is the state "PUBLIC" or "SUSPENDED".
+        "collection" or "all". `opendata` is the state "PUBLIC" or "SUSPENDED". With `after`, the
+        list begins after that DID.
         """
         types, name = arguments.did_types(did_type), arguments.text(name, "name")
         scope = None if scope is None else arguments.scope_name(scope)
         state = None if opendata is None else arguments.choice(opendata, "opendata", (fields.PUBLIC, fields.SUSPENDED))
-        found = reading.shown(self._database.read, reading.names(self._database.read, scope, name, types, state))
+        start = None if after is None else arguments.did(after, "after")
+        names = reading.names(self._database.read, scope, name, types, state, start)
+        found = reading.shown(self._database.read, names)
         return (
             (did, entry) for did, entry in found if entry.identity.type in types and state in (None, entry.opendata)
         )
@@ -395,6 +439,19 @@ class Namespace:
         with self._database.reading() as tx:
             return reading.replicas(tx.catalogue, files)
 
+    def details(self, dids: Iterable[Name]) -> dict[Did, DidDetails]:
+        """Returns the entry, parents and replicas of many DIDs, with a few queries. A DID that is
+        not shown is left out."""
+        asked = arguments.dids(dids)
+        with self._database.reading() as tx:
+            return reading.details(tx.catalogue, asked)
+
+    def withdrawn(self, dids: Iterable[Name]) -> set[Did]:
+        """Returns those of `dids` that their home has withdrawn, alone or with their collection."""
+        asked = arguments.dids(dids)
+        with self._database.reading() as tx:
+            return set(withdrawals.covering(tx.catalogue, asked))
+
     def urls(self, did: Name) -> list[str]:
         """Returns the addresses at which a file can be read from disk now, as curl and ROOT take
         them. Raises KeyError."""
@@ -408,6 +465,12 @@ class Namespace:
         """Returns the RSEs that the instances share."""
         with self._database.reading() as tx:
             return reading.rses(tx.catalogue)
+
+    def home(self, scope: str) -> Optional[str]:
+        """Returns the name of the organisation that owns a scope; None if no member does."""
+        with self._database.reading() as tx:
+            organisation = tx.charter.home(arguments.scope_name(scope))
+        return None if organisation is None else organisation.name
 
     def scopes(self) -> list[str]:
         """Returns the scopes that have a DID."""
@@ -460,8 +523,11 @@ class Namespace:
             found = tx.catalogue.explain(wanted if field is None else Attribute(wanted, field))
             if field is None or found.lines:
                 return found
-            as_json_key = tx.catalogue.explain(Attribute(wanted, JSON_PREFIX + field))
-            return as_json_key if as_json_key.lines else found
+            for stated_as in (JSON_PREFIX + field, large_field(field), large_field(JSON_PREFIX + field)):
+                as_json_key = tx.catalogue.explain(Attribute(wanted, stated_as))
+                if as_json_key.lines:
+                    return as_json_key
+            return found
 
     def conflicts(self) -> list[tuple[Key, Conflict]]:
         """Returns the statements that a rule has overruled, each with what resolves the
@@ -474,6 +540,12 @@ class Namespace:
         with self._database.reading() as tx:
             theirs = progress.believed_heads(peer_table.load(tx.connection), self.log.charter)
             return progress.progress(tx.connection, theirs)
+
+    def is_catching_up(self) -> bool:
+        """Tells whether the node is working through a backlog. The namespace may then show data
+        that their home has taken back since."""
+        with self._database.reading() as tx:
+            return bool(backlog.load(tx.connection).lagging(tx.catalogue.branches))
 
 
 def _engine(url: str, stack: ExitStack, signs: bool) -> Engine:

@@ -19,7 +19,7 @@ import click
 
 import nsync
 
-MODULES = ("nsync", "nsync.client", "nsync.crdt", "nsync.daemon")
+MODULES = ("nsync", "nsync.client", "nsync.crdt", "nsync.daemon", "nsync.foreign")
 NAMED = ("nsync.rucio_bridge.plugin.NsyncDidMeta", "nsync.cli.main.main", "nsync.cli.main.daemon")
 """Names what is public beside the `__all__` of MODULES, the errors, and the documents' imports."""
 OPAQUE = ("Deferred",)

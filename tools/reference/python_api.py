@@ -16,7 +16,7 @@ from typing import Any, Optional, Union, get_origin
 from tools.reference import source
 from tools.reference.markdown import fenced, inline, paragraphs, table, wrapped
 
-MODULES = ("nsync", "nsync.client", "nsync.daemon", "nsync.crdt")
+MODULES = ("nsync", "nsync.client", "nsync.daemon", "nsync.foreign", "nsync.crdt")
 SIGNATURE_COLUMNS_MAX = 84
 """Longer signatures get one parameter per line, so that they fit the page."""
 HANDED_OUT = "Get it from"

@@ -268,6 +268,14 @@ def verify_daemon() -> None:
     call(lambda prog_name: _load("verify", COMMANDS["verify"])(arguments, prog_name), "rucio-nsync-verify")
 
 
+def follow_daemon() -> None:
+    """Runs the `rucio-nsync-follow` program. It reads the rucio.cfg of the site's own Rucio, as
+    Rucio's daemons do, and never that of a sidecar on the same host."""
+    from nsync.cli.follow import follow
+
+    call(follow, "rucio-nsync-follow")
+
+
 def import_daemon() -> None:
     """Runs the `rucio-nsync-import` program: `nsync import rucio --follow`, for the same images."""
     arguments = ["rucio", "--follow", *sys.argv[1:]]

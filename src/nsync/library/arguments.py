@@ -4,7 +4,7 @@ argument."""
 from __future__ import annotations
 
 import operator
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Optional, Union
 
 from nsync.core.namespace import fields
@@ -34,6 +34,13 @@ def did(given: Name, argument: str = "did") -> Did:
     if isinstance(given, Mapping) and "scope" in given and "name" in given:
         return Did(scope_name(given["scope"]), text(given["name"], "name"))
     raise TypeError(f"{argument}={fields.show(given)} is not a DID: write scope:name, or a dict with scope and name")
+
+
+def dids(given: Iterable[Name]) -> set[Did]:
+    """Returns the DIDs of a list. Raises ValueError or TypeError."""
+    if isinstance(given, (str, Did, Mapping)):
+        raise TypeError(f"dids={fields.show(given)} is not a list of DIDs")
+    return {did(name, "dids") for name in given}
 
 
 def scope_name(given: Any) -> str:

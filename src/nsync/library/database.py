@@ -139,7 +139,7 @@ class LibraryDatabase:
                 yield self.moment
         else:
             with self.guard(writes=False), transactions.reading(self.log.engine) as connection:
-                yield self._transaction(connection)
+                yield self.transaction_on(connection)
 
     @contextmanager
     def writing(self) -> Iterator[Transaction]:
@@ -148,13 +148,14 @@ class LibraryDatabase:
             raise ConfigError(guards.BESIDE_RUCIO)
         with self.guard(writes=True), transactions.writing(self.log.engine) as connection:
             guards.refuse_bridge(connection)  # it may have been installed since
-            tx = self._transaction(connection)
+            tx = self.transaction_on(connection)
             tx.notes_before = self.key is not None
             if documents.hash_in_effect(connection) is None:
                 self._note_given_charter(tx)
             yield tx
 
-    def _transaction(self, connection: Connection) -> Transaction:
+    def transaction_on(self, connection: Connection) -> Transaction:
+        """Returns the transaction of `connection`, by the charter that is in effect in it."""
         charter = self.log.charter
         if documents.hash_in_effect(connection) not in (None, charter.hash):
             charter = self.log.charter = documents.in_effect(connection) or charter

@@ -11,9 +11,12 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, Engine, QueuePool, text
 from sqlalchemy.exc import SQLAlchemyError
 
+from nsync.core.charter.charter import Charter
 from nsync.errors import ConfigError, TransportError
+from nsync.store import documents, migrations
 from nsync.store.sql import engines
 from nsync.store.sql.stand_alone import AFTER_FORK
+from nsync.store.transaction import Transaction
 
 BESIDE_RUCIO = (
     "this is the database of a Rucio, where only nsync's node writes the namespace. Make the change with Rucio's own"
@@ -45,6 +48,23 @@ def refuse_bridge(connection: Connection, in_any_schema: bool = False) -> None:
         queries.append(_IN_ANY_SCHEMA)
     if any(connection.execute(query, {"triggers": _TRIGGERS}).first() for query in queries):
         raise ConfigError(BESIDE_RUCIO)
+
+
+def charter_of_node(connection: Connection, instance: str) -> Charter:
+    """Returns the charter in the database of a node. Raises ConfigError if this nsync cannot read
+    its tables, or if it is not the database of `instance`."""
+    if (problem := migrations.outdated(connection)) is not None:
+        raise ConfigError(f"in the database {connection.engine.url}, {problem}")
+    charter = documents.in_effect(connection) or documents.newest(connection)
+    if charter.by_name(instance) is None:
+        members = ", ".join(sorted({member.name for member in charter.instances}))
+        raise ConfigError(f"the federation has no instance {instance!r}; it has {members}")
+    # The database knows its own name only once it has signed something.
+    branches = Transaction(connection, charter).branches
+    signers = {member.name for member in charter.instances if branches.own_branch(member.author) is not None}
+    if signers and instance not in signers:
+        raise ConfigError(f"{connection.engine.url} is the database of {min(signers)!r}, not of {instance!r}")
+    return charter
 
 
 # ---- forks
@@ -95,7 +115,7 @@ def public_errors(engine: Engine, is_snapshot: bool = False) -> Iterator[None]:
         failure = f"the database {engine.url} has failed: {reason}"
         if _needs_the_operator(cause):
             raise ConfigError(failure) from error
-        advice = "take a new snapshot with Namespace.of_rucio()" if is_snapshot else "it is safe to repeat the call"
+        advice = "take a new snapshot, as with Namespace.of_rucio()" if is_snapshot else "it is safe to repeat the call"
         raise TransportError(f"{failure}; {advice}") from error
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple, Optional, Protocol, TypeVar
 
-from sqlalchemy import select, text, tuple_
+from sqlalchemy import Select, select, text, tuple_
 
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry, RseEntry
 from nsync.core.namespace import fields, storage
@@ -49,6 +49,17 @@ class FileReplica(NamedTuple):
     """The state of the replica, such as "AVAILABLE"."""
 
 
+class DidDetails(NamedTuple):
+    """Holds all that the namespace shows of one DID, except its content."""
+
+    entry: DidEntry
+    """Its identity, state and metadata."""
+    parents: list[Did]
+    """The collections and archives that contain it directly."""
+    replicas: list[FileReplica]
+    """Its replicas, in any state."""
+
+
 def entries(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, Optional[DidEntry]]]:
     """Yields each DID with its entry, or with None if it is not shown."""
     for part in filter(None, parts):
@@ -65,10 +76,27 @@ def shown(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, D
     return ((did, entry) for did, entry in entries(read, parts) if entry is not None)
 
 
-def names(read: Read, scope: Optional[str], name: str, types: str, state: Optional[str] = None) -> Iterator[list[Did]]:
-    """Yields the shown DIDs that match, in parts. The last part has the names that are too long for
-    the index, of any type and state."""
-    column, after = (schema.did if state is None else schema.record).c, ("", "")
+def names(
+    read: Read, scope: Optional[str], name: str, types: str, state: Optional[str] = None, after: Optional[Did] = None
+) -> Iterator[list[Did]]:
+    """Yields the shown DIDs that match, in order and in parts. Names that are too long for the index
+    are among them, whatever their type and state."""
+    query = _names_query(scope, name, types, state)
+    last = after or Did("", "")
+    long_names = read(lambda tx: tx.catalogue.tables.long_dids(scope)) if name == "*" else []
+
+    def next_page(tx: Transaction) -> list[Did]:
+        is_later = tuple_(query.selected_columns.scope, query.selected_columns.name) > (last.scope, last.name)
+        return [Did(*row) for row in tx.connection.execute(query.where(is_later))]
+
+    while len(page := read(next_page)) == PAGE_DIDS:
+        yield sorted([*page, *(did for did in long_names if last < did < page[-1])])
+        last = page[-1]
+    yield sorted([*page, *(did for did in long_names if last < did)])
+
+
+def _names_query(scope: Optional[str], name: str, types: str, state: Optional[str]) -> Select[Any]:
+    column = (schema.did if state is None else schema.record).c
     query = select(column.scope, column.name).order_by(column.scope, column.name).limit(PAGE_DIDS)
     if state is not None:
         query = query.where(column.state == state)
@@ -80,29 +108,20 @@ def names(read: Read, scope: Optional[str], name: str, types: str, state: Option
         query = query.where(column.scope == scope)
     if name != "*":
         query = query.where(matches_later(column.name)).params(parameters(name))
-
-    def next_page(tx: Transaction) -> list[Did]:
-        return [Did(*row) for row in tx.connection.execute(query.where(tuple_(column.scope, column.name) > after))]
-
-    while len(page := read(next_page)) == PAGE_DIDS:
-        yield page
-        after = (page[-1].scope, page[-1].name)
-    yield page
-    if name == "*":
-        yield read(lambda tx: tx.catalogue.tables.long_dids(scope))
+    return query
 
 
 # ---- within one transaction
 
 
-def links_from(catalogue: Catalogue, holders: Collection[Did]) -> FactSet:
-    """Returns the attachments and constituents of `holders` that have any statement."""
-    return FactSet(catalogue.links_to(holders))
+def links_from(catalogue: Catalogue, collections: Collection[Did]) -> FactSet:
+    """Returns the attachments and constituents of `collections` that have any statement."""
+    return FactSet(catalogue.links_to(collections))
 
 
-def children(catalogue: Catalogue, holders: Collection[Did]) -> Iterator[tuple[Any, DidEntry]]:
-    """Yields the shown attachments and constituents of `holders`, each with its child's entry."""
-    for links in links_from(catalogue, holders).parts():
+def children(catalogue: Catalogue, collections: Collection[Did]) -> Iterator[tuple[Any, DidEntry]]:
+    """Yields the shown attachments and constituents of `collections`, each with its child's entry."""
+    for links in links_from(catalogue, collections).parts():
         found: Any = catalogue.entries([*links, *(link.child for link in links)])
         yield from ((link, found[link.child]) for link in links if link in found)
 
@@ -111,8 +130,8 @@ def below(catalogue: Catalogue, root: Did) -> Iterator[tuple[Any, DidEntry]]:
     """Yields the same for `root` and for all that is in it, also in archives, each link once."""
     level, seen = {root}, {root}
     while level:
-        holders, level, files_found = level, set(), []
-        for link, entry in children(catalogue, holders):
+        collections, level, files_found = level, set(), []
+        for link, entry in children(catalogue, collections):
             yield link, entry
             if entry.identity.type != fields.FILE:
                 level.add(link.child)
@@ -127,7 +146,7 @@ def below(catalogue: Catalogue, root: Did) -> Iterator[tuple[Any, DidEntry]]:
 
 
 def parents(catalogue: Catalogue, dids: Collection[Did]) -> set[Did]:
-    """Returns the collections and archives that hold one of `dids` directly."""
+    """Returns the collections and archives that contain one of `dids` directly."""
     return set(map(did_of, links_to_parents(catalogue, dids)))
 
 
@@ -148,6 +167,23 @@ def replicas(catalogue: Catalogue, dids: Collection[Did]) -> list[FileReplica]:
     ]
 
 
+def details(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, DidDetails]:
+    """Returns the details of those of `dids` that are shown."""
+    links: list[Any] = []
+    for about in catalogue.about(dids).values():
+        links += [key for key in about.slots if isinstance(key, (Attachment, Constituent, Replica))]
+    shown_entries: Any = catalogue.entries([*dids, *links])
+    by_did = {did: DidDetails(shown_entries[did], [], []) for did in dids if did in shown_entries}
+    # A link is shown only while both its ends are (R6.4).
+    for link in sorted(link for link in links if link in shown_entries):
+        if isinstance(link, Replica):
+            replica = shown_entries[link]
+            by_did[link.did].replicas.append(FileReplica(link.did, link.rse, replica.path, replica.state))
+        else:
+            by_did[link.child].parents.append(did_of(link))
+    return by_did
+
+
 def rses(catalogue: Catalogue) -> dict[Rse, RseEntry]:
     """Returns all shown RSEs."""
     column, first = schema.entry.c, bytes([0x93, fields.RSE])  # an array of three in msgpack
@@ -163,12 +199,12 @@ def urls(catalogue: Catalogue, did: Did) -> list[str]:
     """Returns the addresses of a file's available replicas on disk, by the priorities of the
     protocols."""
     available = [replica for replica in replicas(catalogue, [did]) if replica.state == fields.AVAILABLE]
-    places, ranked = catalogue.entries([replica.rse for replica in available]), []
+    rse_entries, ranked = catalogue.entries([replica.rse for replica in available]), []
     for replica in available:
-        place = places[replica.rse]
-        assert isinstance(place, RseEntry), "the ends of a shown replica are shown"
-        if storage.is_readable_disk(place.attributes) and ".." not in replica.path.split("/"):
-            for protocol in place.protocols:
+        rse = rse_entries[replica.rse]
+        assert isinstance(rse, RseEntry), "the ends of a shown replica are shown"
+        if storage.is_readable_disk(rse.attributes) and ".." not in replica.path.split("/"):
+            for protocol in rse.protocols:
                 if protocol.wan is not None:
                     ranked.append((protocol.wan, addresses.pfn_of(protocol, replica.path)))
     return [address(pfn) for _, pfn in sorted(ranked)]

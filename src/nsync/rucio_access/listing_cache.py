@@ -62,7 +62,7 @@ def refresh(connection: Connection, dids: Iterable[Did]) -> None:
     _unless_stamped("rses", rses, partial(_forget_rses, connection))
     for did in dids:
         names = {"common": swaps.get(did.scope, did.scope), "scope": did.scope, "name": did.name}
-        _unless_stamped(str(did), f"{rses}{connection.execute(_CHANGES, names).all()}", partial(_forget_listing, did))
+        _unless_stamped(str(did), f"{rses}{connection.execute(_CHANGES, names).all()}", partial(forget_listing, did))
 
 
 def _unless_stamped(what: str, stamp: str, forget: Callable[[], None]) -> None:
@@ -82,7 +82,8 @@ def _forget_rses(connection: Connection) -> None:
     )
 
 
-def _forget_listing(did: Did) -> None:
+def forget_listing(did: Did) -> None:
+    """Deletes the files of an open-data DID from Rucio's cache. Raises the errors of memcached."""
     if (region := release.listing_region()) is not None:
         region.delete_multi([key for key in release.listing_keys(did.scope, did.name) if _KEY.fullmatch(key)])
 

@@ -1,0 +1,169 @@
+"""Runs the follower among Rucio's daemons, with their loop, heartbeats, log and metrics."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import Counter
+from typing import Any, NamedTuple, Optional
+
+from rucio.common.config import config_get, config_get_bool, config_get_list
+from rucio.core.monitor import MetricManager
+from rucio.core.vo import map_vo, vo_exists
+from rucio.daemons.common import HeartbeatHandler, run_daemon
+from rucio.db.sqla.constants import DatabaseOperationType
+from rucio.db.sqla.session import db_session
+from rucio.db.sqla.util import is_old_db
+
+from nsync import ConfigError, Namespace, TransportError
+from nsync.follower.rounds import BULK_DIDS, Follower, Report, is_behind
+from nsync.follower.rses import StorageOptions
+from nsync.follower.state import Code, Misfit, Position, State
+
+SECTION = "nsync-follow"
+METRICS = MetricManager(prefix="daemons.nsync_follow")
+
+graceful_stop = threading.Event()
+
+
+class Options(NamedTuple):
+    """The section `[nsync-follow]` of rucio.cfg."""
+
+    sidecar: str
+    """The URL of the sidecar's database."""
+    instance: str
+    """The sidecar's name in the federation."""
+    vo: str
+    storage: StorageOptions
+
+
+class Status(NamedTuple):
+    """What the follower of one VO has written."""
+
+    has_run: bool
+    is_behind: bool
+    waits_for_sidecar: bool
+    position: Position
+    misfits: list[Misfit]
+
+
+def run(once: bool = False, sleep_time: int = 10, bulk: int = BULK_DIDS, compare: bool = False) -> None:
+    """Follows until `stop`. With `once`, it ends when all is written that can be. With `compare`,
+    it begins with a comparison of everything. Raises ConfigError, and with `once` any error."""
+    options = read_options()
+    with Namespace.of_sidecar(options.sidecar, options.instance) as namespace:
+        daemon = _Daemon(Follower(namespace, options.vo, options.storage, bulk), once, compare)
+        run_daemon(
+            once=once,
+            graceful_stop=graceful_stop,
+            executable=f"nsync-follow --vo {options.vo}",
+            partition_wait_time=0,
+            sleep_time=sleep_time,
+            run_once_fnc=daemon.run_once,
+        )
+
+
+def stop(signum: Optional[int] = None, frame: Any = None) -> None:
+    """Ends `run` after its round. It can be used as a signal handler."""
+    graceful_stop.set()
+
+
+def status() -> Status:
+    """Reads the position and the misfits, without waiting for a round. Raises ConfigError."""
+    options = read_options()
+    with db_session(DatabaseOperationType.READ) as session:
+        state = State(session, options.vo, lock=False)
+    with Namespace.of_sidecar(options.sidecar, options.instance) as namespace:
+        behind, waits = is_behind(state.position, namespace), namespace.is_catching_up()
+    return Status(state.has_run, behind, waits, state.position, state.misfits())
+
+
+class _Daemon:
+    """Does rounds when Rucio's loop calls it."""
+
+    def __init__(self, follower: Follower, once: bool, compare: bool) -> None:
+        self._follower, self._once, self._must_compare = follower, once, compare
+        self._must_retry = True  # the operator may have restarted it after a fix
+
+    def run_once(self, heartbeat_handler: HeartbeatHandler, **_: Any) -> None:
+        """Does rounds until nothing is left."""
+        while not graceful_stop.is_set():
+            worker_number, _workers, logger = heartbeat_handler.live()
+            # Further daemons stand by. Safety does not depend on that: each round takes a lock.
+            if worker_number > 0 and not self._once:
+                logger(logging.DEBUG, "another daemon follows for this VO")
+                return
+            try:
+                report = self._follower.round(self._must_retry, self._must_compare)
+            except (TransportError, ConfigError) as error:
+                if self._once:
+                    raise
+                METRICS.counter("sidecar_errors").inc()
+                logger(logging.ERROR, "nothing is written, since the sidecar cannot be read: %s", error)
+                return
+            self._must_retry = self._must_compare = False
+            self._tell(report, logger)
+            if not report.has_more:
+                return
+
+    def _tell(self, report: Report, logger: Any) -> None:
+        vo, position = self._follower.vo, report.position
+        lag_s = 0 if position.behind_since_s is None else time.time() - position.behind_since_s
+        METRICS.gauge("lag_seconds.{vo}").labels(vo=vo).set(lag_s)
+        METRICS.gauge("last_round_time.{vo}").labels(vo=vo).set(time.time())
+        METRICS.counter("dids.{vo}").labels(vo=vo).inc(report.dids_compared)
+        counts = Counter(misfit.code for misfit in report.misfits)
+        for code in Code:
+            METRICS.gauge("misfits.{vo}.{code}").labels(vo=vo, code=code.value).set(counts[code])
+        for misfit in report.new_misfits:
+            logger(
+                logging.WARNING, "%s %s: %s [%s]", misfit.kind.value, misfit.subject, misfit.reason, misfit.code.value
+            )
+        if report.resolved_misfits:
+            logger(logging.INFO, "%d misfits are resolved", len(report.resolved_misfits))
+        if report.waits_for_sidecar:
+            logger(logging.INFO, "the sidecar is catching up; until then, only suspensions are written")
+        elif report.dids_compared:
+            task = position.task
+            progress = "all changes are written" if task is None else f"next: {task.phase.value} after {task.after}"
+            logger(
+                logging.INFO,
+                "compared %d DIDs; lag %d s; %d misfits; %s",
+                report.dids_compared,
+                lag_s,
+                len(report.misfits),
+                progress,
+            )
+
+
+def read_options() -> Options:
+    """Reads rucio.cfg, and checks it against Rucio's database. Raises ConfigError."""
+    sidecar, instance = _option("sidecar"), _option("instance")
+    if sidecar is None or instance is None:
+        raise ConfigError(
+            f"rucio.cfg needs a section [{SECTION}] with 'sidecar = postgresql://…' and 'instance = NAME'"
+        )
+    distance = _option("distance") or str(StorageOptions().distance)
+    if not (distance.isascii() and distance.isdigit()):
+        raise ConfigError(f"[{SECTION}] distance = {distance} is not a whole number")
+    allowed = config_get_list(SECTION, "allow_storage", raise_exception=False, default=[], check_config_table=False)
+    if is_old_db():
+        raise ConfigError("Rucio's database is not of the installed release of Rucio; upgrade it first")
+    return Options(sidecar, instance, _vo(), StorageOptions(_option("fts"), int(distance), tuple(allowed)))
+
+
+def _vo() -> str:
+    has_several = config_get_bool("common", "multi_vo", raise_exception=False, default=False, check_config_table=False)
+    name = _option("vo")
+    if name is None and has_several:
+        raise ConfigError(f"this Rucio has several VOs; name the one that follows as [{SECTION}] vo")
+    vo: str = "def" if name is None else map_vo(name)
+    with db_session(DatabaseOperationType.READ) as session:
+        if not vo_exists(vo, session=session):
+            raise ConfigError(f"[{SECTION}] vo = {name}: this Rucio has no such VO")
+    return vo
+
+
+def _option(name: str) -> Optional[str]:
+    return config_get(SECTION, name, raise_exception=False, default=None, check_config_table=False) or None

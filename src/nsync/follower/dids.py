@@ -1,0 +1,237 @@
+"""Makes a page of DIDs equal to the namespace: their rows and metadata here, and through the other
+writers their links, replicas and open data.
+
+The unit of work is one DID with its links *upwards*. So a change of one file costs the same in any
+dataset, and the files of a large dataset can come in any number of rounds.
+"""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from typing import Any
+
+from rucio.core.did import add_dids, set_status
+from rucio.core.did_meta_plugins.json_meta import JSONDidMeta
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDType
+from rucio.db.sqla.models import DataIdentifier
+from sqlalchemy import Row, insert, select, update
+
+from nsync import Did, DidDetails, DidEntry, foreign
+from nsync.follower import links, opendata, replicas
+from nsync.follower.site import Followed, Site, at, did_of, refusal_of
+from nsync.follower.state import Code, Kind, Misfit
+
+_JSON = JSONDidMeta()
+"""Rucio's plugin for JSON metadata. It knows how each database stores them."""
+
+
+def write_page(site: Site, dids: list[Did]) -> list[Misfit]:
+    """Writes the differences of `dids`. If the database refuses, the page is halved until the DID
+    is found that it refuses, so all others are written."""
+    page = _Page(site, dids)
+    refusal = refusal_of(site.session, page.write)
+    if refusal is None:
+        return list(page.misfits.values())
+    if len(dids) == 1:
+        return [Misfit(Kind.DID, dids[0].scope, dids[0].name, Code.REFUSED, refusal)]
+    middle = len(dids) // 2
+    return write_page(site, dids[:middle]) + write_page(site, dids[middle:])
+
+
+class _Page:
+    """One try to write some DIDs."""
+
+    def __init__(self, site: Site, dids: list[Did]) -> None:
+        self._site, self._session, self._dids = site, site.session, dids
+        self._details = site.namespace.details(dids)
+        self.misfits: dict[Did, Misfit] = {}
+
+    def write(self) -> None:
+        """Writes rows before what refers to them."""
+        site = self._site
+        rows = site.did_rows(self._dids)
+        followed = self._write_rows(rows)
+        children = {**followed, **self._own_children(rows)}
+        links.write(site, children, self._add_parents(children), self._note)
+        replicas.write(site, followed, self._note)
+        opendata.write(site, followed, self._note)
+        self._write_json(followed)
+
+    def _note(self, did: Did, code: Code, reason: str) -> None:
+        """Lists a DID with its first reason."""
+        self.misfits.setdefault(did, Misfit(Kind.DID, did.scope, did.name, code, reason))
+
+    # ---- rows of `dids`
+
+    def _write_rows(self, rows: dict[Did, Row[Any]]) -> Followed:
+        """Returns the DIDs of this page that now have a row of the follower."""
+        followed: Followed = {}
+        missing = {}
+        for did in self._dids:
+            row, details = rows.get(did), self._details.get(did)
+            if details is None:
+                if row is not None and self._site.is_followed(row):
+                    followed[did] = None
+            elif did.scope not in self._site.scopes.owners:
+                continue  # the scope is this site's, or is listed itself
+            elif row is None:
+                if self._has_valid_name(did):
+                    followed[did], missing[did] = details, details.entry
+            elif not self._site.is_followed(row):
+                self._note(did, Code.LOCAL_NAME, f"it exists here, and belongs to the account {row.account}; erase it")
+            elif self._write_identity(did, details.entry, row):
+                self._write_columns(did, details, row)
+                followed[did] = details
+            else:
+                followed[did] = None  # the row stands for old content, which is gone
+        self._add(missing)
+        return followed
+
+    def _has_valid_name(self, did: Did) -> bool:
+        if (problem := foreign.name_problem("name", did.name)) is not None:
+            self._note(did, Code.BAD_NAME, f"{problem}; its home must rename it, or the schema here must allow it")
+        return problem is None
+
+    def _add(self, entries: dict[Did, DidEntry]) -> None:
+        """Adds rows. A collection is open until its content is here. No row is new to Rucio's
+        transmogrifier, so no subscription makes a rule for it."""
+        files = []
+        for did, entry in entries.items():
+            key, account = self._site.key(did), self._site.scopes.owners[did.scope]
+            columns = {**self._columns(did, entry), "is_new": None}
+            if entry.did_type == "FILE":
+                files.append({**key, "account": account, **_identity(entry), **columns})
+            else:
+                add_dids([{**key, "type": entry.did_type}], account, session=self._session)
+                self._update(did, columns)
+                self._site.created.add(did)
+        # Rucio's core makes a file only with a replica, at an RSE that has a protocol for writing.
+        if files:
+            self._session.execute(insert(DataIdentifier.__table__), files)
+
+    def _columns(self, did: Did, entry: DidEntry) -> dict[str, Any]:
+        """Returns the metadata columns, or empty ones if a value does not fit. MySQL might cut it
+        off in silence."""
+        if (problem := foreign.metadata_problem(entry)) is not None:
+            self._note(did, Code.BAD_VALUE, f"{problem}; its home must change it")
+            entry = entry._replace(meta=())
+        columns = foreign.columns_of(entry)
+        if entry.did_type != "FILE":
+            del columns["events"]  # they follow from the content
+        return columns
+
+    def _write_identity(self, did: Did, entry: DidEntry, row: Row[Any]) -> bool:
+        """Tells whether the row has the type, size and checksums of the entry. A home can remove a
+        DID and use its name for other content. Then the row is reused, unless it is in use here."""
+        identity = _identity(entry)
+        if all(getattr(row, column) == value for column, value in identity.items()):
+            return True
+        if (use := links.use_of(self._site, did) or replicas.use_of(self._site, did)) is not None:
+            self._note(did, Code.LOCAL_NAME, f"it is now a {entry.identity}, and {use} still needs the old one")
+            return False
+        links.forget(self._site, did)
+        replicas.forget(self._site, did)
+        is_open = None if entry.did_type == "FILE" else True
+        empty = dict.fromkeys(("bytes", "length", "events", "adler32", "md5"))
+        self._update(did, {**empty, **self._columns(did, entry), **identity, "is_open": is_open})
+        return True
+
+    def _write_columns(self, did: Did, details: DidDetails, row: Row[Any]) -> None:
+        """`set_metadata` is not used: it cannot remove a value, and adds up a whole dataset for the
+        events of each file."""
+        columns = self._columns(did, details.entry)
+        changed = {column: value for column, value in columns.items() if not _same(getattr(row, column), value)}
+        if changed:
+            self._update(did, changed)
+        if "events" in changed or "guid" in changed:
+            links.copy_into_links(self._site, did, columns)
+        if details.entry.closed is False and row.is_open is False:
+            set_status(**self._site.key(did), open=True, session=self._session)
+
+    def _update(self, did: Did, values: dict[str, Any]) -> None:
+        self._session.execute(update(DataIdentifier).where(*at(DataIdentifier, self._site.key(did))).values(values))
+
+    # ---- the other ends of links
+
+    def _own_children(self, rows: dict[Did, Row[Any]]) -> Followed:
+        """Returns this site's own DIDs, since other members can put them into their collections.
+        One that is not shown, or is something else here, comes with None and is detached."""
+        own: Followed = {}
+        for did in self._dids:
+            if did.scope not in self._site.scopes.own:
+                continue
+            row, details = rows.get(did), self._details.get(did)
+            own[did] = None
+            if details is None:
+                continue
+            if row is not None and _is_same_content(row, details.entry):
+                own[did] = details
+            elif parents := [parent for parent in details.parents if parent.scope not in self._site.scopes.own]:
+                self._note(did, Code.LOCAL_NAME, f"{parents[0]} contains it, and no such DID is here; add it")
+        return own
+
+    def _add_parents(self, children: Followed) -> dict[Did, DIDType]:
+        """Returns the foreign parents that have a usable row, with their types. Adds those that are
+        missing; their own turn may come in a later round."""
+        named = {parent for details in children.values() if details for parent in details.parents}
+        parents = [parent for parent in named if parent.scope in self._site.scopes.owners]
+        rows = self._site.did_rows(parents)
+        usable, missing = {}, {}
+        for parent, details in self._site.namespace.details(parents).items():
+            row, did_type = rows.get(parent), DIDType[details.entry.did_type]
+            if row is None and self._has_valid_name(parent):
+                usable[parent], missing[parent] = did_type, details.entry
+            elif row is not None and self._site.is_followed(row) and row.did_type == did_type:
+                usable[parent] = did_type
+        self._add(missing)
+        return usable
+
+    # ---- JSON metadata
+
+    def _write_json(self, followed: Followed) -> None:
+        model = models.DidMeta
+        rows = self._site.rows(select(model.scope, model.name, model.meta), model.scope, model.name, followed)
+        stored_by_did = {did_of(row): opendata.parsed(row.meta) for row in rows}
+        for did, details in followed.items():
+            stated, stored = {} if details is None else _json_keys(details.entry), stored_by_did.get(did, {})
+            if opendata.same_json(stated, stored):
+                continue
+            if (refusal := refusal_of(self._session, partial(self._write_keys, did, stated, stored))) is not None:
+                self._note(did, Code.REFUSED, f"its JSON metadata are not written: {refusal}")
+
+    def _write_keys(self, did: Did, stated: dict[str, Any], stored: dict[str, Any]) -> None:
+        key = self._site.key(did)
+        changed = {}
+        for name, value in stated.items():
+            if name not in stored or not opendata.same_json(stored[name], value):
+                changed[name] = value
+        if changed:
+            _JSON.set_metadata_bulk(**key, metadata=changed, session=self._session)
+        for name in stored.keys() - stated.keys():
+            # A key that no member has ever stated was set by a local user, and stays.
+            if self._site.namespace.explain(did, f"json.{name}").lines:
+                _JSON.delete_metadata(**key, key=name, session=self._session)
+
+
+def _json_keys(entry: DidEntry) -> dict[str, Any]:
+    return {field.removeprefix("json."): json.loads(value) for field, value in entry.meta if field.startswith("json.")}
+
+
+def _identity(entry: DidEntry) -> dict[str, Any]:
+    if entry.did_type != "FILE":
+        return {"did_type": DIDType[entry.did_type]}
+    return {"did_type": DIDType.FILE, "bytes": entry.size, "adler32": entry.adler32, "md5": entry.md5}
+
+
+def _is_same_content(row: Row[Any], entry: DidEntry) -> bool:
+    """Compares a row that users have made. They may write a checksum in capitals, or too short."""
+    if row.did_type.name != entry.did_type or (entry.size is not None and row.bytes != entry.size):
+        return False
+    checksums = ((row.adler32, entry.adler32), (row.md5, entry.md5))
+    return all(stored.strip().lower().zfill(len(stated)) == stated for stored, stated in checksums if stored and stated)
+
+
+def _same(stored: Any, stated: Any) -> bool:
+    return bool(stored == stated) or (stored is None and stated == "")  # Oracle stores "" as NULL

@@ -1,0 +1,222 @@
+"""Attaches DIDs to foreign collections and archives, and detaches them.
+
+Rows are attached through Rucio's models. `attach_dids` refuses a closed collection, skips the rest
+of its call after an archive, and makes a temporary table in each call, of which Oracle has five.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Any, Optional
+
+from rucio.core.did import detach_dids, list_one_did_childs_stmt
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDReEvaluation, DIDType
+from rucio.db.sqla.models import ConstituentAssociation, DataIdentifier, DataIdentifierAssociation
+from sqlalchemy import delete, func, insert, select, update
+
+from nsync import Did, DidDetails
+from nsync.follower import opendata
+from nsync.follower.site import Followed, Note, Site, at, child_of, did_of, pages
+from nsync.follower.state import Code
+
+_TABLES = (DataIdentifierAssociation, ConstituentAssociation)
+
+
+def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: Note) -> None:
+    """Gives `children` the foreign parents that the namespace shows. `parents` has those that have
+    a usable row here."""
+    linked = _parents_here(site, children)
+    extra: dict[Did, list[Did]] = defaultdict(list)
+    missing: dict[Did, dict[Did, DidDetails]] = defaultdict(dict)
+    for child, details in children.items():
+        stated = set() if details is None else set(details.parents)
+        for parent in linked[child] - stated:
+            extra[parent].append(child)
+        for parent in stated - linked[child]:
+            if details is not None and parent in parents:
+                missing[parent][child] = details
+            elif parent.scope in site.scopes.owners:
+                note(child, Code.WAITING, f"it waits for {parent}, which contains it and does not fit")
+    # Old links go first, so that they form no cycle with the new ones.
+    for parent, row in site.did_rows(extra).items():
+        if parent in extra and site.is_followed(row):
+            _detach(site, parent, row.did_type, extra[parent], note)
+    for parent, new_children in missing.items():
+        if parents[parent] == DIDType.FILE:
+            _add_constituents(site, parent, new_children)
+        else:
+            _attach(site, parent, parents[parent], new_children, note)
+
+
+def _parents_here(site: Site, children: Mapping[Did, object]) -> dict[Did, set[Did]]:
+    parents = defaultdict(set)
+    for link in _TABLES:
+        query = select(link.scope, link.name, link.child_scope, link.child_name)
+        for row in site.rows(query, link.child_scope, link.child_name, children):
+            parents[child_of(row)].add(did_of(row))
+    return parents
+
+
+def _child_key(site: Site, child: Did) -> dict[str, Any]:
+    return {"child_scope": site.key(child)["scope"], "child_name": child.name}
+
+
+# ---- detaching
+
+
+def _detach(site: Site, parent: Did, parent_type: DIDType, children: list[Did], note: Note) -> None:
+    if parent_type == DIDType.FILE:  # Rucio's core cannot take a file out of an archive
+        for child in children:
+            link = at(ConstituentAssociation, {**site.key(parent), **_child_key(site, child)})
+            site.session.execute(delete(ConstituentAssociation).where(*link))
+    elif (rule := _rule_above(site, parent)) is None:
+        detach_dids(**site.key(parent), dids=list(map(site.key, children)), session=site.session)
+        site.resized.add(parent)
+    else:
+        # Rucio's judge would unlock the local copies, and no other member may cause that.
+        for child in children:
+            note(child, Code.LOCAL_RULE, f"it has left {parent}, and stays in it here until {rule} ends")
+        # Rucio lists all content of a PUBLIC collection, also what its home has withdrawn.
+        if site.namespace.withdrawn(children):
+            opendata.suspend(site, site.with_ancestors([parent]))
+
+
+def _rule_above(site: Site, did: Did) -> Optional[str]:
+    """Names a rule on `did`, or on a collection that contains it."""
+    rule = models.ReplicationRule
+    rules = site.rows(select(rule.id, rule.scope, rule.name), rule.scope, rule.name, site.with_ancestors([did]))
+    if not rules:
+        return None
+    first = min(rules, key=lambda row: row.id)
+    return f"the rule {first.id} on {did_of(first)}"
+
+
+# ---- attaching
+
+
+def _attach(site: Site, parent: Did, parent_type: DIDType, children: dict[Did, DidDetails], note: Note) -> None:
+    if parent_type == DIDType.CONTAINER:
+        children = _fitting_container(site, parent, children, note)
+    if not children:
+        return
+    needs_judge = parent not in site.created
+    rows = []
+    for child, details in children.items():
+        types = {"did_type": parent_type, "child_type": DIDType[details.entry.did_type]}
+        link = {**site.key(parent), **_child_key(site, child), **types, "rule_evaluation": needs_judge or None}
+        rows.append({**link, **_copied_columns(details, "events")})
+    site.session.execute(insert(DataIdentifierAssociation.__table__), rows)
+    if needs_judge:  # a local rule covers what is attached later
+        models.UpdatedDID(**site.key(parent), rule_evaluation_action=DIDReEvaluation.ATTACH).save(session=site.session)
+    archives = select(DataIdentifier.name).where(DataIdentifier.is_archive, DataIdentifier.did_type == DIDType.FILE)
+    if site.rows(archives, DataIdentifier.scope, DataIdentifier.name, children):
+        _mark(site, [parent], "is_archive")
+    site.resized.add(parent)
+
+
+def _fitting_container(
+    site: Site, container: Did, children: dict[Did, DidDetails], note: Note
+) -> dict[Did, DidDetails]:
+    """Leaves out the children that would make a cycle or a mixed container. The namespace has
+    neither, but old links can stay here for a while, or below a rule."""
+    link = DataIdentifierAssociation
+    content_type = site.session.execute(select(link.child_type).where(*at(link, site.key(container))).limit(1)).scalar()
+    above = site.with_ancestors([container])
+    fitting = {}
+    for child, details in children.items():
+        if child in above:
+            note(child, Code.WAITING, f"it now belongs into {container}, which it still contains here")
+        elif content_type is not None and content_type.name != details.entry.did_type:
+            note(child, Code.WAITING, f"it now belongs into {container}, which still contains other types here")
+        else:
+            fitting[child] = details
+    return fitting
+
+
+def _add_constituents(site: Site, archive: Did, children: dict[Did, DidDetails]) -> None:
+    rows = []
+    for child, details in children.items():
+        rows.append({**site.key(archive), **_child_key(site, child), **_copied_columns(details, "length")})
+    site.session.execute(insert(ConstituentAssociation.__table__), rows)
+    _mark(site, list(children), "constituent")
+    link = DataIdentifierAssociation
+    datasets = site.rows(select(link.scope, link.name), link.child_scope, link.child_name, [archive])
+    _mark(site, [archive, *map(did_of, datasets)], "is_archive")
+
+
+def _copied_columns(child: DidDetails, events_column: str) -> dict[str, Any]:
+    """Returns what Rucio copies from a file into its links."""
+    entry, columns = child.entry, dict(child.entry.meta)
+    is_file = entry.did_type == "FILE"
+    return {
+        "bytes": entry.size,
+        "adler32": entry.adler32,
+        "md5": entry.md5,
+        "guid": columns["guid"].hex() if is_file and "guid" in columns else None,
+        events_column: columns.get("events") if is_file else None,
+    }
+
+
+def _mark(site: Site, dids: list[Did], flag: str) -> None:
+    """Sets a flag by which `list_replicas` finds the files in archives."""
+    for did, row in site.did_rows(dids).items():
+        if site.is_followed(row) and not getattr(row, flag):
+            site.session.execute(update(DataIdentifier).where(*at(DataIdentifier, site.key(did))).values({flag: True}))
+
+
+# ---- what follows from other changes
+
+
+def copy_into_links(site: Site, file: Did, columns: Mapping[str, Any]) -> None:
+    """Gives the attachments of a file its new GUID and events, as Rucio does."""
+    link = DataIdentifierAssociation
+    of_file = [*at(link, _child_key(site, file)), link.child_type == DIDType.FILE]
+    site.session.execute(update(link).where(*of_file).values(guid=columns["guid"], events=columns.get("events")))
+    site.resized.update(map(did_of, site.session.execute(select(link.scope, link.name).where(*of_file))))
+
+
+def use_of(site: Site, did: Did) -> Optional[str]:
+    """Names a rule or a link that depends on what a DID is now; None if there is none."""
+    if (rule := _rule_above(site, did)) is not None:
+        return rule
+    for parent, row in site.did_rows(_parents_here(site, {did: None})[did]).items():
+        if not site.is_followed(row):
+            return f"the local collection {parent}"
+    for link in _TABLES:
+        query = select(link.child_scope, link.child_name).where(*at(link, site.key(did))).limit(1)
+        if (child := site.session.execute(query).first()) is not None:
+            return f"its old content, such as {child_of(child)},"
+    return None
+
+
+def forget(site: Site, did: Did) -> None:
+    """Deletes the links to a DID's parents, since they have copies of its old type and size."""
+    site.resized.update(_parents_here(site, {did: None})[did])
+    for link in _TABLES:
+        site.session.execute(delete(link).where(*at(link, _child_key(site, did))))
+
+
+def recount(site: Site) -> None:
+    """Computes the sizes of the closed collections whose content has changed (R6.7). Rucio does
+    that only when it closes one."""
+    for collections in pages(site.with_ancestors(site.resized)):
+        for did, row in site.did_rows(collections).items():
+            if site.is_followed(row) and row.is_open is False:
+                _recount(site, did, row.did_type)
+
+
+def _recount(site: Site, collection: Did, did_type: DIDType) -> None:
+    key, link = site.key(collection), DataIdentifierAssociation
+    sums = select(func.count(), func.sum(link.bytes), func.sum(link.events)).select_from(link)
+    if did_type == DIDType.DATASET:
+        sums = sums.where(*at(link, key))
+    else:
+        datasets = list_one_did_childs_stmt(**key, did_type=DIDType.DATASET).subquery()
+        sums = sums.join(datasets, (link.scope == datasets.c.scope) & (link.name == datasets.c.name))
+    length, size, events = (int(value or 0) for value in site.session.execute(sums).one())
+    locks = update(models.DatasetLock).where(*at(models.DatasetLock, key))
+    site.session.execute(locks.values(length=length, bytes=size))
+    row = update(DataIdentifier).where(*at(DataIdentifier, key))
+    site.session.execute(row.values(length=length, bytes=size, events=events))

@@ -1,0 +1,135 @@
+"""Writes the open-data states, documents, DOIs and record ids of foreign DIDs.
+
+States are written through Rucio's models. `update_opendata_state` would make a rule if `[opendata]
+rule_enable` is set, and refuses to suspend what was never PUBLIC here.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable
+from functools import partial
+from typing import Any
+
+from rucio.core.opendata import add_opendata_dids, update_opendata_meta
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.db.sqla.models import OpenDataDid, OpenDataMeta
+from sqlalchemy import delete, insert, select, update
+
+from nsync import Did, DidEntry
+from nsync.follower.site import Followed, Note, Site, at, did_of, refusal_of
+from nsync.follower.state import Code
+
+PUBLIC, SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED
+
+
+def states(site: Site, dids: Iterable[Did]) -> dict[Did, OpenDataDIDState]:
+    """Returns the states of those DIDs that are open data here."""
+    query = select(OpenDataDid.scope, OpenDataDid.name, OpenDataDid.state)
+    return {did_of(row): row.state for row in site.rows(query, OpenDataDid.scope, OpenDataDid.name, dids)}
+
+
+def set_state(site: Site, did: Did, state: OpenDataDIDState) -> None:
+    """Changes the state of a DID that is open data here."""
+    site.session.execute(update(OpenDataDid).where(*at(OpenDataDid, site.key(did))).values(state=state))
+    site.relisted.add(did)
+
+
+def suspend(site: Site, dids: Collection[Did]) -> None:
+    """Suspends those of `dids` that are PUBLIC here, and are the follower's."""
+    public = [did for did, state in states(site, dids).items() if state == PUBLIC and did in dids]
+    for did, row in site.did_rows(public).items():
+        if site.is_followed(row):
+            set_state(site, did, SUSPENDED)
+
+
+def write(site: Site, followed: Followed, note: Note) -> None:
+    """Writes all open data of some DIDs, except that it makes no collection PUBLIC."""
+    stored = states(site, followed)
+    entries = {did: details and details.entry for did, details in followed.items()}
+    new = [did for did, entry in entries.items() if did not in stored and entry and _is_open_data(entry)]
+    if new:
+        add_opendata_dids(list(map(site.key, new)), session=site.session)
+        stored.update(dict.fromkeys(new, OpenDataDIDState.DRAFT))
+    entries = {did: entry for did, entry in entries.items() if did in stored}
+    for did, entry in entries.items():
+        state = _next_state(stored[did], entry)
+        if state != stored[did]:
+            set_state(site, did, state)
+    _write_documents(site, {did: entry.document if entry else {} for did, entry in entries.items()}, note)
+    _write_unique(site, models.OpenDataDOI, "doi", {did: entry and entry.doi for did, entry in entries.items()}, note)
+    if hasattr(models, "OpenDataRecord"):  # since Rucio 39
+        records = {did: entry and entry.record for did, entry in entries.items()}
+        _write_unique(site, models.OpenDataRecord, "record_id", records, note)
+
+
+def _is_open_data(entry: DidEntry) -> bool:
+    return any(value is not None for value in (entry.opendata, entry.doi, entry.record, entry.opendata_meta))
+
+
+def _next_state(stored: OpenDataDIDState, entry: DidEntry | None) -> OpenDataDIDState:
+    stated = None if entry is None else entry.opendata
+    if entry is not None and stated == "PUBLIC":
+        return PUBLIC if entry.did_type == "FILE" else stored  # a collection waits until it is whole
+    if stated == "SUSPENDED" or stored == PUBLIC:
+        return SUSPENDED  # Rucio has no way back to DRAFT
+    return stored
+
+
+def _write_documents(site: Site, documents: dict[Did, dict[str, Any]], note: Note) -> None:
+    query = select(OpenDataMeta.scope, OpenDataMeta.name, OpenDataMeta.meta)
+    rows = site.rows(query, OpenDataMeta.scope, OpenDataMeta.name, documents)
+    stored = {did_of(row): parsed(row.meta) for row in rows}
+    for did, document in documents.items():
+        if same_json(document, stored.get(did, {})):
+            continue
+        if not document:
+            site.session.execute(delete(OpenDataMeta).where(*at(OpenDataMeta, site.key(did))))
+            continue
+        write_it = partial(update_opendata_meta, **site.key(did), meta=document, session=site.session)
+        if (refusal := refusal_of(site.session, write_it)) is not None:
+            note(did, Code.REFUSED, f"its document is not written: {refusal}")
+
+
+def _write_unique(site: Site, model: Any, column: str, stated: dict[Did, Any], note: Note) -> None:
+    """Writes DOIs or record ids. Each can belong to one DID only, in all VOs together. Rucio's core
+    cannot take one away."""
+    value = getattr(model, column)
+    rows = site.rows(select(model.scope, model.name, value.label("value")), model.scope, model.name, stated)
+    stored = {did_of(row): row.value for row in rows}
+    for did, new_value in stated.items():
+        if stored.get(did) == new_value:
+            continue
+        site.session.execute(delete(model).where(*at(model, site.key(did))))
+        if new_value is not None:
+            refusal = refusal_of(site.session, partial(_give, site, model, column, did, new_value, note))
+            if refusal is not None:
+                note(did, Code.REFUSED, f"its {column} {new_value} is not written: {refusal}")
+
+
+def _give(site: Site, model: Any, column: str, did: Did, value: Any, note: Note) -> None:
+    has_it = getattr(model, column) == value
+    if (bearer := site.session.execute(select(model.scope, model.name).where(has_it)).first()) is not None:
+        is_in_this_vo = bearer.scope.vo == site.vo
+        if not (is_in_this_vo and site.is_followed(site.did_rows([did_of(bearer)])[did_of(bearer)])):
+            where = "here" if is_in_this_vo else f"in the VO {bearer.scope.vo}"
+            note(did, Code.LOCAL_NAME, f"its {column} {value} belongs to {did_of(bearer)} {where}")
+            return
+        # The namespace gives it to one DID only, so the bearer has lost it, and its turn is later.
+        site.session.execute(delete(model).where(has_it))
+    site.session.execute(insert(model).values({**site.key(did), column: value}))
+
+
+def parsed(stored: Any) -> dict[str, Any]:
+    """Returns the value of a JSON column, which some databases give as text."""
+    return dict((json.loads(stored) if isinstance(stored, str) else stored) or {})
+
+
+def same_json(first: Any, second: Any) -> bool:
+    """Compares as JSON does: 1.0 is 1, but true is not."""
+    if isinstance(first, dict) and isinstance(second, dict):
+        return first.keys() == second.keys() and all(same_json(first[key], second[key]) for key in first)
+    if isinstance(first, list) and isinstance(second, list):
+        return len(first) == len(second) and all(map(same_json, first, second))
+    return isinstance(first, bool) == isinstance(second, bool) and bool(first == second)

@@ -1,0 +1,331 @@
+"""Does one round: one transaction of Rucio, on one snapshot of the namespace.
+
+    1. lock the position, and commit new scopes
+    2. suspend what is no longer PUBLIC, however far the rest lags
+    3. compare the RSEs
+    4. try the misfits again, if it is time
+    5. go on with the task, until `bulk` DIDs are done
+
+A task is a stretch of the feed of changes, or a comparison of everything. It passes over its DIDs
+in the order of their names, once for each phase. So the position is just a phase and a name, and a
+kill loses at most one round.
+"""
+
+from __future__ import annotations
+
+import time
+from bisect import bisect_right
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, NamedTuple, Optional
+
+from rucio.common.types import InternalScope
+from rucio.db.sqla.constants import DatabaseOperationType
+from rucio.db.sqla.models import DataIdentifier, DataIdentifierAssociation, OpenDataDid
+from rucio.db.sqla.session import db_session
+from sqlalchemy import Select, select
+from sqlalchemy.orm import Session
+
+from nsync import ConfigError, Did, DidEntry, Namespace, foreign
+from nsync.follower import dids, links, opendata
+from nsync.follower.collections import Finisher
+from nsync.follower.rses import RseWriter, StorageOptions
+from nsync.follower.scopes import commit_scopes
+from nsync.follower.site import PAGE_DIDS, Site, child_of, did_of, pages
+from nsync.follower.state import MISFITS_MAX, Kind, Misfit, Phase, Position, State, Task, is_storable
+
+BULK_DIDS = 5000
+"""How many DIDs a round writes by default. It then holds its rows for a few seconds."""
+TASK_DIDS_MAX = 200_000
+"""How many changed DIDs are sorted in memory, in about 50 MB. A task ends with the change that
+passes this number. If that change alone has as many, everything is compared instead."""
+RETRY_S = 300
+"""How often the misfits are tried again, and the scopes and RSEs are compared."""
+COMPARE_UNLISTED_S = 86_400
+"""How often everything is compared while the list of misfits is too short for all of them."""
+
+
+class Report(NamedTuple):
+    """The result of a round."""
+
+    position: Position
+    dids_compared: int
+    misfits: list[Misfit]
+    new_misfits: list[Misfit]
+    resolved_misfits: list[Misfit]
+    waits_for_sidecar: bool
+
+    @property
+    def has_more(self) -> bool:
+        """Tells whether another round would have work at once."""
+        return self.position.behind_since_s is not None and not self.waits_for_sidecar
+
+
+class _Changed(NamedTuple):
+    """The sorted DIDs of a stretch of the feed."""
+
+    since: str
+    until: str
+    dids: list[Did]
+    collections: list[Did]
+
+
+class Follower:
+    """Writes a namespace into one VO. All that it keeps between rounds is a cache."""
+
+    def __init__(
+        self,
+        namespace: Namespace,
+        vo: str,
+        storage: StorageOptions = StorageOptions(),
+        bulk: int = BULK_DIDS,  # noqa: B008
+    ) -> None:
+        self.namespace, self.vo, self.storage, self.bulk = namespace, vo, storage, bulk
+        self.changed: Optional[_Changed] = None
+
+    def round(self, retry: bool = False, compare: bool = False) -> Report:
+        """Does one round. `retry` tries the misfits now, and `compare` starts a comparison of
+        everything."""
+        with db_session(DatabaseOperationType.WRITE) as session:
+            state = State(session, self.vo)
+            state.position.must_compare |= compare
+            if retry:
+                state.position.retry_at_s = 0
+            dids_compared, relisted, waits = 0, set[Did](), False
+            # The snapshot comes after the lock, so it is never older than what is written already.
+            with self.namespace.snapshot() as namespace:
+                if _has_work(state.position, namespace):
+                    this_round = _Round(self, session, namespace, state)
+                    this_round.run()
+                    dids_compared, relisted = this_round.dids_compared, this_round.listings()
+                    waits = namespace.is_catching_up()
+                _note_lag(state.position, _has_work(state.position, namespace))
+            state.save()
+        # Only after the commit, or a reader could fill the cache with the old rows again.
+        for did in relisted:
+            foreign.forget_listing(did)
+        return Report(
+            state.position, dids_compared, state.misfits(), state.new_misfits(), state.resolved_misfits(), waits
+        )
+
+
+def is_behind(position: Position, namespace: Namespace) -> bool:
+    """Tells whether the namespace has changes that are not written yet."""
+    return position.task is not None or position.must_compare or position.cursor != namespace.cursor()
+
+
+def _has_work(position: Position, namespace: Namespace) -> bool:
+    return is_behind(position, namespace) or time.time() >= position.retry_at_s
+
+
+def _note_lag(position: Position, has_work: bool) -> None:
+    if not has_work:
+        position.behind_since_s = None
+    elif position.behind_since_s is None:
+        position.behind_since_s = time.time()
+
+
+class _Round:
+    """The steps of one round."""
+
+    def __init__(self, follower: Follower, session: Session, namespace: Namespace, state: State) -> None:
+        self._follower, self._namespace, self._state, self._position = follower, namespace, state, state.position
+        me = namespace.log.charter.by_name(namespace.instance or "")
+        if me is None:
+            raise ConfigError(f"the instance {namespace.instance} is no longer in the federation's charter")
+        self._own_instances = {i.name for i in namespace.log.charter.instances if i.organisation == me.organisation}
+        scopes, misfits = commit_scopes(namespace, follower.vo, me.organisation)
+        self._replace_all(Kind.SCOPE, misfits)
+        self._site = Site(session, follower.vo, namespace, scopes)
+        self._finisher = Finisher(self._site)
+        self.dids_compared = 0
+
+    def run(self) -> None:
+        """Does steps 2 to 5."""
+        self._suspend()
+        # Meanwhile the namespace shows a moment of the past, perhaps with data that are withdrawn.
+        if self._namespace.is_catching_up():
+            return
+        self._replace_all(Kind.RSE, RseWriter(self._site, self._own_instances, self._follower.storage).write())
+        if time.time() >= self._position.retry_at_s:
+            self._retry()
+        while self._dids_left() > 0 and is_behind(self._position, self._namespace):
+            if self._position.must_compare or self._position.task is None:
+                self._position.task = self._next_task()
+            self._step(self._position.task)
+        links.recount(self._site)
+
+    def listings(self) -> set[Did]:
+        """Returns the open data whose listings this round may have changed."""
+        return set(opendata.states(self._site, self._site.with_ancestors(self._site.relisted | self._site.resized)))
+
+    def _dids_left(self) -> int:
+        # To read a child costs about a tenth of writing it.
+        return self._follower.bulk - self.dids_compared - self._finisher.dids_read // 10
+
+    # ---- suspensions
+
+    def _suspend(self) -> None:
+        for change in self._namespace.changes(since=self._position.suspensions_cursor):
+            candidates = self._public_here() if change.read_all else change.dids("all")
+            # Most changed DIDs are files without a state. They need no query.
+            ended = (did for did, entry in candidates if entry is None or entry.opendata == "SUSPENDED")
+            for page in pages(ended):
+                opendata.suspend(self._site, set(page))
+            self._position.suspensions_cursor = change.cursor
+
+    def _public_here(self) -> Iterator[tuple[Did, Optional[DidEntry]]]:
+        """Yields the foreign DIDs that are PUBLIC here, each with its entry if that is PUBLIC."""
+        query = select(OpenDataDid.scope, OpenDataDid.name).where(OpenDataDid.state == opendata.PUBLIC)
+        for page in pages(self._rows_after(query, OpenDataDid, None)):
+            details = self._namespace.details(page)
+            for did in page:
+                is_public = did in details and details[did].entry.opendata == "PUBLIC"
+                yield did, details[did].entry if is_public else None
+
+    # ---- misfits
+
+    def _replace_all(self, kind: Kind, misfits: list[Misfit]) -> None:
+        """Lists the scopes or RSEs that do not fit. If one fits now, its DIDs or replicas are
+        missing here, and no cursor tells which."""
+        before = {(misfit.scope, misfit.name) for misfit in self._state.misfits(kind)}
+        self._state.replace(kind, before, misfits)
+        if before - {(misfit.scope, misfit.name) for misfit in misfits}:
+            self._position.must_compare = True
+
+    def _retry(self) -> None:
+        position, before = self._position, self._state.misfits(Kind.DID, Kind.COLLECTION)
+        listed = sorted({Did(misfit.scope, misfit.name) for misfit in before})
+        for page in pages(listed):
+            self._write(page)
+        self._finish(listed)
+        still_listed = len(self._state.misfits(Kind.DID, Kind.COLLECTION))
+        # What fits now may have been the cause of others, so these get another try at once.
+        position.retry_at_s = 0 if 0 < still_listed < len(before) else time.time() + RETRY_S
+        has_room = len(self._state.misfits()) < MISFITS_MAX
+        is_due = has_room or time.time() >= position.compared_at_s + COMPARE_UNLISTED_S
+        if position.has_unlisted and is_due and position.task is None:
+            position.must_compare = True
+
+    # ---- the task
+
+    def _next_task(self) -> Task:
+        position = self._position
+        changed = None if position.must_compare else self._changed_dids(until=None)
+        if changed is not None:
+            return Task(changed.until, is_comparison=False)
+        position.must_compare, position.has_unlisted = False, False
+        return Task(self._namespace.cursor(), is_comparison=True)
+
+    def _changed_dids(self, until: Optional[str]) -> Optional[_Changed]:
+        """Reads the feed from the cursor on. Returns None if it cannot say what has changed."""
+        cached, since = self._follower.changed, self._position.cursor
+        if cached is not None and (cached.since, cached.until) == (since, until):
+            return cached
+        changed: set[Did] = set()
+        collections = set()
+        cursor = None
+        for change in self._namespace.changes(since=since):
+            if change.read_all:
+                return None
+            for count, (did, entry) in enumerate(change.dids("all")):
+                if count > TASK_DIDS_MAX:
+                    return None
+                changed.add(did)
+                if entry is None or entry.did_type != "FILE":
+                    collections.add(did)
+            cursor = change.cursor
+            if cursor == until or (until is None and len(changed) > TASK_DIDS_MAX):
+                break
+        if since is None or cursor is None or until not in (None, cursor):
+            return None  # the sidecar was restored
+        self._follower.changed = _Changed(since, cursor, sorted(changed), sorted(collections))
+        return self._follower.changed
+
+    def _step(self, task: Task) -> None:
+        """Does the next page of the task."""
+        remaining = self._remaining_in_comparison(task) if task.is_comparison else self._remaining_in_feed(task)
+        if remaining is None:
+            self._position.must_compare = True
+            return
+        page = list(islice(remaining, min(PAGE_DIDS, self._dids_left())))
+        while page and not is_storable(page[-1]) and (following := next(remaining, None)) is not None:
+            page.append(following)
+        if task.phase == Phase.ROWS:
+            self._write(page)
+        elif task.phase == Phase.LEFTOVERS:
+            self._write_leftovers(page)
+        else:
+            self._finish(page)
+        self.dids_compared += len(page)
+        if next(remaining, None) is not None:
+            task.after = page[-1]
+        else:
+            self._end_phase(task)
+
+    def _end_phase(self, task: Task) -> None:
+        position, task.after = self._position, None
+        if task.phase == Phase.ROWS and task.is_comparison:
+            task.phase = Phase.LEFTOVERS
+        elif task.phase != Phase.COLLECTIONS:
+            task.phase = Phase.COLLECTIONS
+        else:
+            position.cursor, position.task, self._follower.changed = task.until, None, None
+            if task.is_comparison:
+                position.compared_at_s = time.time()
+
+    def _remaining_in_feed(self, task: Task) -> Optional[Iterator[Did]]:
+        changed = self._changed_dids(task.until)
+        if changed is None:
+            return None
+        names = changed.dids if task.phase == Phase.ROWS else changed.collections
+        start = 0 if task.after is None else bisect_right(names, task.after)
+        return (names[index] for index in range(start, len(names)))
+
+    def _remaining_in_comparison(self, task: Task) -> Iterator[Did]:
+        if task.phase == Phase.LEFTOVERS:
+            return self._rows_after(select(DataIdentifier.scope, DataIdentifier.name), DataIdentifier, task.after)
+        did_type = "all" if task.phase == Phase.ROWS else "collection"
+        return (did for did, _ in self._namespace.dids(did_type=did_type, after=task.after))
+
+    def _rows_after(self, query: Select[Any], model: Any, after: Optional[Did]) -> Iterator[Did]:
+        """Yields the DIDs of the rows in the follower's scopes. Within a scope they come in the
+        order of the database."""
+        for scope in sorted(self._site.scopes.owners):
+            if after is not None and scope < after.scope:
+                continue
+            in_scope = query.where(model.scope == InternalScope(scope, vo=self._site.vo)).order_by(model.name)
+            last = after.name if after is not None and scope == after.scope else None
+            while True:
+                later = in_scope if last is None else in_scope.where(model.name > last)
+                rows = self._site.session.execute(later.limit(PAGE_DIDS + 1)).all()
+                yield from map(did_of, rows)
+                if len(rows) <= PAGE_DIDS:
+                    break
+                last = rows[-1].name
+
+    # ---- the work of the phases
+
+    def _write(self, page: list[Did]) -> None:
+        listed_before = len(self._state.misfits(Kind.DID))
+        misfits = dids.write_page(self._site, page) if page else []
+        self._state.replace(Kind.DID, [(did.scope, did.name) for did in page], misfits)
+        # A DID can wait for one that comes later in the same task, so the retry must not be far.
+        if len(self._state.misfits(Kind.DID)) > listed_before:
+            self._position.retry_at_s = 0
+
+    def _write_leftovers(self, page: list[Did]) -> None:
+        """Writes the rows that the namespace does not show. So are this site's own DIDs that have
+        left it, if they are still in foreign collections."""
+        link = DataIdentifierAssociation
+        own_scopes = [InternalScope(scope, vo=self._site.vo) for scope in self._site.scopes.own]
+        query = select(link.child_scope, link.child_name).where(link.child_scope.in_(own_scopes))
+        own_children = map(child_of, self._site.rows(query, link.scope, link.name, page))
+        for candidates in pages([*page, *set(own_children)]):
+            shown = self._namespace.details(candidates)
+            self._write([did for did in candidates if did not in shown])
+
+    def _finish(self, changed: list[Did]) -> None:
+        """A container may have waited only for these, so it is tried with them."""
+        for page in pages(sorted(self._site.with_ancestors(changed))):
+            self._state.replace(Kind.COLLECTION, [(did.scope, did.name) for did in page], self._finisher.finish(page))

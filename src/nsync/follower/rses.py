@@ -1,0 +1,194 @@
+"""Makes a read-only RSE for each RSE of another member (R7.4). They are few, so all are compared in
+each round that has work."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from functools import cached_property, partial
+from typing import Any, NamedTuple, Optional
+
+from rucio.core.distance import add_distance
+from rucio.core.rse import add_protocol, add_rse, add_rse_attribute, del_protocols, del_rse_attribute, update_rse
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import RSEType
+from sqlalchemy import false, inspect, select
+
+from nsync import Rse, RseEntry, foreign
+from nsync.follower.site import Site, refusal_of
+from nsync.follower.state import Code, Kind, Misfit
+
+ORIGIN, SHARED_NAME = "nsync_origin", "nsync_rse"
+"""The attributes that say for which shared RSE an RSE stands. The second is needed only if the
+operator has added it under another name."""
+DOWNTIME = "nsync_downtime"
+"""Marks an RSE that the follower has closed for reading. One that the operator closed stays so."""
+NOT_SHARED = RseEntry(protocols=(), attributes=())
+
+
+class StorageOptions(NamedTuple):
+    """The options of `[nsync-follow]` about foreign RSEs."""
+
+    fts: Optional[str] = None
+    """Their attribute `fts`. Without it, no transfers from them are prepared."""
+    distance: int = 100
+    """Their distance to each local RSE. Sites use smaller numbers, so local sources come first."""
+    allowed: tuple[str, ...] = ()
+    """The URLs below which their protocols may lie, although that is storage of this site."""
+
+
+class RseWriter:
+    """Compares the foreign RSEs of one VO with the namespace."""
+
+    def __init__(self, site: Site, own_instances: set[str], options: StorageOptions) -> None:
+        self._site, self._session, self._options = site, site.session, options
+        self._own_instances = own_instances
+        query = select(models.RSE.__table__).where(models.RSE.deleted == false())
+        self._rows = {row.id: row for row in self._session.execute(query)}
+        self._attributes = self._read_attributes()
+        self._protocols = defaultdict(list)
+        for row in self._session.execute(select(models.RSEProtocol.__table__)):
+            self._protocols[row.rse_id].append(row)
+        self._local = [row for row in self._rows.values() if ORIGIN not in self._attributes[row.id]]
+        # The storage of other VOs counts too, since all VOs share the servers and their credentials.
+        own_protocols = {
+            f"{row.rse}@{row.vo}": map(foreign.protocol_of, self._protocols[row.id]) for row in self._local
+        }
+        self._storage = foreign.SiteStorage(own_protocols, options.allowed, "[nsync-follow] allow_storage")
+
+    def _read_attributes(self) -> dict[str, dict[str, Any]]:
+        keys = [ORIGIN, SHARED_NAME, DOWNTIME, "fts", "oidc_support", *foreign.rse_attributes(NOT_SHARED)]
+        table = models.RSEAttrAssociation.__table__
+        attributes: dict[str, dict[str, Any]] = defaultdict(dict)
+        for row in self._session.execute(select(table).where(table.c.key.in_(keys))):
+            attributes[row.rse_id][row.key] = row.value
+        return attributes
+
+    def write(self) -> list[Misfit]:
+        """Writes the differences, and fills `site.rse_ids`."""
+        for row in self._rows.values():
+            attributes = self._attributes[row.id]
+            if row.vo == self._site.vo and ORIGIN in attributes:
+                origin = str(attributes[ORIGIN])
+                name = str(attributes.get(SHARED_NAME) or row.rse[len(origin) + 1 :])
+                self._site.rse_ids[Rse(origin, name)] = row.id
+        # An RSE that has left keeps its row and its replicas, and loses its protocols.
+        entries = {**dict.fromkeys(self._site.rse_ids, NOT_SHARED), **self._site.namespace.rses()}
+        misfits = []
+        for rse, entry in sorted(entries.items()):
+            if rse.instance not in self._own_instances and (misfit := self._write_or_close(rse, entry)):
+                misfits.append(misfit)
+        return misfits
+
+    def _write_or_close(self, rse: Rse, entry: RseEntry) -> Optional[Misfit]:
+        rse_id = self._site.rse_ids.get(rse)
+        misfit = self._check_protocols(rse, entry)
+        if misfit is None and rse_id is None:
+            misfit = self._check_name(rse)
+        if misfit is None:
+            refusal = refusal_of(self._session, partial(self._write, rse, entry))
+            if refusal is None:
+                return None
+            misfit = Misfit(Kind.RSE, rse.instance, rse.rse, Code.REFUSED, refusal)
+        if rse_id is None:
+            self._site.rse_ids.pop(rse, None)  # its new row was rolled back
+        else:
+            self._write_protocols(rse_id, NOT_SHARED)  # the old ones may be unsafe now, or wrong
+        return misfit
+
+    def _check_protocols(self, rse: Rse, entry: RseEntry) -> Optional[Misfit]:
+        misfit = partial(Misfit, Kind.RSE, rse.instance, rse.rse)
+        for protocol in entry.protocols:
+            if (problem := foreign.protocol_problem(protocol)) is not None:
+                return misfit(Code.BAD_VALUE, f"it {problem}; {rse.instance} must change it")
+            if (problem := self._storage.problem(protocol)) is not None:
+                return misfit(Code.OWN_STORAGE, f"it {problem}; else {rse.instance} must change it")
+        return None
+
+    def _check_name(self, rse: Rse) -> Optional[Misfit]:
+        misfit, name = partial(Misfit, Kind.RSE, rse.instance, rse.rse), foreign.rse_name(rse)
+        advice = f"add an RSE of another name, with the attributes {ORIGIN}={rse.instance} and {SHARED_NAME}={rse.rse}"
+        if not foreign.is_valid("rse", name):
+            return misfit(Code.BAD_NAME, f"this Rucio's schema does not allow the name {name}; {advice}")
+        if any(row.rse == name and row.vo == self._site.vo for row in self._rows.values()):
+            return misfit(Code.LOCAL_NAME, f"an RSE called {name} exists here, and is not {rse.instance}'s; {advice}")
+        return None
+
+    def _write(self, rse: Rse, entry: RseEntry) -> None:
+        if rse not in self._site.rse_ids:
+            self._add(rse)
+        rse_id = self._site.rse_ids[rse]
+        self._write_columns(rse_id, dict(entry.attributes))
+        self._write_protocols(rse_id, entry)
+        for key, value in foreign.rse_attributes(entry).items():
+            self._write_attribute(rse_id, key, value)
+        if self._options.fts is not None:
+            self._write_attribute(rse_id, "fts", self._options.fts)
+            self._add_distances(rse_id)
+
+    def _add(self, rse: Rse) -> None:
+        rse_id = add_rse(foreign.rse_name(rse), self._site.vo, deterministic=False, session=self._session)
+        add_rse_attribute(rse_id, ORIGIN, rse.instance, session=self._session)
+        self._rows[rse_id] = self._session.execute(select(models.RSE.__table__).where(models.RSE.id == rse_id)).one()
+        self._site.rse_ids[rse] = rse_id
+
+    def _write_columns(self, rse_id: str, stated: dict[str, str]) -> None:
+        """Columns of an RSE travel among its attributes."""
+        row = self._rows[rse_id]
+        is_down = stated.get("availability_read") == "False"
+        is_open_here = row.availability_read or DOWNTIME in self._attributes[rse_id]
+        self._write_attribute(rse_id, DOWNTIME, "True" if is_down and is_open_here else None)
+        columns = {
+            "deterministic": False,  # each replica has the path that its owner states
+            "availability_read": is_open_here and not is_down,
+            "availability_write": False,
+            "availability_delete": False,
+            "volatile": stated.get("volatile") == "True",
+            "staging_area": stated.get("staging_area") == "True",
+            "rse_type": RSEType.TAPE if stated.get("rse_type") == "TAPE" else RSEType.DISK,
+        }
+        changed = {column: value for column, value in columns.items() if getattr(row, column) != value}
+        if changed:
+            update_rse(rse_id, changed, session=self._session)
+
+    def _write_protocols(self, rse_id: str, entry: RseEntry) -> None:
+        protocols = foreign.protocol_columns(entry, self._takes_null)
+        rows = self._protocols[rse_id]
+        if len(rows) == len(protocols) and all(any(_agree(row, values) for row in rows) for values in protocols):
+            return
+        for scheme in {row.scheme for row in rows}:
+            del_protocols(rse_id, scheme, session=self._session)
+        for values in protocols:
+            add_protocol(rse_id, values, session=self._session)
+
+    @cached_property
+    def _takes_null(self) -> bool:
+        table = models.RSEProtocol.__table__
+        columns = inspect(self._session.connection()).get_columns(table.name, schema=table.schema)
+        return any(column["name"] == "write_wan" and column["nullable"] for column in columns)
+
+    def _write_attribute(self, rse_id: str, key: str, value: Optional[str]) -> None:
+        stored = self._attributes[rse_id].get(key)
+        if value is None and stored is not None:
+            del_rse_attribute(rse_id, key, session=self._session)
+        elif value is not None and str(stored) != value:
+            add_rse_attribute(rse_id, key, value, session=self._session)
+
+    def _add_distances(self, rse_id: str) -> None:
+        """Lets Rucio's conveyor use a foreign RSE as a source. Distances that exist stay."""
+        query = select(models.Distance.dest_rse_id).where(models.Distance.src_rse_id == rse_id)
+        connected = set(self._session.execute(query).scalars())
+        for row in self._local:
+            # One source without tokens would switch them off for the site's own transfers.
+            uses_tokens = self._attributes[row.id].get("oidc_support") is True
+            if row.vo == self._site.vo and row.id not in connected and not uses_tokens:
+                add_distance(rse_id, row.id, self._options.distance, session=self._session)
+
+
+def _agree(row: Any, values: dict[str, Any]) -> bool:
+    """Tells whether a row of `rse_protocols` has these values."""
+    stored = dict(row._mapping)
+    stored["extended_attributes"] = json.loads(row.extended_attributes or "null")
+    for column in ("hostname", "prefix"):
+        stored[column] = stored[column] or ""  # Oracle stores an empty text as NULL
+    return all(stored[column] == value for column, value in values.items())

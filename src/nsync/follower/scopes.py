@@ -1,0 +1,84 @@
+"""Makes the scopes of other members, and the accounts that own them.
+
+They are committed before the rest of a round. On Oracle, a new scope adds a partition to five
+tables. That cannot be rolled back, and it waits for each transaction that has written one of them.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Optional
+
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core.account import add_account, add_account_attribute
+from rucio.core.scope import add_scope
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import AccountType, DatabaseOperationType
+from rucio.db.sqla.session import db_session
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from nsync import Namespace
+from nsync.follower.site import Scopes, refusal_of
+from nsync.follower.state import Code, Kind, Misfit
+from nsync.foreign import is_valid, name_problem
+
+MARK = "nsync_follow"
+"""The attribute of the follower's accounts. A name alone proves nothing: a user may have it."""
+
+
+def commit_scopes(namespace: Namespace, vo: str, organisation: str) -> tuple[Scopes, list[Misfit]]:
+    """Adds the foreign scopes that are missing, in a transaction of its own."""
+    misfits = []
+    with db_session(DatabaseOperationType.WRITE) as session:
+        scopes = Scopes(own=set(), owners={}, accounts=_marked_accounts(session, vo))
+        owners = dict(_scopes_of(session, scopes.accounts))
+        # Scopes without a DID in the namespace count too, since their rows are leftovers.
+        for scope in sorted({*namespace.scopes(), *owners}):
+            home = namespace.home(scope)
+            if home == organisation:
+                scopes.own.add(scope)
+            elif scope in owners:
+                scopes.owners[scope] = owners[scope]
+            elif (misfit := _add(session, scopes, scope, InternalAccount(f"nsync-{home}", vo=vo))) is not None:
+                misfits.append(misfit)
+    return scopes, misfits
+
+
+def _marked_accounts(session: Session, vo: str) -> set[InternalAccount]:
+    attribute = models.AccountAttrAssociation
+    accounts = session.execute(select(attribute.account).where(attribute.key == MARK)).scalars()
+    return {account for account in accounts if account.vo == vo}
+
+
+def _scopes_of(session: Session, accounts: set[InternalAccount]) -> list[tuple[str, InternalAccount]]:
+    query = select(models.Scope.scope, models.Scope.account).where(models.Scope.account.in_(accounts))
+    return [(row.scope.external, row.account) for row in session.execute(query)]
+
+
+def _add(session: Session, scopes: Scopes, scope: str, account: InternalAccount) -> Optional[Misfit]:
+    """Adds a scope to Rucio and to `scopes`, or returns why it does not fit."""
+    misfit = partial(Misfit, Kind.SCOPE, scope, "")
+    if (problem := name_problem("scope", scope)) is not None:
+        return misfit(Code.BAD_NAME, f"{problem}; the schema here must allow it")
+    if not is_valid("account", account.external):
+        return misfit(Code.BAD_NAME, f"this Rucio's schema must allow the account name {account.external}")
+    internal = InternalScope(scope, vo=account.vo)
+    if (local := session.get(models.Scope, internal)) is not None:
+        reason = f"the scope {local.scope} exists here, and belongs to the account {local.account}"
+        return misfit(Code.LOCAL_NAME, f"{reason}; if it is meant for the shared data, give it to {account}")
+    if account not in scopes.accounts and session.get(models.Account, account) is not None:
+        reason = f"the account {account} exists here, and the follower has not made it"
+        return misfit(Code.LOCAL_NAME, f"{reason}; if nobody else uses it, give it the attribute {MARK}")
+
+    def write() -> None:
+        if account not in scopes.accounts:
+            add_account(account, AccountType.SERVICE, None, session=session)
+            add_account_attribute(account, MARK, True, session=session)
+        add_scope(internal, account, session=session)
+
+    if (refusal := refusal_of(session, write)) is not None:
+        return misfit(Code.REFUSED, refusal)
+    scopes.accounts.add(account)
+    scopes.owners[scope] = account
+    return None

@@ -1,0 +1,146 @@
+"""Holds what the writers of one round share: the transaction, the snapshot of the namespace, and
+the knowledge of which rows are the follower's."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, NamedTuple, Optional, TypeVar
+
+from rucio.common.exception import RucioException
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.db.sqla.models import DataIdentifier, DataIdentifierAssociation
+from sqlalchemy import Row, Select, select
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
+
+from nsync import Did, DidDetails, Namespace, Rse
+from nsync.follower.state import Code
+
+PAGE_DIDS = 500
+"""How many DIDs one query names. Oracle takes at most 1000 values in a list."""
+
+T = TypeVar("T")
+Followed = dict[Did, Optional[DidDetails]]
+"""DIDs that have a row here, each with what the namespace shows of it. One that is gone has None. It
+keeps its row, but no parents, replicas, document or JSON metadata."""
+Note = Callable[[Did, Code, str], None]
+"""Lists a DID as a misfit, with a code and a reason."""
+
+
+class Scopes(NamedTuple):
+    """The scopes of the namespace, by what the follower may do in them."""
+
+    own: set[str]
+    """Those of this site's organisation. Their DIDs are never changed."""
+    owners: dict[str, InternalAccount]
+    """The foreign scopes that it writes, each with its account."""
+    accounts: set[InternalAccount]
+    """All of its accounts in this VO, also those of members that have left."""
+
+
+@dataclass
+class Site:
+    """One VO of a Rucio, for the time of a round."""
+
+    session: Session
+    vo: str
+    namespace: Namespace
+    scopes: Scopes
+    rse_ids: dict[Rse, str] = field(default_factory=dict)
+    """The foreign RSEs that exist here."""
+    created: set[Did] = field(default_factory=set)
+    """The collections that this round has made. No rule can be on them yet."""
+    resized: set[Did] = field(default_factory=set)
+    """The collections whose length, bytes or events may have changed."""
+    relisted: set[Did] = field(default_factory=set)
+    """The DIDs whose files or addresses have changed."""
+
+    def key(self, did: Did) -> dict[str, Any]:
+        """Returns the scope and name of a DID, as Rucio's core takes them."""
+        return {"scope": InternalScope(did.scope, vo=self.vo), "name": did.name}
+
+    def is_followed(self, row: Row[Any]) -> bool:
+        """Tells whether the follower has made a row of `dids`, and may change it."""
+        return row.account in self.scopes.accounts and row.scope.external not in self.scopes.own
+
+    def rows(self, query: Select[Any], scope_column: Any, name_column: Any, dids: Iterable[Did]) -> list[Row[Any]]:
+        """Returns the rows of `query` whose two columns name one of `dids` in this VO.
+
+        MySQL also returns names that differ in case. So use the name that a row has, never the one
+        that was asked for.
+        """
+        names_by_scope = defaultdict(list)
+        for did in dids:
+            names_by_scope[did.scope].append(did.name)
+        rows: list[Row[Any]] = []
+        for scope, all_names in names_by_scope.items():
+            in_scope = query.where(scope_column == InternalScope(scope, vo=self.vo))
+            for names in pages(all_names):
+                rows += self.session.execute(in_scope.where(name_column.in_(names)))
+        return rows
+
+    def did_rows(self, dids: Collection[Did]) -> dict[Did, Row[Any]]:
+        """Returns the rows of those DIDs that exist here, whoever has made them."""
+        rows = self.rows(select(DataIdentifier.__table__), DataIdentifier.scope, DataIdentifier.name, dids)
+        return {did_of(row): row for row in rows}
+
+    def with_ancestors(self, dids: Iterable[Did]) -> set[Did]:
+        """Returns `dids` with all collections that contain them here, at any depth."""
+        link = DataIdentifierAssociation
+        level = set(dids)
+        reached = set(level)
+        while level:
+            parents = self.rows(select(link.scope, link.name), link.child_scope, link.child_name, level)
+            level = set(map(did_of, parents)) - reached
+            reached |= level
+        return reached
+
+
+def refusal_of(session: Session, write: Callable[[], object]) -> Optional[str]:
+    """Calls `write` within a savepoint. If Rucio or its database refuses, nothing of it stays, and
+    this returns why. A lost connection ends the round instead."""
+    savepoint = session.begin_nested()
+    try:
+        write()
+        session.flush()
+    except (RucioException, DBAPIError) as error:
+        # This raises if the transaction itself has ended, as after a deadlock in MySQL.
+        savepoint.rollback()
+        database_error = _database_error_behind(error)
+        if database_error is not None and database_error.connection_invalidated:
+            raise
+        return " ".join(str(error if database_error is None else database_error.orig).split())
+    savepoint.commit()
+    return None
+
+
+def _database_error_behind(error: Optional[BaseException]) -> Optional[DBAPIError]:
+    """Rucio's core wraps the errors of the database in its own."""
+    while error is not None and not isinstance(error, DBAPIError):
+        error = error.__context__
+    return error
+
+
+def did_of(row: Any) -> Did:
+    """Returns the DID that a row is about."""
+    return Did(row.scope.external, row.name)
+
+
+def child_of(row: Any) -> Did:
+    """Returns the child in a row of `contents` or `archive_contents`."""
+    return Did(row.child_scope.external, row.child_name)
+
+
+def pages(items: Iterable[T]) -> Iterator[list[T]]:
+    """Yields `items` in lists that one query can name."""
+    remaining = iter(items)
+    while page := list(islice(remaining, PAGE_DIDS)):
+        yield page
+
+
+def at(model: Any, key: dict[str, Any]) -> list[Any]:
+    """Returns the conditions that select the rows of `model` with these values."""
+    return [getattr(model, column) == value for column, value in key.items()]

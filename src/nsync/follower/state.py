@@ -1,0 +1,204 @@
+"""Stores how far the follower has come, and what does not fit, in Rucio's table `configs`.
+
+Both are written in the transaction of a round. So they always agree with the rows, also after a
+kill or a restore. Rucio's `config` functions are not used, since they cache values in memcached.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import Enum
+from hashlib import sha256
+from typing import NamedTuple, Optional
+
+from rucio.db.sqla.models import Config
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
+
+from nsync import Did
+
+MISFITS_MAX = 1000
+"""How many DIDs are listed as misfits. Others are found again by a comparison of everything."""
+TEXT_CHARS_MAX = 1500
+"""The longest stored name or reason, in JSON. Two of them fit into a value of `configs`."""
+
+
+class Phase(str, Enum):
+    """A pass over the DIDs of a task, in the order of their names."""
+
+    ROWS = "rows"
+    """Writes each DID with its links to its parents, its replicas and its metadata."""
+    LEFTOVERS = "leftovers"
+    """Finds rows that have left the namespace. Only a comparison needs it."""
+    COLLECTIONS = "collections"
+    """Closes collections and makes them PUBLIC, now that their content is here."""
+
+
+@dataclass
+class Task:
+    """The changes that are being written. A task can take many rounds."""
+
+    until: str
+    """The cursor after these changes."""
+    is_comparison: bool
+    """Whether all DIDs are compared, since the feed cannot say which have changed."""
+    phase: Phase = Phase.ROWS
+    after: Optional[Did] = None
+    """The last DID that is done in this phase."""
+
+
+@dataclass
+class Position:
+    """How far the follower has come. Times are seconds since 1970."""
+
+    cursor: Optional[str] = None
+    """All changes up to this cursor are written."""
+    suspensions_cursor: Optional[str] = None
+    """The suspensions up to this cursor are written. It runs ahead of `cursor`."""
+    task: Optional[Task] = None
+    must_compare: bool = True
+    has_unlisted: bool = False
+    """Whether there are more misfits than are listed."""
+    behind_since_s: Optional[float] = None
+    retry_at_s: float = 0
+    compared_at_s: float = 0
+
+
+class Code(str, Enum):
+    """Why something does not fit."""
+
+    LOCAL_NAME = "local-name"
+    BAD_NAME = "bad-name"
+    BAD_VALUE = "bad-value"
+    OWN_STORAGE = "own-storage"
+    LOCAL_RULE = "local-rule"
+    WAITING = "waiting"
+    NOT_WHOLE = "not-whole"
+    REFUSED = "refused"
+
+
+class Kind(str, Enum):
+    """What does not fit."""
+
+    SCOPE = "scope"
+    RSE = "rse"
+    DID = "did"
+    COLLECTION = "collection"
+    """The close or the PUBLIC state of a DID, which a later phase writes."""
+
+
+class Misfit(NamedTuple):
+    """Something that is not written as the namespace has it."""
+
+    kind: Kind
+    scope: str
+    """The scope, or the instance of an RSE."""
+    name: str
+    code: Code
+    reason: str
+    """What is wrong and what resolves it, for people."""
+
+    @property
+    def subject(self) -> str:
+        """Returns the scope, RSE or DID as people write it."""
+        return f"{self.scope}:{self.name}" if self.name else self.scope
+
+
+def is_storable(did: Did) -> bool:
+    """Tells whether a position can name this DID."""
+    return len(json.dumps([did.scope, did.name])) <= TEXT_CHARS_MAX
+
+
+class State:
+    """The position and the misfits of one VO, within one transaction."""
+
+    def __init__(self, session: Session, vo: str, lock: bool = True) -> None:
+        """With `lock`, a second follower of this VO waits here until the transaction ends."""
+        self._session = session
+        self._section = f"nsync-follow.{vo}"
+        self._misfit_section = f"nsync-follow.{vo}.misfits"
+        query = select(Config.value).where(Config.section == self._section, Config.opt == "position")
+        self._stored_position = session.execute(query.with_for_update() if lock else query).scalar()
+        self.position = Position() if self._stored_position is None else _read_position(self._stored_position)
+        self.has_run = self._stored_position is not None
+        if lock and not self.has_run:  # the new row is the lock
+            self._stored_position = _written_position(self.position)
+            session.add(Config(section=self._section, opt="position", value=self._stored_position))
+            session.flush()
+        rows = session.execute(select(Config.opt, Config.value).where(Config.section == self._misfit_section))
+        self._stored_misfits = {row.opt: _read_misfit(row.value) for row in rows}
+        self._misfits = dict(self._stored_misfits)
+
+    def misfits(self, *kinds: Kind) -> list[Misfit]:
+        """Returns the listed misfits of these kinds, or all of them."""
+        return sorted(misfit for misfit in self._misfits.values() if not kinds or misfit.kind in kinds)
+
+    def new_misfits(self) -> list[Misfit]:
+        """Returns those that were not listed before this transaction, or for another cause."""
+        causes_before = {(key, misfit.code) for key, misfit in self._stored_misfits.items()}
+        return sorted(misfit for key, misfit in self._misfits.items() if (key, misfit.code) not in causes_before)
+
+    def resolved_misfits(self) -> list[Misfit]:
+        """Returns those that this transaction has taken off the list."""
+        return sorted(misfit for key, misfit in self._stored_misfits.items() if key not in self._misfits)
+
+    def replace(self, kind: Kind, tried: Iterable[tuple[str, str]], misfits: Iterable[Misfit]) -> None:
+        """Notes the result of a try: of the scopes and names `tried`, only `misfits` do not fit."""
+        if self._misfits:
+            for scope, name in tried:
+                self._misfits.pop(_key(kind, scope, name), None)
+        for misfit in misfits:
+            # Scopes and RSEs are few, and each can hide millions of DIDs, so they are always listed.
+            if len(self._misfits) < MISFITS_MAX or kind in (Kind.SCOPE, Kind.RSE):
+                short = misfit._replace(name=_shortened(misfit.name), reason=_shortened(misfit.reason))
+                self._misfits[_key(kind, misfit.scope, misfit.name)] = short
+            else:
+                self.position.has_unlisted = True
+
+    def save(self) -> None:
+        """Writes what has changed."""
+        position = _written_position(self.position)
+        if position != self._stored_position:
+            row = update(Config).where(Config.section == self._section, Config.opt == "position")
+            self._session.execute(row.values(value=position))
+        for key, misfit in self._stored_misfits.items():
+            if self._misfits.get(key) != misfit:
+                self._session.execute(delete(Config).where(Config.section == self._misfit_section, Config.opt == key))
+        for key, misfit in self._misfits.items():
+            if self._stored_misfits.get(key) != misfit:
+                values = {"section": self._misfit_section, "opt": key, "value": json.dumps(misfit._asdict())}
+                self._session.execute(insert(Config).values(values))
+
+
+def _key(kind: Kind, scope: str, name: str) -> str:
+    """Returns the name of a misfit's row. A DID is too long for it, and MySQL ignores case."""
+    return sha256(json.dumps([kind, scope, _shortened(name)]).encode()).hexdigest()[:32]
+
+
+def _shortened(text: str) -> str:
+    """Cuts a text until it can be stored. No Rucio takes so long a name, so no retry needs it."""
+    while len(json.dumps(text)) > TEXT_CHARS_MAX - 300:  # the rest is for a scope
+        text = text[: len(text) * 3 // 4] + "..."
+    return text
+
+
+def _read_misfit(text: str) -> Misfit:
+    misfit = Misfit(**json.loads(text))
+    return misfit._replace(kind=Kind(misfit.kind), code=Code(misfit.code))
+
+
+def _written_position(position: Position) -> str:
+    values = dict(vars(position))
+    if (task := position.task) is not None:
+        values["task"] = {**vars(task), "after": task.after and [task.after.scope, task.after.name]}
+    return json.dumps(values)
+
+
+def _read_position(text: str) -> Position:
+    values = json.loads(text)
+    if (task := values["task"]) is not None:
+        after = task["after"] and Did(*task["after"])
+        values["task"] = Task(task["until"], task["is_comparison"], Phase(task["phase"]), after)
+    return Position(**values)
