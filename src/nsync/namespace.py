@@ -175,6 +175,7 @@ class Namespace:
             moment = self._database.transaction_on(stack.enter_context(transactions.reading(engine)))
             opened = Namespace(PeerLog(engine, moment.charter, verify), moment=moment)
             opened._database.rucio_instance = self._database.rucio_instance
+            opened._database.reader_instance = self.instance
             opened.cursor()  # the first read takes the snapshot
             opened._opened = stack.pop_all()
         return opened
@@ -347,7 +348,7 @@ class Namespace:
             raise ValueError(f"wait={wait!r} is not a number of seconds; math.inf waits until the namespace is closed")
         if wait and self._database.moment is not None:
             raise ValueError(
-                "wait: a snapshot never changes; wait on a live namespace, such as Namespace.of_rucio(live=True)"
+                "wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)"
             )
         with self._database.guard(writes=False):
             return ChangeStream(self._database, None if since is None else FeedCursor.read(since), wait)

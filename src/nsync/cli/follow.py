@@ -78,7 +78,7 @@ def _load_daemon() -> Any:
 
 
 def _set_up_logging(to_stderr: bool) -> None:
-    """Rucio's daemons log to standard output. Where that has the status, the log must not mix in."""
+    """Rucio's daemons log to standard output. If the status goes there, the log must not."""
     from rucio.common.logging import setup_logging
 
     with redirect_stdout(sys.stderr if to_stderr else sys.stdout):

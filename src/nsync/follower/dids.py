@@ -81,11 +81,13 @@ class _Page:
                     followed[did], missing[did] = details, details.entry
             elif not self._site.is_followed(row):
                 self._note(did, Code.LOCAL_NAME, f"it exists here, and belongs to the account {row.account}; erase it")
-            elif self._write_identity(did, details.entry, row):
+            elif _is_same_content(row, details.entry):
                 self._write_columns(did, details, row)
                 followed[did] = details
             else:
-                followed[did] = None  # the row stands for old content, which is gone
+                # Another claim of this name has won (R3.6). The row stands for the loser.
+                self._note(did, Code.LOCAL_NAME, f"it is now a {details.entry.identity}; erase the old one here")
+                followed[did] = None
         self._add(missing)
         return followed
 
@@ -102,7 +104,8 @@ class _Page:
             key, account = self._site.key(did), self._site.scopes.owners[did.scope]
             columns = {**self._columns(did, entry), "is_new": None}
             if entry.did_type == "FILE":
-                files.append({**key, "account": account, **_identity(entry), **columns})
+                identity = {"did_type": DIDType.FILE, "bytes": entry.size, "adler32": entry.adler32, "md5": entry.md5}
+                files.append({**key, "account": account, **identity, **columns})
             else:
                 add_dids([{**key, "type": entry.did_type}], account, session=self._session)
                 self._update(did, columns)
@@ -121,22 +124,6 @@ class _Page:
         if entry.did_type != "FILE":
             del columns["events"]  # they follow from the content
         return columns
-
-    def _write_identity(self, did: Did, entry: DidEntry, row: Row[Any]) -> bool:
-        """Tells whether the row has the type, size and checksums of the entry. A home can remove a
-        DID and use its name for other content. Then the row is reused, unless it is in use here."""
-        identity = _identity(entry)
-        if all(getattr(row, column) == value for column, value in identity.items()):
-            return True
-        if (use := links.use_of(self._site, did) or replicas.use_of(self._site, did)) is not None:
-            self._note(did, Code.LOCAL_NAME, f"it is now a {entry.identity}, and {use} still needs the old one")
-            return False
-        links.forget(self._site, did)
-        replicas.forget(self._site, did)
-        is_open = None if entry.did_type == "FILE" else True
-        empty = dict.fromkeys(("bytes", "length", "events", "adler32", "md5"))
-        self._update(did, {**empty, **self._columns(did, entry), **identity, "is_open": is_open})
-        return True
 
     def _write_columns(self, did: Did, details: DidDetails, row: Row[Any]) -> None:
         """`set_metadata` is not used: it cannot remove a value, and adds up a whole dataset for the
@@ -219,14 +206,8 @@ def _json_keys(entry: DidEntry) -> dict[str, Any]:
     return {field.removeprefix("json."): json.loads(value) for field, value in entry.meta if field.startswith("json.")}
 
 
-def _identity(entry: DidEntry) -> dict[str, Any]:
-    if entry.did_type != "FILE":
-        return {"did_type": DIDType[entry.did_type]}
-    return {"did_type": DIDType.FILE, "bytes": entry.size, "adler32": entry.adler32, "md5": entry.md5}
-
-
 def _is_same_content(row: Row[Any], entry: DidEntry) -> bool:
-    """Compares a row that users have made. They may write a checksum in capitals, or too short."""
+    """Compares type, size and checksums. Users may write a checksum in capitals, or too short."""
     if row.did_type.name != entry.did_type or (entry.size is not None and row.bytes != entry.size):
         return False
     checksums = ((row.adler32, entry.adler32), (row.md5, entry.md5))

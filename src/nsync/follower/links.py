@@ -177,27 +177,6 @@ def copy_into_links(site: Site, file: Did, columns: Mapping[str, Any]) -> None:
     site.resized.update(map(did_of, site.session.execute(select(link.scope, link.name).where(*of_file))))
 
 
-def use_of(site: Site, did: Did) -> Optional[str]:
-    """Names a rule or a link that depends on what a DID is now; None if there is none."""
-    if (rule := _rule_above(site, did)) is not None:
-        return rule
-    for parent, row in site.did_rows(_parents_here(site, {did: None})[did]).items():
-        if not site.is_followed(row):
-            return f"the local collection {parent}"
-    for link in _TABLES:
-        query = select(link.child_scope, link.child_name).where(*at(link, site.key(did))).limit(1)
-        if (child := site.session.execute(query).first()) is not None:
-            return f"its old content, such as {child_of(child)},"
-    return None
-
-
-def forget(site: Site, did: Did) -> None:
-    """Deletes the links to a DID's parents, since they have copies of its old type and size."""
-    site.resized.update(_parents_here(site, {did: None})[did])
-    for link in _TABLES:
-        site.session.execute(delete(link).where(*at(link, _child_key(site, did))))
-
-
 def recount(site: Site) -> None:
     """Computes the sizes of the closed collections whose content has changed (R6.7). Rucio does
     that only when it closes one."""

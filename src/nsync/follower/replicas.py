@@ -7,16 +7,16 @@ replica, take it out of its datasets, and on Oracle ban its name.
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Any, Optional
+from typing import Any
 
 from rucio.core import rse_counter
 from rucio.core.replica import update_replicas_states
 from rucio.db.sqla.constants import ReplicaState
 from rucio.db.sqla.models import RSEFileAssociation as Replica
-from sqlalchemy import Row, delete, insert, select
+from sqlalchemy import Row, insert, select
 
 from nsync import Did, DidDetails, FileReplica, foreign
-from nsync.follower.site import Followed, Note, Site, at, did_of
+from nsync.follower.site import Followed, Note, Site, did_of
 from nsync.follower.state import Code
 
 
@@ -45,8 +45,8 @@ def write(site: Site, followed: Followed, note: Note) -> None:
 
 
 def _rows(site: Site, dids: list[Did]) -> list[Row[Any]]:
-    columns = (Replica.scope, Replica.name, Replica.rse_id, Replica.path, Replica.state, Replica.bytes)
-    return site.rows(select(*columns, Replica.lock_cnt), Replica.scope, Replica.name, dids)
+    columns = (Replica.scope, Replica.name, Replica.rse_id, Replica.path, Replica.state)
+    return site.rows(select(*columns), Replica.scope, Replica.name, dids)
 
 
 def _stated(site: Site, details: DidDetails, note: Note) -> dict[str, FileReplica]:
@@ -88,19 +88,3 @@ def _add(site: Site, replicas: list[dict[str, Any]]) -> None:
         sizes[replica["rse_id"]].append(replica["bytes"])
     for rse_id, at_rse in sizes.items():
         rse_counter.increase(rse_id, len(at_rse), sum(at_rse), session=site.session)
-
-
-def use_of(site: Site, did: Did) -> Optional[str]:
-    """Names a replica of a file that is local or locked; None if there is none."""
-    for row in _rows(site, [did]):
-        if row.rse_id not in site.rse_ids.values() or row.lock_cnt:
-            return "a local copy or lock"
-    return None
-
-
-def forget(site: Site, did: Did) -> None:
-    """Deletes the rows of a file's replicas, since they have its old size and checksums. Call it
-    only if there is no `use_of` them."""
-    for row in _rows(site, [did]):
-        rse_counter.decrease(row.rse_id, 1, row.bytes, session=site.session)
-    site.session.execute(delete(Replica).where(*at(Replica, site.key(did))))

@@ -32,7 +32,7 @@ from nsync.follower.collections import Finisher
 from nsync.follower.rses import RseWriter, StorageOptions
 from nsync.follower.scopes import commit_scopes
 from nsync.follower.site import PAGE_DIDS, Site, child_of, did_of, pages
-from nsync.follower.state import MISFITS_MAX, Kind, Misfit, Phase, Position, State, Task, is_storable
+from nsync.follower.state import CUT, MISFITS_MAX, Kind, Misfit, Phase, Position, State, Task, is_storable
 
 BULK_DIDS = 5000
 """How many DIDs a round writes by default. It then holds its rows for a few seconds."""
@@ -78,7 +78,7 @@ class Follower:
         namespace: Namespace,
         vo: str,
         storage: StorageOptions = StorageOptions(),
-        bulk: int = BULK_DIDS,  # noqa: B008
+        bulk: int = BULK_DIDS,
     ) -> None:
         self.namespace, self.vo, self.storage, self.bulk = namespace, vo, storage, bulk
         self.changed: Optional[_Changed] = None
@@ -195,7 +195,7 @@ class _Round:
 
     def _retry(self) -> None:
         position, before = self._position, self._state.misfits(Kind.DID, Kind.COLLECTION)
-        listed = sorted({Did(misfit.scope, misfit.name) for misfit in before})
+        listed = sorted({Did(misfit.scope, misfit.name) for misfit in before if not misfit.name.endswith(CUT)})
         for page in pages(listed):
             self._write(page)
         self._finish(listed)
@@ -273,6 +273,7 @@ class _Round:
             position.cursor, position.task, self._follower.changed = task.until, None, None
             if task.is_comparison:
                 position.compared_at_s = time.time()
+                position.retry_at_s = 0  # it has not met the misfits that are gone
 
     def _remaining_in_feed(self, task: Task) -> Optional[Iterator[Did]]:
         changed = self._changed_dids(task.until)

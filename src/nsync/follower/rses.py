@@ -50,7 +50,7 @@ class RseWriter:
         for row in self._session.execute(select(models.RSEProtocol.__table__)):
             self._protocols[row.rse_id].append(row)
         self._local = [row for row in self._rows.values() if ORIGIN not in self._attributes[row.id]]
-        # The storage of other VOs counts too, since all VOs share the servers and their credentials.
+        # The storage of other VOs counts too, since they share the servers and their credentials.
         own_protocols = {
             f"{row.rse}@{row.vo}": map(foreign.protocol_of, self._protocols[row.id]) for row in self._local
         }

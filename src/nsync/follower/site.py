@@ -24,8 +24,8 @@ PAGE_DIDS = 500
 
 T = TypeVar("T")
 Followed = dict[Did, Optional[DidDetails]]
-"""DIDs that have a row here, each with what the namespace shows of it. One that is gone has None. It
-keeps its row, but no parents, replicas, document or JSON metadata."""
+"""DIDs that have a row here, each with what the namespace shows of it. One that is gone has None.
+It keeps its row, but no parents, replicas, document or JSON metadata."""
 Note = Callable[[Did, Code, str], None]
 """Lists a DID as a misfit, with a code and a reason."""
 

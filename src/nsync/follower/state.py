@@ -23,6 +23,8 @@ MISFITS_MAX = 1000
 """How many DIDs are listed as misfits. Others are found again by a comparison of everything."""
 TEXT_CHARS_MAX = 1500
 """The longest stored name or reason, in JSON. Two of them fit into a value of `configs`."""
+CUT = "…"
+"""Ends a text that was too long. No Rucio takes such a name, so it is not tried again."""
 
 
 class Phase(str, Enum):
@@ -150,7 +152,7 @@ class State:
             for scope, name in tried:
                 self._misfits.pop(_key(kind, scope, name), None)
         for misfit in misfits:
-            # Scopes and RSEs are few, and each can hide millions of DIDs, so they are always listed.
+            # Scopes and RSEs are always listed. They are few, and each can hide millions of DIDs.
             if len(self._misfits) < MISFITS_MAX or kind in (Kind.SCOPE, Kind.RSE):
                 short = misfit._replace(name=_shortened(misfit.name), reason=_shortened(misfit.reason))
                 self._misfits[_key(kind, misfit.scope, misfit.name)] = short
@@ -178,9 +180,9 @@ def _key(kind: Kind, scope: str, name: str) -> str:
 
 
 def _shortened(text: str) -> str:
-    """Cuts a text until it can be stored. No Rucio takes so long a name, so no retry needs it."""
+    """Cuts a text until it can be stored."""
     while len(json.dumps(text)) > TEXT_CHARS_MAX - 300:  # the rest is for a scope
-        text = text[: len(text) * 3 // 4] + "..."
+        text = text[: len(text) * 3 // 4] + CUT
     return text
 
 

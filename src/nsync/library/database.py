@@ -69,6 +69,8 @@ class LibraryDatabase:
         self._moment_lock = threading.RLock()
         self.rucio_instance: Optional[str] = None
         """The name of the instance, if this is the database of its Rucio."""
+        self.reader_instance: Optional[str] = None
+        """The name of the instance, if the database is opened without its key."""
         self.closed = threading.Event()
         self.clock = ClockGuard()
         self.clone_check: Optional[CloneCheck] = None
@@ -164,7 +166,9 @@ class LibraryDatabase:
     @property
     def instance(self) -> Optional[str]:
         """Returns the name of the instance that this database belongs to, if it is known."""
-        return self.rucio_instance if self.key is None else self.log.charter.name_of(author_id(self.key.public))
+        if self.key is None:
+            return self.rucio_instance or self.reader_instance
+        return self.log.charter.name_of(author_id(self.key.public))
 
     @property
     def held_back(self) -> Optional[str]:

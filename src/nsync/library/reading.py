@@ -79,8 +79,8 @@ def shown(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, D
 def names(
     read: Read, scope: Optional[str], name: str, types: str, state: Optional[str] = None, after: Optional[Did] = None
 ) -> Iterator[list[Did]]:
-    """Yields the shown DIDs that match, in order and in parts. Names that are too long for the index
-    are among them, whatever their type and state."""
+    """Yields the shown DIDs that match, in order and in parts. Names that are too long for the
+    index are among them, whatever their type and state."""
     query = _names_query(scope, name, types, state)
     last = after or Did("", "")
     long_names = read(lambda tx: tx.catalogue.tables.long_dids(scope)) if name == "*" else []
@@ -120,7 +120,7 @@ def links_from(catalogue: Catalogue, collections: Collection[Did]) -> FactSet:
 
 
 def children(catalogue: Catalogue, collections: Collection[Did]) -> Iterator[tuple[Any, DidEntry]]:
-    """Yields the shown attachments and constituents of `collections`, each with its child's entry."""
+    """Yields the shown links from `collections`, each with its child's entry."""
     for links in links_from(catalogue, collections).parts():
         found: Any = catalogue.entries([*links, *(link.child for link in links)])
         yield from ((link, found[link.child]) for link in links if link in found)

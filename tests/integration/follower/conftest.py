@@ -1,0 +1,42 @@
+"""Provides the databases of a site that follows."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+from rucio.db.sqla import models, session
+from sqlalchemy import create_engine, event
+
+from tests.support.follower.site import following
+from tests.support.programs import mariadb
+from tests.support.programs.postgres import SCHEMA
+
+
+@pytest.fixture(scope="package")
+def mariadb_server():
+    with mariadb.serve() as server:
+        yield server
+
+
+@pytest.fixture(scope="module", params=[pytest.param("postgresql", marks=pytest.mark.postgres), "mariadb"])
+def engine(request):
+    """Provides Rucio's tables, without any of nsync. For MySQL, a schema is a database."""
+    with ExitStack() as stack:
+        if request.param == "mariadb":
+            url = stack.enter_context(request.getfixturevalue("mariadb_server").database(SCHEMA))
+            engine = create_engine(url, connect_args={"conv": session.mysql_convert_decimal_to_float(pymysql=True)})
+        else:
+            engine = create_engine(stack.enter_context(request.getfixturevalue("postgres_server").database()))
+            event.listen(engine, "connect", session.psql_convert_decimal_to_float)
+            with engine.begin() as connection:
+                connection.exec_driver_sql(f"CREATE SCHEMA {SCHEMA}")
+        stack.callback(engine.dispose)
+        models.register_models(engine)
+        yield engine
+
+
+@pytest.fixture
+def site(engine, monkeypatch):
+    with following(engine, monkeypatch) as made:
+        yield made

@@ -1,0 +1,211 @@
+"""Tests that the follower writes what the namespace shows, in atomic and bounded rounds."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from rucio.core import did, replica
+from rucio.db.sqla import models
+from sqlalchemy import delete, select, update
+
+import nsync
+from nsync import Namespace
+from nsync.follower import rounds, state
+from nsync.store import feed
+from tests.support.follower.site import VO, files, public, withdrawal
+
+GUID = "0123456789abcdef0123456789abcdef"
+
+
+def writes(statements):
+    return [sql for sql in statements if sql.split()[0] in ("INSERT", "UPDATE", "DELETE") and "configs" not in sql]
+
+
+def test_a_dataset_arrives_with_all_that_is_shared(site):
+    values = {"doi": "10.5072/A", "record_id": 7, "meta": {"title": "Higgs → γγ", "year": 2024}}
+    of_file = nsync.set_metadata("atlas.open:a.000", {"events": 5, "guid": GUID})
+    assert (
+        site.follow(public("a", **values), of_file, nsync.set_metadata("atlas.open:a", {"project": "p", "n": 1})) == {}
+    )
+    entry, row = site.entry("a"), site.metadata("a")
+    assert (entry["state"].name, entry["doi"], entry["record_id"], entry["meta"]) == ("PUBLIC", *values.values())
+    assert [row[key] for key in ("is_open", "length", "bytes", "events", "project")] == [False, 2, 20, 5, "p"]
+    assert (row["account"].external, site.metadata("a", "JSON")) == ("nsync-atlas", {"n": 1})
+    assert site.urls("a") == sorted(
+        url for name, _ in site.atlas.files("atlas.open:a") for url in site.atlas.urls(name)
+    )
+    with site.session() as session:
+        assert next(did.list_files(**site.key("a"), long=True, session=session))["guid"] == GUID.upper()
+        counted = session.execute(select(models.UpdatedRSECounter.files, models.UpdatedRSECounter.bytes)).all()
+        assert counted == [(2, 20)]
+
+
+def test_later_changes_arrive(site):
+    site.follow(public("a", doi="10.5072/A"), public("b", doi="10.5072/B"), nsync.set_metadata("atlas.open:a", "n", 1))
+    site.follow(
+        nsync.container("atlas.open:c"), nsync.attach("atlas.open:c", "atlas.open:a"), nsync.close("atlas.open:c")
+    )
+    site.publish(nsync.opendata("atlas.open:b", doi="10.5072/C"))
+    changes = [
+        nsync.opendata("atlas.open:a", doi="10.5072/B"),
+        nsync.set_metadata("atlas.open:a", "n", True),
+        nsync.set_metadata("atlas.open:a.000", "events", 3),
+        nsync.detach("atlas.open:a", "atlas.open:a.001"),
+        nsync.replica("atlas.open:a.000", "DISK", "moved/f"),
+        nsync.replica_state("atlas.open:b.000", "DISK", "BAD"),
+    ]
+    assert site.follow(changes) == {}
+    assert (site.entry("a")["doi"], site.entry("b")["doi"]) == ("10.5072/B", "10.5072/C")
+    assert site.metadata("a", "JSON")["n"] is True
+    assert site.urls("c") == ["root://atlas.example.org:1094//open/moved/f"]
+    assert [site.metadata("c")[key] for key in ("length", "bytes", "events")] == [1, 10, 3]
+    with site.session() as session:
+        listed = replica.list_replicas([site.key("b.000")], all_states=True, session=session)
+        assert list(next(listed)["states"].values()) == ["TEMPORARY_UNAVAILABLE"]
+
+
+def test_a_file_in_an_archive_is_found_there(site):
+    inner = [
+        nsync.file("atlas.open:inner", 1, "00000002"),
+        nsync.attach("atlas.open:a.000", "atlas.open:inner", archive=True),
+    ]
+    assert site.follow(files("a", 1), inner) == {}
+    assert site.urls("inner") == [f"{site.urls('a.000')[0]}?xrdcl.unzip=inner"]
+    assert site.metadata("a")["is_archive"]
+    site.follow(nsync.detach("atlas.open:a.000", "atlas.open:inner", archive=True))
+    assert site.urls("inner") == []
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_large_collection_is_public_only_when_it_is_whole(site, is_first):
+    """The container and its dataset come before their files by name. The first task is a
+    comparison, and later ones read the feed."""
+    if not is_first:
+        site.follow()
+    site.options["bulk"] = 4
+    site.publish(public("a", 11), nsync.container("atlas.open:0"), nsync.attach("atlas.open:0", "atlas.open:a"))
+    site.publish(nsync.opendata("atlas.open:0", "PUBLIC"))
+    sizes = []
+    while (report := site.round()).has_more:
+        sizes.append(len(site.content("a")))
+        assert report.dids_compared <= 4
+        assert sizes[-1] == 11 or (site.metadata("a")["is_open"] and "PUBLIC" not in (site.state("a"), site.state("0")))
+    assert sizes[:3] == [2, 6, 10]
+    assert (site.state("a"), site.state("0"), site.metadata("0")["length"]) == ("PUBLIC", "PUBLIC", 11)
+
+
+def test_content_that_comes_during_a_task_is_waited_for(site):
+    site.follow()
+    site.options["bulk"] = 2
+    site.publish(files("a", 3))
+    site.round()
+    site.publish(files("a", 6)[10:], nsync.opendata("atlas.open:a", "PUBLIC"))
+    while site.round().has_more:
+        assert site.state("a") != "PUBLIC" or len(site.content("a")) == 6
+    assert (site.state("a"), site.follow()) == ("PUBLIC", {})
+
+
+def test_a_suspension_overtakes_a_long_task(site):
+    site.follow(public("y"), public("z"))
+    site.options["bulk"] = 2
+    site.publish(public("a", 9))
+    site.round()
+    site.publish(nsync.opendata("atlas.open:y", "SUSPENDED"), withdrawal("z"))
+    site.round()
+    assert (site.state("y"), site.state("z"), len(site.content("a"))) == ("SUSPENDED", "SUSPENDED", 3)
+
+
+def test_what_was_taken_back_before_is_never_written(site):
+    site.follow()
+    site.publish(public("a"))
+    assert site.follow(withdrawal("a")) == {}
+    assert site.rows(models.DataIdentifier) == {"dids": set()}
+
+
+def test_only_suspensions_are_written_while_the_sidecar_catches_up(site, monkeypatch):
+    site.follow(public("a"))
+    with monkeypatch.context() as patch:
+        patch.setattr(Namespace, "is_catching_up", lambda _: True)
+        site.follow(public("b"), nsync.opendata("atlas.open:a", "SUSPENDED"))
+        assert (site.state("a"), site.state("b"), site.report.waits_for_sidecar) == ("SUSPENDED", None, True)
+    site.follow()
+    assert site.state("b") == "PUBLIC"
+
+
+def test_a_round_that_fails_leaves_nothing_but_its_scopes(site, monkeypatch):
+    site.follow()
+    site.publish(public("a"))
+    before, cursor = site.rows(), site.report.position.cursor
+    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
+        patch.setattr(state.State, "save", lambda _: 1 / 0)
+        site.round()
+    assert {name for name, rows in site.rows().items() if rows != before[name]} == {
+        "accounts",
+        "account_attr_map",
+        "scopes",
+    }
+    with site.session() as session:
+        assert state.State(session, VO).position.cursor == cursor
+    site.follow()
+    assert site.state("a") == "PUBLIC"
+
+
+def test_a_comparison_writes_only_differences(site):
+    site.options["storage"] = rounds.StorageOptions(fts="https://fts.example.org:8446")
+    metadata = nsync.set_metadata("atlas.open:a.000", {"guid": GUID, "big": 1e22, "list": [1.0, {"a": None}]})
+    site.follow(public("a", doi="10.5072/A", meta={"x": 1.5}), public("b"), metadata)
+    site.follow(withdrawal("b"))
+    with site.statements() as sent:
+        site.follow(compare=True)
+    assert site.report.dids_compared > 6 and writes(sent) == []
+
+    urls = site.urls("a")
+    with site.session() as session:
+        session.execute(delete(models.RSEFileAssociation).where(models.RSEFileAssociation.name == "a.001"))
+        session.execute(update(models.RSEProtocol).where(models.RSEProtocol.prefix == "//open/").values(port=1))
+        did.detach_dids(**site.key("a"), dids=[site.key("a.000")], session=session)
+    site.follow(compare=True)
+    assert site.urls("a") == urls
+
+
+@pytest.mark.parametrize("cause", ["pruned", "large"])
+def test_what_left_while_the_feed_cannot_tell_is_found(site, monkeypatch, cause):
+    site.follow(public("a", meta={"title": "secret"}), public("b", 3))
+    monkeypatch.setattr(*((feed, "RECORD_BYTES_MAX") if cause == "pruned" else (rounds, "TASK_DIDS_MAX")), 1)
+    site.options["bulk"] = 2
+    site.publish(withdrawal("a"), withdrawal("b.002"))
+    assert site.round().position.task.is_comparison and site.state("a") == "SUSPENDED"
+    site.follow()
+    assert (site.content("a"), site.urls("a.000"), site.entry("a")["meta"]) == ([], [], {})
+    assert (site.state("b"), site.content("b")) == ("PUBLIC", ["b.000", "b.001"])
+
+
+def test_a_changed_replica_costs_the_same_in_any_dataset(site):
+    site.follow(public("small", 2), public("large", 600))
+    counts = []
+    for name in ("small", "large"):
+        site.publish(nsync.remove_replica(f"atlas.open:{name}.001", "DISK"))
+        with site.statements() as sent:
+            assert site.round().dids_compared == 1
+        counts.append(len(sent))
+        assert not any("sum(" in sql.lower() for sql in sent) and site.urls(f"{name}.001") == []
+    assert counts[0] == counts[1]
+
+
+def test_two_followers_take_turns(site, tmp_path):
+    site.follow(public("first"))
+    site.publish(public("a", 40))
+    with Namespace.open(
+        f"sqlite:///{tmp_path}/sidecar.db", site.sidecar.log.charter, site.sidecar._database.key
+    ) as shared:
+        shared.pull(site.sidecar)
+
+        def follow(_):
+            follower = rounds.Follower(shared, VO, bulk=5)
+            while (report := follower.round()).has_more:
+                assert report.misfits == []
+
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(follow, range(2)))
+    assert (site.state("a"), len(site.urls("a"))) == ("PUBLIC", 40)

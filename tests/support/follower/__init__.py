@@ -1,0 +1,1 @@
+"""Sets up a Rucio without nsync's tables, for the follower."""
