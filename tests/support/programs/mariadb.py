@@ -53,7 +53,7 @@ def serve() -> Iterator[MariaDb]:
             *(
                 f"--datadir={directory / 'data'}",
                 f"--socket={directory / 'socket'}",
-                f"--log-error={directory / 'log'}",
+                f"--log-error={directory / 'log.err'}",
             ),
             *("--character-set-server=utf8mb4", "--collation-server=utf8mb4_general_ci"),
             *("--innodb-flush-log-at-trx-commit=0", "--innodb-file-per-table=0", "--debug-no-sync"),
@@ -65,4 +65,4 @@ def serve() -> Iterator[MariaDb]:
 
 
 def _log(directory: Path) -> str:
-    return (directory / "log").read_text() if (directory / "log").exists() else "MariaDB has written no log"
+    return (directory / "log.err").read_text() if (directory / "log.err").exists() else "MariaDB has written no log"
