@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from benchmarks import age, copies, crdt, diff, importing, library, live, verify
+from benchmarks import age, copies, crdt, diff, following, importing, library, live, verify
 from benchmarks.life import family as life
 from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
@@ -53,6 +53,7 @@ FAMILIES: Mapping[str, Family] = {
     "copies": Family(copies.NAMES, copies.measure, copies.GOALS),
     "verify": Family(verify.NAMES, verify.measure, verify.GOALS),
     "import": Family(importing.NAMES, importing.measure, importing.GOALS),
+    "follow": Family(following.NAMES, following.measure, following.GOALS),
     "guests": Family(guests.NAMES, guests.measure, guests.GOALS),
     "busy_host": Family(busy_host.NAMES, busy_host.measure, busy_host.GOALS),
     "crdt": Family(crdt.NAMES, crdt.measure, crdt.GOALS),

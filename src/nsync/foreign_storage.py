@@ -16,7 +16,7 @@ import posixpath
 import re
 import socket
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from itertools import permutations
@@ -24,6 +24,7 @@ from typing import NamedTuple, Optional
 from urllib.parse import quote, unquote, urlsplit
 
 from nsync.core.namespace.storage import StorageProtocol
+from nsync.errors import ConfigError
 
 PROTOCOL_CLASS = re.compile(r"rucio\.rse\.protocols\.[a-z0-9_]+\.[A-Z][A-Za-z0-9_]*")
 """The classes that a peer may name as the implementation of a protocol. Rucio imports them by
@@ -65,6 +66,9 @@ def is_path_below(path: str) -> bool:
 
 # ---- the storage of this site
 
+_DIRECTORY_URL = re.compile(
+    r"(?:file://|[a-z][a-z0-9+.-]*://(?:[\w.-]+|\[[0-9a-f:]+\])(?::(?P<port>[0-9]{1,5}))?)/[^\s?#]*"
+)
 _LOOPBACK, _MOUNTED = "localhost", "file:"
 
 
@@ -78,14 +82,27 @@ class _StorageArea(NamedTuple):
     """It begins and ends with a slash."""
 
 
+def require_directories(urls: Iterable[str], option: str) -> None:
+    """Raises ConfigError unless each value of an option is the URL of a directory."""
+    for url in urls:
+        match = _DIRECTORY_URL.fullmatch(url)
+        if match is None or int(match["port"] or 0) >= 1 << 16:
+            raise ConfigError(
+                f"{option}, {url!r}: it should be the URL of a directory, as"
+                " root://eos.example.org/eos/opendata/ or file:///mnt/open/"
+            )
+
+
 class SiteStorage:
     """Finds the foreign protocols that could reach the storage of this site.
 
     `rses` has the protocols of the site's own RSEs, by their names. `allowed` has the URLs below
-    which everybody may read, and `option` says where the operator lists these.
+    which everybody may read, and `option` says where the operator lists these. Raises
+    ConfigError.
     """
 
-    def __init__(self, rses: Mapping[str, Iterable[StorageProtocol]], allowed: Iterable[str], option: str) -> None:
+    def __init__(self, rses: Mapping[str, Iterable[StorageProtocol]], allowed: Sequence[str], option: str) -> None:
+        require_directories(allowed, option)
         self._option = option
         self._allowed = [area for url in allowed for area in _areas(_protocol_at(url))]
         self._own: dict[str, set[tuple[_StorageArea, str]]] = defaultdict(set)

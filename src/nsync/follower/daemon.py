@@ -16,9 +16,9 @@ from rucio.db.sqla.constants import DatabaseOperationType
 from rucio.db.sqla.session import db_session
 from rucio.db.sqla.util import is_old_db
 
-from nsync import ConfigError, Namespace, TransportError
+from nsync import ConfigError, Namespace, TransportError, foreign
 from nsync.follower.rounds import BULK_DIDS, Follower, Report, is_behind
-from nsync.follower.rses import StorageOptions
+from nsync.follower.rses import ALLOW_STORAGE, StorageOptions
 from nsync.follower.state import Code, Misfit, Position, State
 
 SECTION = "nsync-follow"
@@ -148,6 +148,7 @@ def read_options() -> Options:
     if not (distance.isascii() and distance.isdigit()):
         raise ConfigError(f"[{SECTION}] distance = {distance} is not a whole number")
     allowed = config_get_list(SECTION, "allow_storage", raise_exception=False, default=[], check_config_table=False)
+    foreign.SiteStorage({}, allowed, ALLOW_STORAGE)  # so that a wrong URL ends the start, and not each round
     if is_old_db():
         raise ConfigError("Rucio's database is not of the installed release of Rucio; upgrade it first")
     return Options(sidecar, instance, _vo(), StorageOptions(_option("fts"), int(distance), tuple(allowed)))

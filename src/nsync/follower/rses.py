@@ -23,6 +23,7 @@ ORIGIN, SHARED_NAME = "nsync_origin", "nsync_rse"
 operator has added it under another name."""
 DOWNTIME = "nsync_downtime"
 """Marks an RSE that the follower has closed for reading. One that the operator closed stays so."""
+ALLOW_STORAGE = "[nsync-follow] allow_storage"
 NOT_SHARED = RseEntry(protocols=(), attributes=())
 
 
@@ -54,7 +55,7 @@ class RseWriter:
         own_protocols = {
             f"{row.rse}@{row.vo}": map(foreign.protocol_of, self._protocols[row.id]) for row in self._local
         }
-        self._storage = foreign.SiteStorage(own_protocols, options.allowed, "[nsync-follow] allow_storage")
+        self._storage = foreign.SiteStorage(own_protocols, options.allowed, ALLOW_STORAGE)
 
     def _read_attributes(self) -> dict[str, dict[str, Any]]:
         keys = [ORIGIN, SHARED_NAME, DOWNTIME, "fts", "oidc_support", *foreign.rse_attributes(NOT_SHARED)]

@@ -20,9 +20,10 @@ from sqlalchemy import Connection, inspect, text
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError
+from nsync.foreign_storage import require_directories
 from nsync.instance import mirrors_option, options, saved_charter, server_limits
 from nsync.instance.option_table import BULK, POLLED_AUDIT_INTERVAL, REPLICA_INTERVAL_S
-from nsync.instance.options import PORT_MAX, SECTION
+from nsync.instance.options import SECTION
 from nsync.net import DIRECT, EgressProxy, read_proxy
 from nsync.rucio_bridge.capture import PollingSettings
 from nsync.rucio_bridge.storage.settings import StorageSettings
@@ -35,9 +36,6 @@ HEARD_WITHIN_S_MAX = 366 * 86_400
 COPIES_MAX = 1000
 """Limits `copies_min`. No federation has as many organisations."""
 ATTRIBUTE_CHARS_MAX = 255
-_STORAGE_URL = re.compile(
-    r"(?:file://|[a-z][a-z0-9+.-]*://(?:[\w.-]+|\[[0-9a-f:]+\])(?::(?P<port>[0-9]{1,5}))?)/[^\s?#]*"
-)
 _FTS_URL = re.compile(r"https?://[^\s/]\S*")
 
 
@@ -282,13 +280,7 @@ def _fts() -> Optional[str]:
 
 def _allowed_storage() -> tuple[str, ...]:
     urls = options.words("allow_storage")
-    for url in urls:
-        match = _STORAGE_URL.fullmatch(url)
-        if match is None or int(match["port"] or 0) > PORT_MAX:
-            raise ConfigError(
-                f"[nsync] allow_storage, {url!r}: it should be the URL of a directory, as"
-                " root://eos.example.org/eos/opendata/ or file:///mnt/open/"
-            )
+    require_directories(urls, "[nsync] allow_storage")
     return urls
 
 

@@ -82,8 +82,9 @@ class PlainRucio:
             with subprocess.Popen(command, env=self.environment, cwd=ROOT, text=True, **pipes) as self._agent:
                 try:
                     yield self
-                finally:
+                except BaseException:
                     print(f"---- {self.home.name}\n{self.log()[-6000:]}")
+                    raise
 
     def log(self) -> str:
         return (self.home / "log").read_text()

@@ -8,6 +8,7 @@
 | content                  | Rucio's count (`reading`, `plan`)                                   |
 | RSEs of an expression    | Rucio says that the expression without them is empty                |
 | no rule at an RSE        | the locks of a dataset that has one come last in the same stream    |
+| the accounts of nsync    | two lists agree                                                     |
 | a scope, an RSE's locks  | none: they are asked until nothing new comes, and only ever add     |
 """
 
@@ -274,6 +275,30 @@ class RucioCalls:
         return seen
 
     # ---- storage
+
+    def received_scopes(self) -> set[str]:
+        """Returns the scopes that nsync writes at the source, for other members. They belong to
+        accounts whose names begin with `nsync-`."""
+
+        def accounts() -> set[str]:
+            return {
+                line["account"] for line in self.connection.lines("/accounts/", {"account": "nsync-*"}, keys="account")
+            }
+
+        def ask() -> set[str]:
+            listed = accounts()
+            if listed != accounts():
+                raise UnsureAnswer("two lists of its accounts differ: they are changing, or a list was truncated")
+            return listed
+
+        scopes: set[str] = set()
+        for account in self.connection.patiently(ask):
+            try:
+                scopes.update(self.connection.document(f"/accounts/{quote(account, safe='')}/scopes/"))
+            except SourceRefusal as error:
+                if error.kind != "ScopeNotFound":
+                    raise
+        return scopes
 
     def rses(self, expression: str) -> list[str]:
         """Returns the RSEs of an expression. Raises ConfigError if it is wrong, or has none.

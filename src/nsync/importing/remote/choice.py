@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
+from functools import cache
 from typing import NamedTuple
 
 from nsync.core.charter.charter import Charter, Instance
@@ -43,11 +44,21 @@ class UnfitData(Exception):
 class LocalScopes:
     """Gives each scope of the source its name here. No two get the same."""
 
-    def __init__(self, choice: SourceChoice, charter: Charter, me: Instance) -> None:
+    def __init__(self, choice: SourceChoice, charter: Charter, me: Instance, received: Callable[[], set[str]]) -> None:
+        """`received` asks the source for the scopes that it has received from other members."""
+        self._received = cache(received)
         self._choice, self._charter, self._me = choice, charter, me
         self._names: dict[str, str] = {}
         self._sources: dict[str, str] = {}
         self._met: set[str] = set()
+
+    def can_select(self, scope: str) -> bool:
+        """Tells whether DIDs of this scope can be selected."""
+        return self._choice.has_scope(scope) and not self._is_received(scope)
+
+    def _is_received(self, scope: str) -> bool:
+        """With --prefix, such data would return to the federation under a second name."""
+        return not self._is_ours(scope) and scope in self._received()
 
     def did(self, did: Did) -> Did:
         """Returns the name that a DID has here. Raises UnfitData."""
@@ -57,6 +68,8 @@ class LocalScopes:
         """Returns the name that a scope has here. Raises UnfitData."""
         if scope not in self._names:
             self._met.add(scope)
+            if self._is_received(scope):
+                raise UnfitData(f"the source has received the scope {scope} from another member, so it is not imported")
             name = self.proposed(scope)
             if not self._is_ours(name):
                 organisation = self._charter.organisation(self._me.organisation)

@@ -23,7 +23,7 @@ from nsync.core.namespace.fields import CONTAINER, DATASET, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.importing.remote.calls import RucioCalls, SourceRow
-from nsync.importing.remote.choice import BY_RSE, BY_SCOPE, OPEN_DATA, SourceChoice, UnfitData
+from nsync.importing.remote.choice import BY_RSE, BY_SCOPE, OPEN_DATA, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError, SourceRefusal, UnsureAnswer
 from nsync.importing.remote.tables import SourceDid
 from nsync.importing.writer.items import DRAFT
@@ -61,9 +61,16 @@ class Planner:
     was read before `pass_ms` is due to be read again."""
 
     def __init__(
-        self, calls: RucioCalls, pool: Executor, choice: SourceChoice, imported: Mapping[Did, SourceDid], pass_ms: int
+        self,
+        calls: RucioCalls,
+        pool: Executor,
+        choice: SourceChoice,
+        scopes: LocalScopes,
+        imported: Mapping[Did, SourceDid],
+        pass_ms: int,
     ) -> None:
         self._calls, self._pool, self._choice, self._imported, self._pass_ms = calls, pool, choice, imported, pass_ms
+        self._scopes = scopes
         self.failed: dict[Did, str] = {}
         """Which DIDs could not be read, and why. They stay as they are, with their content."""
         self.skipped: dict[Did, str] = {}
@@ -237,7 +244,7 @@ class Planner:
         return [did for did, states in self._listed_states.items() if set(states) != {PUBLIC}]
 
     def _has_scope(self, did: Did) -> bool:
-        return self._choice.has_scope(did.scope)
+        return self._scopes.can_select(did.scope)
 
     def _is_open_data(self, did: Did) -> bool:
         return self._states.get(did) == PUBLIC or (self._states.get(did) == SUSPENDED and did in self._imported)

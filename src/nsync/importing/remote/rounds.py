@@ -87,7 +87,7 @@ class ImportRound:
     def __init__(self, calls: RucioCalls, importer: Importer, terms: RoundTerms, report: RoundReport) -> None:
         self._calls, self._importer, self._terms, self._report = calls, importer, terms, report
         self._database = importer.database
-        self._scopes = LocalScopes(terms.choice, self._database.charter, self._database.me)
+        self._scopes = LocalScopes(terms.choice, self._database.charter, self._database.me, calls.received_scopes)
         with self._database.engine.connect() as connection:
             self._rows = {source_did.did: source_did for source_did in tables.dids_of(connection, importer.source)}
         self._here = importer.known().keys() & self._rows.keys()
@@ -152,7 +152,7 @@ class ImportRound:
     def _plan(self, asking: Executor) -> tuple[Planner, SourceStorage, dict[Did, PlannedDid]]:
         """Finds what is selected and what is gone, and writes the suspensions and the RSEs."""
         imported = self._imported_by_source_name()
-        planner = Planner(self._calls, asking, self._terms.choice, imported, self._terms.pass_ms)
+        planner = Planner(self._calls, asking, self._terms.choice, self._scopes, imported, self._terms.pass_ms)
         # Suspensions come first, so that no later failure of the round delays them.
         self._suspend([imported[did] for did in planner.suspended()])
         storage = SourceStorage(self._calls, self._terms.choice)
@@ -163,7 +163,7 @@ class ImportRound:
         for _ in range(PLANS_MAX - 1):
             if MISCOUNTED in planner.failed.values():
                 # With the present as the start of the pass, no stored list of children is trusted.
-                planner = Planner(self._calls, asking, self._terms.choice, imported, self._terms.now_ms)
+                planner = Planner(self._calls, asking, self._terms.choice, self._scopes, imported, self._terms.now_ms)
                 planner.suspended()
                 selected = planner.selected(storage.names)
         for result, reasons in ((FAILED, planner.failed), (SKIPPED, planner.skipped)):

@@ -20,6 +20,7 @@ from nsync.importing.writer.items import ImportedReplica, ImportedRse
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_access.tables.rse_names import ORIGIN
 
 _MULTIRANGE = re.compile(r"&#multirange=false&nconnections=\d+$")
 """Matches what Rucio adds to an address for the attribute `simulate_multirange`."""
@@ -37,7 +38,8 @@ class SourceStorage:
         self.rses = self._usable_rses(calls, choice)
         """The RSEs with their names here, by their names at the source."""
         if not self.rses:
-            raise ConfigError(f"no RSE of --rse {choice.rse} can be used: {'; '.join(self.left_out)}")
+            reasons = "; ".join(self.left_out) or "they stand for the storage of other members"
+            raise ConfigError(f"no RSE of --rse {choice.rse} can be used: {reasons}")
         self._require_valid_names()
         self.all_schemes: set[str] = set()
         self.best_schemes: set[str] = set()
@@ -52,9 +54,11 @@ class SourceStorage:
 
     def _usable_rses(self, calls: RucioCalls, choice: SourceChoice) -> dict[str, ImportedRse]:
         renames, usable = dict(choice.renames), {}
-        for name in self.names:
+        for name in list(self.names):
             columns, attributes, protocols = calls.rse(name)
-            if rse := self._described(name, columns, attributes, protocols, calls.release, choice.schemes):
+            if ORIGIN in attributes:  # it stands for the storage of another member
+                self.names.remove(name)
+            elif rse := self._described(name, columns, attributes, protocols, calls.release, choice.schemes):
                 usable[name] = rse._replace(name=renames.get(name, name))
         return usable
 
