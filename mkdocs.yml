@@ -75,6 +75,7 @@ nav:
           - operator/readers.md
           - operator/guests.md
           - operator/sidecar.md
+          - operator/following.md
           - repository/deploy/README.md
           - repository/deploy/helm/README.md
       - Run:

@@ -19,6 +19,8 @@ SOURCE = Path(__file__).parents[2] / "src" / "nsync"
 
 EXEMPT = ("client/", "testbed/programs/")
 """The client has no database, and these programs do Rucio's own work in a testbed."""
+RUCIO_DAEMON = "follower"
+"""It is one of Rucio's daemons, and begins its transactions as they do."""
 GETS_IT_LATER = {"partial(get_rse_attribute, use_cache=False)"}
 """Functions that Rucio itself calls, with the session that it got from nsync."""
 ON_RUCIOS_ENGINE = ("db_session", "get_session", "get_maker", "read_session", "stream_session", "transactional_session")
@@ -76,6 +78,7 @@ def test_each_call_of_rucio_passes_a_session() -> None:
         if not path.relative_to(SOURCE).as_posix().startswith(EXEMPT)
         for call in calls_without_session(path.read_text(encoding="utf-8"))
         if ast.unparse(call) not in GETS_IT_LATER
+        and not (path.parent.name == RUCIO_DAEMON and ast.unparse(call.func) == "db_session")
     ]
     assert not found, "\n".join(found)
 

@@ -74,13 +74,10 @@ class Follower:
     """Writes a namespace into one VO. All that it keeps between rounds is a cache."""
 
     def __init__(
-        self,
-        namespace: Namespace,
-        vo: str,
-        storage: StorageOptions = StorageOptions(),
-        bulk: int = BULK_DIDS,
+        self, namespace: Namespace, vo: str, storage: Optional[StorageOptions] = None, bulk: int = BULK_DIDS
     ) -> None:
-        self.namespace, self.vo, self.storage, self.bulk = namespace, vo, storage, bulk
+        self.namespace, self.vo, self.bulk = namespace, vo, bulk
+        self.storage = storage or StorageOptions()
         self.changed: Optional[_Changed] = None
 
     def round(self, retry: bool = False, compare: bool = False) -> Report:
