@@ -16,7 +16,7 @@ from sqlalchemy import Row, Select, select
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from nsync import Did, DidDetails, Namespace, Rse
+from nsync import Did, DidDetails, Namespace, Rse, foreign
 from nsync.follower.state import Code
 
 PAGE_DIDS = 500
@@ -74,7 +74,9 @@ class Site:
         """
         names_by_scope = defaultdict(list)
         for did in dids:
-            names_by_scope[did.scope].append(did.name)
+            # A name that Rucio refuses has no row. In MySQL's latin1 it would fail the whole query.
+            if did.name.isascii() or foreign.name_problem("name", did.name) is None:
+                names_by_scope[did.scope].append(did.name)
         rows: list[Row[Any]] = []
         for scope, all_names in names_by_scope.items():
             in_scope = query.where(scope_column == InternalScope(scope, vo=self.vo))

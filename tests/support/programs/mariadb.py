@@ -1,4 +1,4 @@
-"""Starts a MariaDB server with Debian's character set, which ignores the case of names. It listens
+"""Starts a MariaDB server with latin1, which Rucio's keys need, and which ignores case. It listens
 only at a socket file, and ends with the process that started it."""
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def serve() -> Iterator[MariaDb]:
                 f"--socket={directory / 'socket'}",
                 f"--log-error={directory / 'log.err'}",
             ),
-            *("--character-set-server=utf8mb4", "--collation-server=utf8mb4_general_ci"),
+            *("--character-set-server=latin1", "--collation-server=latin1_swedish_ci"),
             *("--innodb-flush-log-at-trx-commit=0", "--innodb-file-per-table=0", "--debug-no-sync"),
         ]
         command = ["sh", "-c", _UNTIL_EOF, "sh", program, *options]
