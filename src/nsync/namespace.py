@@ -315,7 +315,7 @@ class Namespace:
         self._database.require_original(self._proxy)
         with self.gossip(**gossip) as running:
             errors = [report.error for report in running.sync() if report.error]
-        if (reason := self._database.held_back) is not None:
+        if (reason := self._database.clock_problem) is not None:
             raise ConfigError(f"the key was not rotated: {reason}")
         with self._database.writing() as tx:
             me, _ = self._database.signer()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Optional
 
 from rucio.core.opendata import add_opendata_dids, update_opendata_meta
 from rucio.db.sqla import models
@@ -47,28 +47,42 @@ def suspend(site: Site, dids: Collection[Did]) -> None:
 def write(site: Site, followed: Followed, note: Note) -> None:
     """Writes all open data of some DIDs, except that it makes no collection PUBLIC."""
     stored = states(site, followed)
-    entries = {did: details and details.entry for did, details in followed.items()}
-    new = [did for did, entry in entries.items() if did not in stored and entry and _is_open_data(entry)]
+    stored.update(_add_drafts(site, followed, stored))
+    documents: dict[Did, dict[str, Any]] = {}
+    dois: dict[Did, Optional[str]] = {}
+    record_ids: dict[Did, Optional[int]] = {}
+    for did, details in followed.items():
+        if did not in stored:
+            continue
+        entry = None if details is None else details.entry
+        if (state := _next_state(stored[did], entry)) != stored[did]:
+            set_state(site, did, state)
+        if entry is None:
+            documents[did], dois[did], record_ids[did] = {}, None, None
+        else:
+            documents[did], dois[did], record_ids[did] = entry.document, entry.doi, entry.record
+    _write_documents(site, documents, note)
+    _write_unique(site, models.OpenDataDOI, "doi", dois, note)
+    if hasattr(models, "OpenDataRecord"):  # since Rucio 39
+        _write_unique(site, models.OpenDataRecord, "record_id", record_ids, note)
+
+
+def _add_drafts(site: Site, followed: Followed, existing: Collection[Did]) -> dict[Did, OpenDataDIDState]:
+    """Adds the rows to which states, documents and DOIs refer."""
+    new = []
+    for did, details in followed.items():
+        if did not in existing and details is not None and _is_open_data(details.entry):
+            new.append(did)
     if new:
         add_opendata_dids(list(map(site.key, new)), session=site.session)
-        stored.update(dict.fromkeys(new, OpenDataDIDState.DRAFT))
-    entries = {did: entry for did, entry in entries.items() if did in stored}
-    for did, entry in entries.items():
-        state = _next_state(stored[did], entry)
-        if state != stored[did]:
-            set_state(site, did, state)
-    _write_documents(site, {did: entry.document if entry else {} for did, entry in entries.items()}, note)
-    _write_unique(site, models.OpenDataDOI, "doi", {did: entry and entry.doi for did, entry in entries.items()}, note)
-    if hasattr(models, "OpenDataRecord"):  # since Rucio 39
-        records = {did: entry and entry.record for did, entry in entries.items()}
-        _write_unique(site, models.OpenDataRecord, "record_id", records, note)
+    return dict.fromkeys(new, OpenDataDIDState.DRAFT)
 
 
 def _is_open_data(entry: DidEntry) -> bool:
     return any(value is not None for value in (entry.opendata, entry.doi, entry.record, entry.opendata_meta))
 
 
-def _next_state(stored: OpenDataDIDState, entry: DidEntry | None) -> OpenDataDIDState:
+def _next_state(stored: OpenDataDIDState, entry: Optional[DidEntry]) -> OpenDataDIDState:
     stated = None if entry is None else entry.opendata
     if entry is not None and stated == "PUBLIC":
         return PUBLIC if entry.did_type == "FILE" else stored  # a collection waits until it is whole

@@ -78,7 +78,7 @@ def changed_dids(catalogue: Catalogue, record: FeedRecord, new_files_too: bool) 
     for fact in record.facts(catalogue):
         yield from _dids_of(fact)
     for sheet in record.sheets(catalogue):
-        yield from (holder.did for holder in sheet.parents)
+        yield from (parent.did for parent in sheet.parents)
         if new_files_too:
             yield from (Did(sheet.scope, name) for name in sheet.names)
 

@@ -46,13 +46,13 @@ class Listing:
         self._changed = FactSet()
         """The links that were shown or hidden since the beginning."""
         self._seen = FactSet()
-        self._holders = [_HolderReader(root)]
+        self._parents = [_ParentReader(root)]
         """The DIDs that are not read to their end. The last one is next, so files come early."""
 
     @property
     def has_more(self) -> bool:
         """Tells whether there may be another page."""
-        return bool(self._holders)
+        return bool(self._parents)
 
     def next_page(self, catalogue: Catalogue) -> ContentPage:
         """Returns the next DIDs with their entries. The page may be empty."""
@@ -64,34 +64,34 @@ class Listing:
         for child in self._seen.add_new(link.child for link in links if link in entries or link in changed):
             entry = entries.get(child)
             if self._lists_files and (entry is None or entry.identity.type != fields.FILE):
-                self._holders.append(_HolderReader(child))
+                self._parents.append(_ParentReader(child))
             elif entry is not None:
                 page.append((child, entry))
         return page
 
     def _note_changes(self, catalogue: Catalogue) -> None:
-        while (found := feed.next_after(catalogue.connection, self._cursor)) is not None:
-            self._cursor, record = found
+        while (following := feed.next_after(catalogue.connection, self._cursor)) is not None:
+            self._cursor, record = following
             self._changed.update(
                 fact for fact in record.facts(catalogue) if isinstance(fact, (Attachment, Constituent))
             )
 
     def _next_links(self, catalogue: Catalogue) -> list[Any]:
-        holders: set[Did] = set()
+        parents: set[Did] = set()
         positions: list[LogPosition] = []
-        while self._holders and len(positions) < PAGE_LINKS:
-            holder = self._holders[-1]
-            holders.add(holder.did)
-            positions += holder.take(catalogue, PAGE_LINKS - len(positions))
-            if holder.is_read:
-                self._holders.pop()
+        while self._parents and len(positions) < PAGE_LINKS:
+            reader = self._parents[-1]
+            parents.add(reader.did)
+            positions += reader.take(catalogue, PAGE_LINKS - len(positions))
+            if reader.is_read:
+                self._parents.pop()
         earlier = {position for position in positions if position.seq <= self._until.get(position.branch, 0)}
         kinds = (Attachment,) if self._lists_files else (Attachment, Constituent)
         stated = catalogue.statements.links_at(earlier)
-        return [link for link in stated if isinstance(link, kinds) and did_of(link) in holders]
+        return [link for link in stated if isinstance(link, kinds) and did_of(link) in parents]
 
 
-class _HolderReader:
+class _ParentReader:
     """Reads the positions of the ops that link something to one DID."""
 
     def __init__(self, did: Did) -> None:

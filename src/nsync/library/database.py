@@ -171,7 +171,7 @@ class LibraryDatabase:
         return self.log.charter.name_of(author_id(self.key.public))
 
     @property
-    def held_back(self) -> Optional[str]:
+    def clock_problem(self) -> Optional[str]:
         """Says why nothing may be signed by the clock here (R3.7)."""
         return self.clock.problem(lambda: self.read(lambda tx: peer_table.load(tx.connection)))
 
@@ -194,7 +194,7 @@ class LibraryDatabase:
     def why_not_signing(self, proxy: EgressProxy = DIRECT) -> Optional[str]:
         """Says why nothing may be signed for now: this is a clone (R4.5), or its clock is wrong. It
         may ask the network, so call it outside of a transaction."""
-        return self._why_clone(proxy) or self.held_back
+        return self._why_clone(proxy) or self.clock_problem
 
     def require_original(self, proxy: EgressProxy) -> None:
         """Raises ConfigError if this is a clone."""

@@ -89,7 +89,7 @@ def _changed_scopes(tx: Transaction, me: Instance, used: list[str]) -> Iterator[
             yield Retract(key)
 
 
-def word(tx: Transaction) -> PeerStatusReport:
+def status_report(tx: Transaction) -> PeerStatusReport:
     """Returns what a program tells its peers: it has no Rucio, and so compares no collection."""
     did = schema.did.c
     public = select(func.count()).where(_RECORD.state == fields.PUBLIC, did.type != fields.FILE)

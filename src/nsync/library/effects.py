@@ -25,7 +25,7 @@ from nsync.store.sql.queries import CHUNK, chunks
 from nsync.store.transaction import Applied, Transaction
 
 REASONS_MAX = 100
-"""For how many statements the reason is kept. The others are counted."""
+"""For how many statements the reason is stored. The others are counted."""
 
 
 @dataclass

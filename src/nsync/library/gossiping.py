@@ -262,7 +262,7 @@ class _Session:
         self._writer = ThreadPoolExecutor(1, "nsync-write")
         self._woken = asyncio.Event()
         self._told: object = None
-        """The state of the database that `Gossip.word` describes."""
+        """The state of the database that `Gossip.status_report` describes."""
         self._own_heads: object = None
         self._problems: set[str] = set()
         log = (PeerLog if self._follows_documents else _GivenCharterLog)(database.log.engine, charter, verify)
@@ -361,14 +361,14 @@ class _Session:
 
     def _do_duties(self) -> object:
         """Returns the heads of the own log after them."""
-        if self._database.held_back is None:
+        if self._database.clock_problem is None:
             duties.answer_grantees(self._database)
             duties.describe_own_data(self._database)
         with self._database.reading() as tx:
-            heads, word = tx.stored_heads(), self._gossip.status_report
+            heads, report = tx.stored_heads(), self._gossip.status_report
             state = (heads, feed.newest(tx.connection))
-            if state != self._told or word is None or word.pending:
-                self._told, self._gossip.status_report = state, duties.word(tx)
+            if state != self._told or report is None or report.pending:
+                self._told, self._gossip.status_report = state, duties.status_report(tx)
             before, self._problems = self._problems, set(duties.problems(tx, self._me.name))
         for problem in sorted(self._problems - before):
             LOG.warning("%s", problem)

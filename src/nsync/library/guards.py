@@ -132,4 +132,4 @@ def _interruption_behind(error: Optional[BaseException], handled: Optional[BaseE
 def _needs_the_operator(cause: BaseException) -> bool:
     if (code := getattr(cause, "sqlstate", None)) is not None:
         return bool(code.startswith(_FOR_THE_OPERATOR))
-    return type(cause).__module__ == "sqlite3" and any(words in str(cause) for words in _FOR_THE_OPERATOR_IN_SQLITE)
+    return type(cause).__module__ == "sqlite3" and any(phrase in str(cause) for phrase in _FOR_THE_OPERATOR_IN_SQLITE)

@@ -30,9 +30,9 @@ from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 
 DIFFERENCE_FACTS_MAX = 50_000
-"""How many DIDs and links are kept in memory for a difference."""
+"""How many DIDs and links stay in memory for a difference."""
 
-HeldLink = Union[Attachment, Constituent]
+ContentLink = Union[Attachment, Constituent]
 _RECORD = schema.record.c
 
 
@@ -42,28 +42,34 @@ def outdated(tx: Transaction, me: Instance, scopes: Sequence[str], cursor: Optio
     public = select(_RECORD.scope, _RECORD.name).where(_RECORD.scope.in_(scopes), _RECORD.state == fields.PUBLIC)
     if tx.connection.execute(public.limit(1)).first() is None:
         return
-    difference, others = _Difference(tx.catalogue, me), FactSet()
-    while (found := feed.next_after(tx.connection, cursor)) is not None:
-        cursor, record = found
+    difference, unexplained = _Difference(tx.catalogue, me), FactSet()
+    while (following := feed.next_after(tx.connection, cursor)) is not None:
+        cursor, record = following
         if record.read_all:
             yield from _summed_up(tx.catalogue, me, {Did(*row) for row in tx.connection.execute(public)})
             return
         if not difference.add(record):
-            others.update(changed_dids(tx.catalogue, record, new_files_too=False))
+            unexplained.update(changed_dids(tx.catalogue, record, new_files_too=False))
+    yield from _corrected(tx.catalogue, me, difference, unexplained)
 
-    steps = difference.steps(others)
+
+def _corrected(catalogue: Catalogue, me: Instance, difference: _Difference, unexplained: FactSet) -> Iterator[Assert]:
+    """Yields the new inventories: by adding the difference where it is known, and else by summing
+    up anew. `unexplained` has the DIDs that have changed in a way that the feed does not tell."""
+    steps = difference.steps(unexplained)
     if steps is None:
-        others.update(difference.dids())
-    to_sum = _with_all_above(tx.catalogue, others)
-    for did, (entry, step) in sorted((steps or {}).items()):
+        unexplained.update(difference.dids())
+        steps = {}
+    to_sum = _with_all_above(catalogue, unexplained)
+    for did, (entry, step) in sorted(steps.items()):
         if did in to_sum or step is None or entry.inventory is None:
             to_sum.add(did)
         elif (inventory := added([entry.inventory, step])) != entry.inventory:
             yield Assert(Attribute(did, fields.INVENTORY), inventory)
-    yield from _summed_up(tx.catalogue, me, to_sum)
+    yield from _summed_up(catalogue, me, to_sum)
 
 
-def _is_kept(catalogue: Catalogue, me: Instance, did: Did, entry: Any) -> bool:
+def _is_stated_here(catalogue: Catalogue, me: Instance, did: Did, entry: Any) -> bool:
     """Tells whether `me` states the inventory of a DID."""
     return is_compared(entry) and inventory_author(catalogue.charter, did, entry) == me.name
 
@@ -72,23 +78,26 @@ def _is_kept(catalogue: Catalogue, me: Instance, did: Did, entry: Any) -> bool:
 
 
 def _with_all_above(catalogue: Catalogue, dids: FactSet) -> set[Did]:
-    """Returns at least the PUBLIC collections among `dids`, and those that hold one of them."""
-    found: set[Did] = set()
+    """Returns at least the PUBLIC collections among `dids`, and those that contain one of them."""
+    reached: set[Did] = set()
     for level in dids.parts():
         entries = catalogue.tables.entries(level)  # a packed file is no collection
         new = [did for did in level if is_compared(entries.get(did))]
-        found.update(new)
+        reached.update(new)
         while level:
-            level = list(reading.parents(catalogue, level) - found)
-            found.update(level)
-    return found
+            level = list(reading.parents(catalogue, level) - reached)
+            reached.update(level)
+    return reached
 
 
 def _summed_up(catalogue: Catalogue, me: Instance, dids: Collection[Did]) -> Iterator[Assert]:
     for some in chunks(sorted(dids)):
         for did, entry in catalogue.entries(some).items():
             assert isinstance(did, Did) and isinstance(entry, DidEntry)
-            if _is_kept(catalogue, me, did, entry) and (inventory := sum_of(catalogue, did, entry)) != entry.inventory:
+            if (
+                _is_stated_here(catalogue, me, did, entry)
+                and (inventory := sum_of(catalogue, did, entry)) != entry.inventory
+            ):
                 yield Assert(Attribute(did, fields.INVENTORY), inventory)
 
 
@@ -111,9 +120,9 @@ class _Difference:
         self._catalogue, self._me = catalogue, me
         self._shares: dict[Did, Optional[DidShare]] = {}
         """The changed DIDs as they were before; None for one that was not shown."""
-        self._flipped: set[HeldLink] = set()
+        self._flipped: set[ContentLink] = set()
         """The links that are shown now and were not, or the other way round."""
-        self._of_new_files: set[HeldLink] = set()
+        self._of_new_files: set[ContentLink] = set()
         """The links that came in sheets. They were not shown before, whatever has followed."""
 
     def add(self, record: FeedRecord) -> bool:
@@ -128,24 +137,24 @@ class _Difference:
             elif isinstance(fact, (Attachment, Constituent)):
                 self._flipped ^= {fact}
         for sheet in record.sheets(self._catalogue):
-            keys = ((*holder, sheet.scope, name) for holder in sheet.parents for name in sheet.names)
+            keys = ((*parent, sheet.scope, name) for parent in sheet.parents for name in sheet.names)
             self._of_new_files.update(link for link in map(key_of, keys) if isinstance(link, (Attachment, Constituent)))
         return True
 
     def dids(self) -> set[Did]:
-        """Returns the changed DIDs, and the holders of the changed links."""
+        """Returns the changed DIDs, and the parents of the changed links."""
         return {*self._shares, *map(did_of, self._flipped | self._of_new_files)}
 
-    def steps(self, others: FactSet) -> Optional[dict[Did, tuple[DidEntry, Optional[Inventory]]]]:
+    def steps(self, unexplained: FactSet) -> Optional[dict[Did, tuple[DidEntry, Optional[Inventory]]]]:
         """Returns each concerned collection with its entry, and what to add to its inventory, if
-        that is known. Returns None if too much has moved, or one of `others` is in it: DIDs that
-        have changed in an unknown way."""
+        that is known. Returns None if too much has moved, or one of `unexplained` is in it: DIDs
+        that have changed in an unknown way."""
         if self._of_new_files:
             shown = self._catalogue.entries(self._of_new_files)
             self._flipped = (self._flipped - self._of_new_files) | (self._of_new_files & shown.keys())
-        now, before = _Holders(self._catalogue, self._me, ()), _Holders(self._catalogue, self._me, self._flipped)
+        now, before = _Ancestry(self._catalogue, self._me, ()), _Ancestry(self._catalogue, self._me, self._flipped)
         links = self._concerned_links(now, before)
-        if links is None or others.among({end for link in links for end in (did_of(link), link.child)}):
+        if links is None or unexplained.among({end for link in links for end in (did_of(link), link.child)}):
             return None
 
         parts: dict[Did, list[Inventory]] = defaultdict(list)
@@ -153,18 +162,20 @@ class _Difference:
             entries: Any = self._catalogue.entries([*some, *(link.child for link in some)])
             for link in some:
                 share = DidShare.of(link.child, entries.get(link.child))
-                if link in entries:
+                is_shown = link in entries
+                was_shown = is_shown != (link in self._flipped)
+                if is_shown:
                     for root in now.roots(did_of(link)):
                         parts[root].append(_sum(link, share))
-                if (link in entries) != (link in self._flipped):
+                if was_shown:
                     for root in before.roots(did_of(link)):
                         parts[root].append(_negated(_sum(link, self._shares.get(link.child, share))))
         return self._with_own_values(parts)
 
-    def _concerned_links(self, now: _Holders, before: _Holders) -> Optional[set[HeldLink]]:
+    def _concerned_links(self, now: _Ancestry, before: _Ancestry) -> Optional[set[ContentLink]]:
         """Returns the links that may add something else to an own inventory than before."""
 
-        def is_counted(link: HeldLink) -> bool:
+        def is_counted(link: ContentLink) -> bool:
             return bool(now.roots(did_of(link)) or before.roots(did_of(link)))
 
         links = level = set(filter(is_counted, self._flipped))
@@ -181,47 +192,51 @@ class _Difference:
 
     def _with_own_values(self, parts: dict[Did, list[Inventory]]) -> dict[Did, tuple[DidEntry, Optional[Inventory]]]:
         entries: Any = self._catalogue.tables.entries({*parts, *self._shares})
-        kept = {did: entry for did, entry in entries.items() if _is_kept(self._catalogue, self._me, did, entry)}
-        keys = {did: Attribute(did, fields.INVENTORY) for did in kept}
+        stated_here = {
+            did: entry for did, entry in entries.items() if _is_stated_here(self._catalogue, self._me, did, entry)
+        }
+        keys = {did: Attribute(did, fields.INVENTORY) for did in stated_here}
         own = self._catalogue.statements.last_statements(self._me, keys.values())
-        found: dict[Did, tuple[DidEntry, Optional[Inventory]]] = {}
-        for did, entry in kept.items():
+        steps: dict[Did, tuple[DidEntry, Optional[Inventory]]] = {}
+        for did, entry in stated_here.items():
             share = DidShare.of(did, entry)
             share_before = self._shares.get(did, share)
             is_own = keys[did] in own and fields.inventory_in(own[keys[did]].value) == entry.inventory
             if is_own and share_before is not None and share_before.is_compared:
-                found[did] = entry, added([*parts[did], _sum(None, share), _negated(_sum(None, share_before))])
+                steps[did] = entry, added([*parts[did], _sum(None, share), _negated(_sum(None, share_before))])
             else:
-                found[did] = entry, None
-        return found
+                steps[did] = entry, None
+        return steps
 
 
-class _Holders:
-    """Finds what holds a DID, if the links `flipped` were shown the other way round."""
+class _Ancestry:
+    """Finds what contains a DID, if the links `flipped` were shown the other way round."""
 
-    def __init__(self, catalogue: Catalogue, me: Instance, flipped: Iterable[HeldLink]) -> None:
+    def __init__(self, catalogue: Catalogue, me: Instance, flipped: Iterable[ContentLink]) -> None:
         self._catalogue, self._me = catalogue, me
         self._flipped: dict[Did, set[Did]] = defaultdict(set)
         for link in flipped:
             self._flipped[link.child].add(did_of(link))
         self._roots: dict[Did, list[Did]] = {}
 
-    def roots(self, holder: Did) -> list[Did]:
-        """Returns the collections with an own inventory that are `holder`, or have it at any
+    def roots(self, parent: Did) -> list[Did]:
+        """Returns the collections with an own inventory that are `parent`, or have it at any
         depth."""
-        if holder not in self._roots:
-            above, unvisited = {holder}, [holder]
+        if parent not in self._roots:
+            above, unvisited = {parent}, [parent]
             while unvisited:
                 did = unvisited.pop()
                 parents = reading.parents(self._catalogue, [did]) ^ self._flipped.get(did, set())
                 unvisited += parents - above
                 above |= parents
             entries = self._catalogue.tables.entries(above)
-            self._roots[holder] = [did for did in above if _is_kept(self._catalogue, self._me, did, entries.get(did))]
-        return self._roots[holder]
+            self._roots[parent] = [
+                did for did in above if _is_stated_here(self._catalogue, self._me, did, entries.get(did))
+            ]
+        return self._roots[parent]
 
 
-def _sum(link: Optional[HeldLink], share: Optional[DidShare]) -> Inventory:
+def _sum(link: Optional[ContentLink], share: Optional[DidShare]) -> Inventory:
     """Returns what a DID adds with its link; the collection itself has none."""
     assert share is not None, "the ends of a shown link are shown"
     total = InventorySum()

@@ -179,7 +179,7 @@ def _is_json(topic: Wire) -> bool:
 
 
 def _sheet(scope: str, names: Sequence[str], files: Sequence[_File]) -> sheets.Sheet:
-    holders, places = [], []
+    parents, locations = [], []
     columns: dict[str, Sequence[Any]] = {}
     for topic in sorted(files[0]):
         tag, *named = topic
@@ -189,11 +189,11 @@ def _sheet(scope: str, names: Sequence[str], files: Sequence[_File]) -> sheets.S
             columns.update(zip(fields.FILE_IDENTITY, identities))
         elif tag == fields.REPLICA:
             instance, rse = named
-            places.append(
+            locations.append(
                 sheets.Location(instance, rse, None if values == sheets.hashed_paths(scope, names) else values)
             )
         elif tag != fields.ATTRIBUTE:
-            holders.append(sheets.SheetParent(*topic))
+            parents.append(sheets.SheetParent(*topic))
         elif not _is_json(topic):
             columns[named[0]] = values
-    return sheets.make_sheet(scope, holders, places, names, columns)
+    return sheets.make_sheet(scope, parents, locations, names, columns)

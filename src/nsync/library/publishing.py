@@ -133,18 +133,18 @@ class Publication:
         of its own changeset. That grant is left out instead: nobody could have used it."""
         if not any(isinstance(item, Revocation) for item in packed):
             return packed
-        found: list[Optional[Packed]] = []
-        grants: dict[tuple[str, ...], list[int]] = defaultdict(list)  # their places in `found`
+        resolved: list[Optional[Packed]] = []
+        grant_indexes: dict[tuple[str, ...], list[int]] = defaultdict(list)  # in `resolved`
         for item in packed:
             if isinstance(item, Revocation):
-                for place in grants.get(item.arguments, ()):
-                    found[place] = None
-                found += self._resolved(item, is_told=item.arguments not in grants)
+                for index in grant_indexes.get(item.arguments, ()):
+                    resolved[index] = None
+                resolved += self._resolved(item, is_told=item.arguments not in grant_indexes)
                 continue
             if (grant := _grant_in(item)) is not None and self._tx.charter.is_home(self._me, grant.scope):
-                grants[grant.to, grant.scope].append(len(found))
-            found.append(item)
-        return [item for item in found if item is not None]
+                grant_indexes[grant.to, grant.scope].append(len(resolved))
+            resolved.append(item)
+        return [item for item in resolved if item is not None]
 
     def _prepared(self, ops: list[bytes]) -> list[bytes]:
         return self._keeping_large_values(repeats.without_harmful(self._tx, self._me, ops, self._is_retry))
@@ -180,7 +180,7 @@ class Publication:
         self._tx.forget()
 
         parts = _split_at_repetitions(ops, check.overruled)
-        if len(parts) > 1:  # what a key showed before depends on the place in the changeset
+        if len(parts) > 1:  # what a key showed before depends on the position in the changeset
             with self._rehearsal():
                 harmless = [op for part in parts for op in self._settle(part, _unsigned).ops]
             check = EffectCheck(self._tx, self._me, harmless)

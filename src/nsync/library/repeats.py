@@ -7,10 +7,10 @@ there the repetition would destroy what it repeats. Such statements are left out
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import groupby
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.opendata import claimed_name
@@ -60,35 +60,68 @@ def note_outcome(tx: Transaction, digest: bytes, outcome: WithoutEffect) -> None
 # ---- single statements
 
 
+class _Stated(NamedTuple):
+    """What the ops of one call say, as far as a repetition can do harm."""
+
+    parents: set[Did]
+    """The collections to which something is attached."""
+    closed_or_reopened: set[Did]
+    changed: set[Key]
+    """The keys that are retracted, or get several values. A later Assert of one repeats nothing."""
+    claims: dict[Key, object]
+    """The first value of each DOI and record id."""
+
+
 def without_harmful(tx: Transaction, me: Instance, ops: Sequence[bytes], is_retry: bool) -> list[bytes]:
     """Returns `ops` without the repeated statements that are known to do harm, here or where a
-    concurrent statement meets them. `is_retry` says that the whole call is repeated."""
-    parents: set[Did] = set()
-    closed_or_reopened: set[Did] = set()
-    changed: set[Key] = set()  # retracted, or with several values: a later Assert repeats nothing
-    claims: dict[Key, object] = {}
-    for op in ops:
-        parents.update(_parents(op))
-        for key, value in [] if is_sheet(op) else packing.stated_in(op):
-            if value is None:
-                changed.add(key)
-            elif claimed_name(key, value) is not None:
-                if claims.setdefault(key, value) != value:
-                    changed.add(key)
-            elif isinstance(key, Attribute) and key.field == fields.CLOSED:
-                closed_or_reopened.add(did_of(key.fact))
+    concurrent statement meets them. `is_retry` says that the whole call is repeated.
 
-    closed = _closed_among(tx, me, parents, closed_or_reopened, is_retry)
-    own_claims = _own_claims(tx, me, {key: value for key, value in claims.items() if key not in changed})
-    if not closed and not own_claims:
+    These are two: an attachment to a closed collection, which would now come after the close, and
+    the claim of a DOI or record id, which would now be younger than a rival's.
+    """
+    stated = _survey(ops)
+    closed = _closed_among(tx, me, stated.parents, stated.closed_or_reopened, is_retry)
+    unchanged_claims = {key: value for key, value in stated.claims.items() if key not in stated.changed}
+    repeated_claims = _own_claims(tx, me, unchanged_claims)
+    if not closed and not repeated_claims:
         return list(ops)
-    found = []
-    for some in _batches(ops):
-        keys = (key for op in some for key, _ in packing.stated_in(op) if key not in changed)
-        attachments = [key for key in keys if isinstance(key, Attachment) and key.parent in closed]
-        harmful = own_claims | shown_for_good(tx, me, attachments)
-        found += [rest for op in some for rest in packing.without(op, harmful.__contains__)] if harmful else some
-    return found
+    harmless = []
+    for batch in _batches(ops):
+        attachments = _attachments_to(closed, batch, stated.changed)
+        harmful = repeated_claims | shown_for_good(tx, me, attachments)
+        harmless += _without_keys(batch, harmful) if harmful else batch
+    return harmless
+
+
+def _survey(ops: Sequence[bytes]) -> _Stated:
+    stated = _Stated(set(), set(), set(), {})
+    for op in ops:
+        stated.parents.update(_parents(op))
+        if is_sheet(op):  # it only adds files, and would be slow to take apart
+            continue
+        for key, value in packing.stated_in(op):
+            if value is None:
+                stated.changed.add(key)
+            elif claimed_name(key, value) is not None:
+                if stated.claims.setdefault(key, value) != value:
+                    stated.changed.add(key)
+            elif isinstance(key, Attribute) and key.field == fields.CLOSED:
+                stated.closed_or_reopened.add(did_of(key.fact))
+    return stated
+
+
+def _attachments_to(parents: set[Did], ops: Sequence[bytes], besides: set[Key]) -> list[Attachment]:
+    attachments = []
+    for op in ops:
+        for key, _ in packing.stated_in(op):
+            if isinstance(key, Attachment) and key.parent in parents and key not in besides:
+                attachments.append(key)
+    return attachments
+
+
+def _without_keys(ops: Iterable[bytes], keys: set[Key]) -> list[bytes]:
+    """Returns `ops` without their Asserts of `keys`."""
+    return [rest for op in ops for rest in packing.without(op, keys.__contains__)]
 
 
 def shown_for_good(tx: Transaction, me: Instance, facts: Collection[Fact]) -> set[Key]:
@@ -104,15 +137,33 @@ def without_reattachments(tx: Transaction, me: Instance, ops: list[bytes], is_re
     """Returns `ops` without the shown attachments that a grantee removes and then states again, as
     when it replaces a closed dataset. Only the removal would take effect, since the home's close
     outlasts it."""
-    retracted = (key for op in ops if not is_sheet(op) for key, value in packing.stated_in(op) if value is None)
-    links = {key for key in retracted if isinstance(key, Attachment) and not tx.charter.is_home(me, key.parent.scope)}
+    links = _retracted_foreign_attachments(tx, me, ops)
     if not links:
         return ops
     closed = _closed_among(tx, me, {link.parent for link in links}, set(), is_retry)
-    last = {key: value for op in ops for key, value in packing.stated_in(op) if key in links}
-    staying = shown_for_good(tx, me, [link for link in links if link.parent in closed and last[link] is not None])
-    others = (op for op in ops if not _retracts_one_of(op, staying))
-    return [rest for op in others for rest in packing.without(op, staying.__contains__)] if staying else ops
+    last_values = _last_values(ops, links)
+    attached_again = [link for link in links if link.parent in closed and last_values[link] is not None]
+    staying = shown_for_good(tx, me, attached_again)
+    if not staying:
+        return ops
+    # Both statements go, so the attachment that the home has accepted stays in effect.
+    return _without_keys((op for op in ops if not _retracts_one_of(op, staying)), staying)
+
+
+def _retracted_foreign_attachments(tx: Transaction, me: Instance, ops: Sequence[bytes]) -> set[Attachment]:
+    links = set()
+    for op in ops:
+        if is_sheet(op):  # it retracts nothing
+            continue
+        for key, value in packing.stated_in(op):
+            if value is None and isinstance(key, Attachment) and not tx.charter.is_home(me, key.parent.scope):
+                links.add(key)
+    return links
+
+
+def _last_values(ops: Sequence[bytes], keys: Collection[Key]) -> dict[Key, object]:
+    """Returns what `ops` say last about each of `keys`; None stands for a Retract."""
+    return {key: value for op in ops for key, value in packing.stated_in(op) if key in keys}
 
 
 def _retracts_one_of(op: bytes, keys: set[Key]) -> bool:
@@ -127,7 +178,7 @@ def _batches(ops: Sequence[bytes]) -> Iterator[list[bytes]]:
 
 def _parents(op: bytes) -> list[Did]:
     if is_sheet(op):
-        return [holder.did for holder in read_sheet(stored_op(op)).parents]
+        return [parent.did for parent in read_sheet(stored_op(op)).parents]
     return [key.parent for key, _ in packing.stated_in(op) if isinstance(key, Attachment)]
 
 

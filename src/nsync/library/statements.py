@@ -1,7 +1,7 @@
 """Makes the statements that `Namespace.publish` takes, in Rucio's nouns.
 
 Each function returns a statement, or a `Deferred` whose statements depend on what the namespace
-holds at their place in the changeset, or a list of these. A wrong argument raises ValueError or
+shows at their position in the changeset, or a list of these. A wrong argument raises ValueError or
 TypeError.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Optional, Union
@@ -26,6 +26,7 @@ from nsync.errors import RejectedSegment
 from nsync.library import arguments, reading
 from nsync.library.arguments import Name
 from nsync.records import addresses
+from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 
@@ -126,34 +127,48 @@ def remove(did: Name, *, recursive: Optional[bool] = None) -> Deferred:
 
 def _removal(tx: Transaction, me: Instance, did: Did, recursive: Optional[bool]) -> Iterator[Statement]:
     """Retracts all about the DIDs, so that new ones of the same names inherit nothing."""
-    catalogue = tx.catalogue
+    if recursive is None:
+        _require_choice_if_suspended(tx.catalogue, did)
+    yield Retract(did)
+    going = _with_own_content(did, tx, me) if recursive else {did}
+    for some in chunks(sorted(going)):
+        keys = _asserted_keys(tx.catalogue, some, going) - {did}
+        yield from tx.catalogue.allowed_statements(me, map(Retract, sorted(keys)))
+
+
+def _require_choice_if_suspended(catalogue: Catalogue, did: Did) -> None:
     entry = catalogue.entries([did]).get(did)
     is_suspended = isinstance(entry, DidEntry) and entry.opendata == fields.SUSPENDED
-    if is_suspended and recursive is None and any(reading.children(catalogue, [did])):
+    if is_suspended and any(reading.children(catalogue, [did])):
         raise ValueError(
             f"{did} is SUSPENDED, and what is in it could be read again after its removal; remove that too with"
             " recursive=True, or keep it with recursive=False"
         )
-    yield Retract(did)
-    going = _with_own_content(did, tx, me) if recursive else {did}
-    for some in chunks(sorted(going)):
-        stated = {key: slots for about in catalogue.about(some).values() for key, slots in about.slots.items()}
-        for links in reading.links_from(catalogue, some).parts():
-            stated.update(catalogue.slots([link for link in links if link.child not in going]))
-        keys = [key for key, slots in stated.items() if key != did and any(not slot.retract for slot in slots)]
-        yield from catalogue.allowed_statements(me, map(Retract, sorted(keys)))
+
+
+def _asserted_keys(catalogue: Catalogue, dids: Collection[Did], going: set[Did]) -> set[Key]:
+    """Returns the keys about `dids` that somebody asserts: the DIDs, their fields, replicas and
+    links."""
+    stated = {key: slots for about in catalogue.about(dids).values() for key, slots in about.slots.items()}
+    # A link is listed under its child. So that of a child which goes too comes with the child.
+    for links in reading.links_from(catalogue, dids).parts():
+        stated.update(catalogue.slots([link for link in links if link.child not in going]))
+    return {key for key, slots in stated.items() if any(not slot.retract for slot in slots)}
 
 
 def _with_own_content(root: Did, tx: Transaction, me: Instance) -> set[Did]:
+    """Returns `root` with the own DIDs in it that are neither PUBLIC nor in a collection that
+    stays."""
     going, level = {root}, {root}
     while level:
-        own = {
+        own_children = {
             link.child
             for link, entry in reading.children(tx.catalogue, level)
             if tx.charter.is_home(me, link.child.scope) and entry.opendata != fields.PUBLIC
         }
-        links = (link for some in chunks(own) for link in reading.links_to_parents(tx.catalogue, some))
-        level = own - going - {link.child for link in links if did_of(link) not in going}
+        links = (link for some in chunks(own_children) for link in reading.links_to_parents(tx.catalogue, some))
+        contained_elsewhere = {link.child for link in links if did_of(link) not in going}
+        level = own_children - going - contained_elsewhere
         going |= level
     return going
 
@@ -342,8 +357,7 @@ def _replica(did: Name, rse: Union[str, Rse]) -> Replica:
 
 def at_own_rse(key: Replica, instance: str) -> Replica:
     """Returns the key with `instance` in place of OWN."""
-    place = key.rse
-    return Replica(key.did, Rse(instance, place.rse)) if place.instance == OWN else key
+    return Replica(key.did, Rse(instance, key.rse.rse)) if key.rse.instance == OWN else key
 
 
 # ---- grants
@@ -356,9 +370,9 @@ def grant(instance: str, scope: str, *what: str, prefix: str = "", until: Option
     if not what:
         raise TypeError(f"grant() needs the rights to give: {', '.join(VERB_SETS)}")
     verbs: set[str] = set()
-    for word in what:
-        word = arguments.choice(word, "what", dict.fromkeys((*VERB_SETS, *VERBS)))
-        verbs.update(VERB_SETS.get(word, [word]))
+    for given in what:
+        name = arguments.choice(given, "what", dict.fromkeys((*VERB_SETS, *VERBS)))
+        verbs.update(VERB_SETS.get(name, [name]))
     if until is not None and (not isinstance(until, datetime) or until.tzinfo is None):
         raise TypeError(f"until={until!r} is not a datetime with a time zone")
     until_ms = None if until is None else int(until.timestamp() * 1000)
