@@ -347,9 +347,7 @@ class Namespace:
         if isinstance(wait, bool) or not isinstance(wait, (int, float)) or not wait >= 0:
             raise ValueError(f"wait={wait!r} is not a number of seconds; math.inf waits until the namespace is closed")
         if wait and self._database.moment is not None:
-            raise ValueError(
-                "wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)"
-            )
+            raise ValueError("wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)")
         with self._database.guard(writes=False):
             return ChangeStream(self._database, None if since is None else FeedCursor.read(since), wait)
 
