@@ -1,4 +1,4 @@
-"""Decides which token a storage gets (docs/user/downloading.md).
+"""Decides which token a storage gets (docs/reference/client.md).
 
     the user's token at Rucio is        storage of her organisation     any other storage
     one of Rucio's own                  none                            none

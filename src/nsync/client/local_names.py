@@ -1,4 +1,4 @@
-"""Gives each file of a download a path of its own within one folder (docs/user/downloading.md).
+"""Gives each file of a download a path of its own within one folder (docs/reference/client.md).
 
 A file gets the first of these paths that no other file wants, and that is no folder of another:
 

@@ -1,7 +1,8 @@
 """Translates the documents of DataCite, InvenioRDM and Zenodo into nsync's plain keys.
 
-docs/user/citing.md has the table. A form is not recognised as a whole: each key is read by itself,
-since curators mix them. Nothing here raises an error. The forms of an author are in `authors`.
+docs/reference/records.md has the table. A form is not recognised as a whole: each key is read by
+itself, since curators mix them. Nothing here raises an error. The forms of an author are in
+`authors`.
 """
 
 from __future__ import annotations

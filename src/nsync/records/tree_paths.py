@@ -1,7 +1,7 @@
 """Spells the paths of `nsync://tree/RECORD/PATH`, and arranges a record's files in folders.
 
 RECORD can have slashes, so only a server can tell where it ends. If they are written %2F, the first
-guess is right (docs/user/streaming.md).
+guess is right (docs/reference/client.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides when failing storage is asked again (docs/user/downloading.md). The protocols send each
+"""Decides when failing storage is asked again (docs/reference/client.md). The protocols send each
 request once and raise; every repetition and every wait is here.
 
     what has failed             what follows                                        method

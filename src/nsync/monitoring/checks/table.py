@@ -348,7 +348,7 @@ _ROWS = (
                 "an unauthenticated client cannot read at a shared RSE",
                 needs=Needs.KNOWN_RUCIO, is_note=True, doctor="unauthenticated read",
                 advice="One byte of a shared file could not be read without credentials. The check tries only HTTP"
-                       " and WebDAV at your own RSEs, for 3 s, and does not validate certificates."),
+                       " and WebDAV at your own RSEs, waits 4 s, and does not validate certificates."),
     HealthCheck("no-source", SLOW, storage.sourceless_rses,
                 "a rule on foreign data could find no source",
                 needs=Needs.KNOWN_RUCIO, is_note=True, doctor="transfers",
@@ -407,7 +407,8 @@ _ROWS = (
                 "1 key is not listed by its organisation", "{} keys are not listed by their organisations",
                 fix="nsync charter show", is_note=True, doctor="unlisted keys",
                 advice="Only replaced or foreign root keys have named a key, so it is"
-                       " [void](members.md#which-ones-are-valid). Tell its organisation."),
+                       " [void](../reference/membership.md#which-documents-and-keys-are-valid). Tell its"
+                       " organisation."),
     HealthCheck("old-member", QUICK, completeness.old_members,
                 "1 member runs an old nsync", "{} members run an old nsync",
                 fix="nsync peer list", is_note=True, doctor="releases",

@@ -1,7 +1,7 @@
 """Turns the filters of `rucio did list` into SQL (R9.2). All values are bound parameters.
 
 A key is a column of Rucio's `dids`, else a key of the JSON metadata, else one of the open-data
-document. docs/user/finding_data.md says where the answers differ from those of Rucio's own filter.
+document. docs/reference/records.md says where the answers differ from those of Rucio's own filter.
 """
 
 from __future__ import annotations
