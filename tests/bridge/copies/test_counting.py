@@ -143,6 +143,7 @@ def test_a_file_that_its_owner_has_found_bad_does_not_count(either):
     cms.edit("UPDATE replicas SET state = 'A' WHERE state = 'D'")
     assert agreed(either).copies == 2
 
+    sign(cms)
     state(atlas, Assert(checks.result_key(Rse("atlas", "DISK"), D), ("another", "form")))
     assert [one.checked_ms for one in agreed(either).holdings] == [None, 1000]
     state(cms, Retract(checks.result_key(Rse("cms", "DISK"), D)))

@@ -355,6 +355,24 @@ def test_damage_stays_known_through_a_withdrawal_and_its_undo(pair):
     assert [(held.is_whole, held.files) for held in counts.agreed(both).holdings] == [(False, 3)] * 2
 
 
+def test_repaired_files_count_as_verified_only_after_they_were_read(pair):
+    atlas, cms = pair
+    files = mirrored(atlas, cms, count=2)
+    atlas.lose(*files)
+    atlas.verify(has_consent=True)
+    assert atlas.fetch() == files
+
+    def at_atlas():
+        exchange(atlas, cms)
+        holding, _ = counts.agreed([atlas.instance, cms.instance]).holdings
+        assert (holding.organisation, holding.is_whole) == ("atlas", True)
+        return holding
+
+    assert at_atlas().checked_ms is None
+    atlas.verify()
+    assert at_atlas().checked_ms is not None
+
+
 def test_a_check_ends_with_its_replicas(pair):
     atlas, cms = pair
     mirrored(atlas, cms)

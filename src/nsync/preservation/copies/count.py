@@ -394,9 +394,10 @@ def _all_checked_since_ms(
     its RSEs; None if some never were."""
     checked_ms_at = {}
     for rse, holding in by_rse.items():
-        # A check of fewer files than the RSE has now is older than some of them.
-        if holding.check and holding.check.files >= holding.files:
-            checked_ms_at[rse] = holding.check.checked_ms
+        # If more files count than the check found intact, some have arrived or were repaired since.
+        check = holding.check
+        if check is not None and check.files - check.bad_files >= holding.files:
+            checked_ms_at[rse] = check.checked_ms
     # Go back in time until the RSEs that were verified since then have all files between them.
     for since_ms in sorted(checked_ms_at.values(), reverse=True):
         recent = {rse for rse, checked_ms in checked_ms_at.items() if checked_ms >= since_ms}
