@@ -296,6 +296,7 @@ def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
     atlas.shelf.files.clear()
     for _ in range(2):
         assert messages.TOO_MANY_BAD_AT.format(6, 6, "SE") in str(atlas.verify().stopped)
+    assert [bad.is_postponed for bad in atlas.verify().bad] == [True] * 6
     assert atlas.rucio_rows() == before and cms.shelf.asked == []
     assert list(atlas.status()) == ["verify-stopped"] and atlas.signed("d").undeclared == 6
     atlas.shelf.files.update(mounted)
