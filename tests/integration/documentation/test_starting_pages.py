@@ -257,7 +257,8 @@ def test_an_operator_founds_a_federation_and_another_joins_it(members: dict[str,
 
     def serve(line: str) -> None:
         member, arguments = parsed(line)
-        member.start(*arguments).wait_for_ping()
+        node = member.start(*arguments)
+        wait_until(lambda: messages.LISTENS_ON in node.said(), node.said)
 
     ska.add_scope("ska.open")
     ska.publish_dataset("ska.open", "survey")
