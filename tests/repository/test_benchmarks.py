@@ -38,8 +38,7 @@ def test_each_line_of_the_page_names_a_row_that_is_measured() -> None:
     measured = {name for family in FAMILIES.values() for name in family.names}
     for mark, lines in comparisons.TABLES.items():
         assert f"<!-- measured: {mark} -->" in (ROOT / pages.PAGE).read_text(encoding="utf-8")
-        if mark != "follow" or "follow" in FAMILIES:
-            assert {line.row for line in lines} <= measured
+        assert {line.row for line in lines} <= measured
 
 
 def results_of(*rows: Row) -> headlines.Results:
@@ -139,7 +138,7 @@ def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Chec
     assert f"from one run of commit {checkout.code}" in checkout.text()
     assert "| a release of new files | 10 files | **80 µs** | 14 µs | 5.71 |" in checkout.text()
     assert "| download 10 files of 1 MB, without an account | **10 files/s** | `rucio download` |" in checkout.text()
-    assert "are not yet measured" not in checkout.text() and "not yet" not in checkout.text("README.md")
+    assert "not yet measured" not in checkout.text() + checkout.text("README.md")
     assert "a release of 10 files takes 5.7 times the CPU" in checkout.text("README.md")
     assert "a second dataset takes 5.7 times, and detaching them 5.7 times" in checkout.text("README.md")
     assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
