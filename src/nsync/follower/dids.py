@@ -156,7 +156,7 @@ class _Page:
             if row is not None and _is_same_content(row, details.entry):
                 own[did] = details
             elif parents := [parent for parent in details.parents if parent.scope not in self._site.scopes.own]:
-                self._note(did, Code.LOCAL_NAME, f"{parents[0]} contains it, and no such DID is here; add it")
+                self._note(did, Code.LOCAL_NAME, f"{parents[0]} contains it, and this Rucio lacks it under that name")
         return own
 
     def _add_parents(self, children: Followed) -> dict[Did, DIDType]:

@@ -27,7 +27,8 @@ from sqlalchemy import Select, select
 from sqlalchemy.orm import Session
 
 from nsync import ConfigError, Did, DidEntry, Namespace, foreign
-from nsync.follower import dids, links, opendata
+from nsync.follower import changes, dids, links, opendata
+from nsync.follower.changes import ChangedDids
 from nsync.follower.collections import Finisher
 from nsync.follower.rses import RseWriter, StorageOptions
 from nsync.follower.scopes import commit_scopes
@@ -36,9 +37,6 @@ from nsync.follower.state import CUT, MISFITS_MAX, Kind, Misfit, Phase, Position
 
 BULK_DIDS = 5000
 """How many DIDs a round writes by default. It then holds its rows for a few seconds."""
-TASK_DIDS_MAX = 200_000
-"""How many changed DIDs are sorted in memory, in about 50 MB. A task ends with the change that
-passes this number. If that change alone has as many, everything is compared instead."""
 RETRY_S = 300
 """How often the misfits are tried again, and the scopes and RSEs are compared."""
 COMPARE_UNLISTED_S = 86_400
@@ -61,15 +59,6 @@ class Report(NamedTuple):
         return self.position.behind_since_s is not None and not self.waits_for_sidecar
 
 
-class _Changed(NamedTuple):
-    """The sorted DIDs of a stretch of the feed."""
-
-    since: str
-    until: str
-    dids: list[Did]
-    collections: list[Did]
-
-
 class Follower:
     """Writes a namespace into one VO. All that it keeps between rounds is a cache."""
 
@@ -78,7 +67,7 @@ class Follower:
     ) -> None:
         self.namespace, self.vo, self.bulk = namespace, vo, bulk
         self.storage = storage or StorageOptions()
-        self.changed: Optional[_Changed] = None
+        self.changed: Optional[ChangedDids] = None
 
     def round(self, retry: bool = False, compare: bool = False) -> Report:
         """Does one round. `retry` tries the misfits now, and `compare` starts a comparison of
@@ -130,7 +119,8 @@ class _Round:
         me = namespace.log.charter.by_name(namespace.instance or "")
         if me is None:
             raise ConfigError(f"the instance {namespace.instance} is no longer in the federation's charter")
-        self._own_instances = {i.name for i in namespace.log.charter.instances if i.organisation == me.organisation}
+        instances = namespace.log.charter.instances
+        self._own_instances = {instance.name for instance in instances if instance.organisation == me.organisation}
         scopes, misfits = commit_scopes(namespace, follower.vo, me.organisation)
         self._replace_all(Kind.SCOPE, misfits)
         self._site = Site(session, follower.vo, namespace, scopes)
@@ -172,7 +162,8 @@ class _Round:
             self._position.suspensions_cursor = change.cursor
 
     def _public_here(self) -> Iterator[tuple[Did, Optional[DidEntry]]]:
-        """Yields the foreign DIDs that are PUBLIC here, each with its entry if that is PUBLIC."""
+        """Yields the foreign DIDs that are PUBLIC here. One that the namespace does not show as
+        PUBLIC comes with None."""
         query = select(OpenDataDid.scope, OpenDataDid.name).where(OpenDataDid.state == opendata.PUBLIC)
         for page in pages(self._rows_after(query, OpenDataDid, None)):
             details = self._namespace.details(page)
@@ -199,6 +190,7 @@ class _Round:
         still_listed = len(self._state.misfits(Kind.DID, Kind.COLLECTION))
         # What fits now may have been the cause of others, so these get another try at once.
         position.retry_at_s = 0 if 0 < still_listed < len(before) else time.time() + RETRY_S
+        # Misfits that the list had no room for are found only by a comparison of everything.
         has_room = len(self._state.misfits()) < MISFITS_MAX
         is_due = has_room or time.time() >= position.compared_at_s + COMPARE_UNLISTED_S
         if position.has_unlisted and is_due and position.task is None:
@@ -214,29 +206,11 @@ class _Round:
         position.must_compare, position.has_unlisted = False, False
         return Task(self._namespace.cursor(), is_comparison=True)
 
-    def _changed_dids(self, until: Optional[str]) -> Optional[_Changed]:
-        """Reads the feed from the cursor on. Returns None if it cannot say what has changed."""
+    def _changed_dids(self, until: Optional[str]) -> Optional[ChangedDids]:
+        """Returns the DIDs of a task. They are read once, and not in each of its rounds."""
         cached, since = self._follower.changed, self._position.cursor
-        if cached is not None and (cached.since, cached.until) == (since, until):
-            return cached
-        changed: set[Did] = set()
-        collections = set()
-        cursor = None
-        for change in self._namespace.changes(since=since):
-            if change.read_all:
-                return None
-            for count, (did, entry) in enumerate(change.dids("all")):
-                if count > TASK_DIDS_MAX:
-                    return None
-                changed.add(did)
-                if entry is None or entry.did_type != "FILE":
-                    collections.add(did)
-            cursor = change.cursor
-            if cursor == until or (until is None and len(changed) > TASK_DIDS_MAX):
-                break
-        if since is None or cursor is None or until not in (None, cursor):
-            return None  # the sidecar was restored
-        self._follower.changed = _Changed(since, cursor, sorted(changed), sorted(collections))
+        if cached is None or (cached.since, cached.until) != (since, until):
+            self._follower.changed = None if since is None else changes.read(self._namespace, since, until)
         return self._follower.changed
 
     def _step(self, task: Task) -> None:
@@ -246,6 +220,7 @@ class _Round:
             self._position.must_compare = True
             return
         page = list(islice(remaining, min(PAGE_DIDS, self._dids_left())))
+        # The last name becomes the position, and a peer can state names that are too long for that.
         while page and not is_storable(page[-1]) and (following := next(remaining, None)) is not None:
             page.append(following)
         if task.phase == Phase.ROWS:
@@ -313,8 +288,8 @@ class _Round:
             self._position.retry_at_s = 0
 
     def _write_leftovers(self, page: list[Did]) -> None:
-        """Writes the rows that the namespace does not show. So are this site's own DIDs that have
-        left it, if they are still in foreign collections."""
+        """Writes those DIDs of `page` that the namespace does not show. It also finds this site's
+        own DIDs that have left the namespace, and are still in these collections."""
         link = DataIdentifierAssociation
         own_scopes = [InternalScope(scope, vo=self._site.vo) for scope in self._site.scopes.own]
         query = select(link.child_scope, link.child_name).where(link.child_scope.in_(own_scopes))

@@ -12,6 +12,9 @@ from tests.support.follower.site import following
 from tests.support.programs import mariadb
 from tests.support.programs.postgres import SCHEMA
 
+DATABASES = [pytest.param("postgresql", marks=pytest.mark.postgres), pytest.param("mariadb", marks=pytest.mark.long)]
+"""The system tier has MariaDB in the random history."""
+
 
 @pytest.fixture(scope="package")
 def mariadb_server():
@@ -19,7 +22,7 @@ def mariadb_server():
         yield server
 
 
-@pytest.fixture(scope="module", params=[pytest.param("postgresql", marks=pytest.mark.postgres), "mariadb"])
+@pytest.fixture(scope="module", params=DATABASES)
 def engine(request):
     """Provides Rucio's tables, without any of nsync. For MySQL, a schema is a database."""
     with ExitStack() as stack:

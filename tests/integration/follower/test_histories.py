@@ -86,6 +86,8 @@ def test_a_history_ends_the_same_by_the_bridge_and_by_the_follower(request, prep
         for rucio_of_member in (bridged, site):
             rucio_of_member.ask("serve", rucio_of_member.port)
 
+        assert site.client("ping")["version"] == (rucio or release.installed())
+
         play(story, (*FIRST_STEPS, *everybody_hears()))
         ends = Counter()
         for _ in range(PARTS):

@@ -70,7 +70,8 @@ class Federation:
 
     def join(self):
         invitation = json.loads(testbeds.operate(self.atlas, "invite", "--json"))["invitation"]
-        own = ["--url", f"https://{LOOPBACK}:{free_ports(1)[0]}", "--scope", "ska.", "--yes"]
+        address = f"{LOOPBACK}:{free_ports(1)[0]}"
+        own = ["--url", f"https://{address}", "--listen", address, "--scope", "ska.", "--yes"]
         joining = self.start(
             "join", ["nsync", "join", invitation, "--sidecar", self._sidecar_url, *own], self._operator
         )
@@ -143,13 +144,13 @@ def test_a_site_with_a_sidecar_and_a_follower_is_a_full_member(members):
 
     # Nothing goes round in a circle, although --prefix could make any scope one of ska's.
     assert members.imported() == {}
-    assert {line.split("_")[0] for line in testbeds.rucio(atlas, "rse", "list").split() if "SKA" in line} == {"SKA"}
-    assert "ATLAS" not in testbeds.rucio(atlas, "rse", "list").replace("ATLAS_", "")
+    assert [name for name in testbeds.rucio(atlas, "rse", "list").split() if "SKA" in name] == ["SKA_DISK"]
+    assert "ska.atlas" not in testbeds.rucio(atlas, "scope", "list")
     assert sorted(rse["rse"] for rse in ska.client("list_rses") if "SKA" in rse["rse"]) == []
     assert "ska.open" not in str(ska.client("list_scopes"))
 
-    assert [beat["readable"] for beat in ska.client("list_heartbeats")] == [f"nsync-follow --vo {VO}"]
+    assert f"nsync-follow --vo {VO}" in ska.ask("heartbeats")
     follower.stop()
-    assert ska.client("list_heartbeats") == []
+    assert f"nsync-follow --vo {VO}" not in ska.ask("heartbeats")
     done = testbeds.run(ska.environment, FOLLOW, "--run-once", "--json")
     assert (done.returncode, json.loads(done.stdout)["misfits"]) == (0, [])

@@ -11,7 +11,7 @@ from sqlalchemy import delete, select, update
 
 import nsync
 from nsync import Namespace
-from nsync.follower import rounds, state
+from nsync.follower import changes, rounds, state
 from nsync.store import feed
 from tests.support.follower.site import VO, files, public, withdrawal
 
@@ -47,7 +47,7 @@ def test_later_changes_arrive(site):
         nsync.container("atlas.open:c"), nsync.attach("atlas.open:c", "atlas.open:a"), nsync.close("atlas.open:c")
     )
     site.publish(nsync.opendata("atlas.open:b", doi="10.5072/C"))
-    changes = [
+    later = [
         nsync.opendata("atlas.open:a", doi="10.5072/B"),
         nsync.set_metadata("atlas.open:a", "n", True),
         nsync.set_metadata("atlas.open:a.000", "events", 3),
@@ -55,7 +55,7 @@ def test_later_changes_arrive(site):
         nsync.replica("atlas.open:a.000", "DISK", "moved/f"),
         nsync.replica_state("atlas.open:b.000", "DISK", "BAD"),
     ]
-    assert site.follow(changes) == {}
+    assert site.follow(later) == {}
     assert (site.entry("a")["doi"], site.entry("b")["doi"]) == ("10.5072/B", "10.5072/C")
     assert site.metadata("a", "JSON")["n"] is True
     assert site.urls("c") == ["root://atlas.example.org:1094//open/moved/f"]
@@ -172,7 +172,7 @@ def test_a_comparison_writes_only_differences(site):
 @pytest.mark.parametrize("cause", ["pruned", "large"])
 def test_what_left_while_the_feed_cannot_tell_is_found(site, monkeypatch, cause):
     site.follow(public("a", meta={"title": "secret"}), public("b", 3))
-    monkeypatch.setattr(*((feed, "RECORD_BYTES_MAX") if cause == "pruned" else (rounds, "TASK_DIDS_MAX")), 1)
+    monkeypatch.setattr(*((feed, "RECORD_BYTES_MAX") if cause == "pruned" else (changes, "TASK_DIDS_MAX")), 1)
     site.options["bulk"] = 2
     site.publish(withdrawal("a"), withdrawal("b.002"))
     assert site.round().position.task.is_comparison and site.state("a") == "SUSPENDED"

@@ -80,6 +80,7 @@ class Way:
         """Makes the sidecar. No file is edited."""
         invitation = json.loads(testbeds.operate(self.third, "invite", "--json"))["invitation"]
         own = ["--url", f"https://{LOOPBACK}:{self._node_port}", "--scope", "lhcb.", "--doi", "10.5072/LHCB", "--yes"]
+        own += ["--listen", f"{LOOPBACK}:{self._node_port}"]
         joining = self._start("join", ["nsync", "join", invitation, "--sidecar", self.database, *own])
         wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said() or not joining.running(), joining.said, WAIT_S)
         testbeds.operate(self.third, "approve", "lhcb", "--yes")

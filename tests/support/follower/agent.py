@@ -20,6 +20,7 @@ from rucio.client import Client
 from rucio.common.config import config_get
 from rucio.common.exception import DataIdentifierNotFound
 from rucio.common.types import InternalAccount
+from rucio.core.heartbeat import list_heartbeats
 from rucio.core.identity import add_account_identity
 from rucio.core.vo import add_vo
 from rucio.db.sqla import session, util
@@ -113,6 +114,11 @@ def follow(bulk: int, kill_at_commit: int = 0) -> int:
     except BaseException:
         traceback.print_exc()
     os._exit(99)
+
+
+def heartbeats() -> list[str]:
+    """Returns the daemons that Rucio takes for alive."""
+    return [beat["readable"] for beat in list_heartbeats()]
 
 
 def daemons(*names: str) -> None:

@@ -1,0 +1,97 @@
+"""Tests `rucio-nsync-follow` as a command and as one of Rucio's daemons, in the process of the
+tests."""
+
+from __future__ import annotations
+
+import json
+import logging
+import signal
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+from prometheus_client import REGISTRY
+from rucio.common import config
+
+import nsync
+from nsync import ConfigError, Namespace, TransportError
+from nsync.cli import follow as command
+from nsync.follower import daemon
+from nsync.follower.rounds import Follower
+from tests.support.follower.site import VO, public
+
+
+@pytest.fixture
+def options(site, monkeypatch):
+    """Provides the section of rucio.cfg. The sidecar is that of `site`."""
+    section = {"sidecar": "postgresql://sidecar", "instance": "ska", "vo": VO}
+    monkeypatch.setitem(config.get_config()._sections, daemon.SECTION, section)
+    monkeypatch.setattr(Namespace, "of_sidecar", lambda *_: site.sidecar)
+    monkeypatch.setattr(site.sidecar, "close", lambda: None)
+    monkeypatch.setattr(daemon, "is_old_db", lambda: False)  # its tables were made without alembic
+    monkeypatch.setattr(command, "_set_up_logging", lambda to_stderr: None)
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    yield section
+    monkeypatch.delattr(site.sidecar, "close")
+
+
+def run(*arguments):
+    result = CliRunner().invoke(command.follow, [*arguments, "--json"], catch_exceptions=False)
+    return result.exit_code, json.loads(result.stdout)
+
+
+def metric(name, **labels):
+    return REGISTRY.get_sample_value(f"daemons_nsync_follow_{name}", {"vo": VO, **labels})
+
+
+def test_the_exit_code_says_whether_all_is_written(site, options, caplog):
+    site.publish(public("a", 5))
+    nothing_listed = {"sidecar_catching_up": False, "misfits": [], "more_misfits": False}
+    assert run("--status") == (3, {"behind": True, "lag_s": None, **nothing_listed})
+    assert run("--run-once", "--bulk", "2") == (0, {"behind": False, "lag_s": 0, **nothing_listed})
+    assert site.state("a") == "PUBLIC"
+
+    site.publish(nsync.dataset("atlas.open:a b"))
+    with caplog.at_level(logging.WARNING):
+        for arguments in (["--run-once"], ["--run-once", "--compare"], ["--status"]):
+            code, status = run(*arguments)
+            assert (code, [(misfit["subject"], misfit["code"]) for misfit in status["misfits"]]) == (
+                4,
+                [("atlas.open:a b", "bad-name")],
+            )
+    assert caplog.text.count("[bad-name]") == 1
+    assert (metric("misfits", code="bad-name"), metric("lag_seconds")) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("option", "value"), [("sidecar", ""), ("vo", "nobody"), ("distance", "far"), ("allow_storage", "eos/open")]
+)
+def test_a_wrong_option_ends_the_start(options, option, value):
+    options[option] = value
+    with pytest.raises(ConfigError, match=option):
+        daemon.run()
+
+
+def heartbeats(worker_number):
+    return SimpleNamespace(live=lambda: (worker_number, 2, logging.getLogger("follow").log))
+
+
+def test_a_second_daemon_stands_by(site):
+    site.publish(public("a"))
+    looping = daemon._Daemon(Follower(site.sidecar, VO), once=False, compare=False)
+    looping.run_once(heartbeats(1))
+    assert site.state("a") is None
+    looping.run_once(heartbeats(0))
+    assert site.state("a") == "PUBLIC"
+
+
+def test_a_sidecar_that_is_down_changes_nothing_and_is_told(site, monkeypatch, caplog):
+    site.follow(public("a"))
+    before = site.rows()
+
+    def fail():
+        raise TransportError("down")
+
+    monkeypatch.setattr(site.sidecar, "snapshot", fail)
+    daemon._Daemon(Follower(site.sidecar, VO), once=False, compare=True).run_once(heartbeats(0))
+    assert [record.levelname for record in caplog.records] == ["ERROR"] and site.rows() == before
