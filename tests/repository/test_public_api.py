@@ -54,7 +54,7 @@ def test_every_type_in_a_public_signature_is_in_the_reference() -> None:
     without_values = re.sub(r"'[^']*'|= [A-Z_]+\b", "", "\n".join(signatures))
     used = set(re.findall(r"\b_?[A-Z]\w+", without_values))
     described = set(re.findall(r"^### `(\w+)`", page, re.M))
-    of_others = {"Path", "PathLike", "SSLContext", "Session", *dir(builtins), *dir(typing)}
+    of_others = {"Path", "PathLike", "Row", "SSLContext", "Session", *dir(builtins), *dir(typing)}
     assert len(used) > 60 and used - described - of_others == set()
 
 

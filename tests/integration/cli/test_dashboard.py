@@ -357,9 +357,9 @@ def test_what_several_problems_have_in_common_is_said_once() -> None:
     cases = [Case("", [("", f"{finding}. {advice}")], finding=finding, advice=advice) for finding, advice in parts]
     cases += [Case(name, [("reason", "it differs"), ("to do", "repair it")]) for name in ("s:x", "s:y")]
     assert [text for case in answers.without_repetition(cases) for _, text in case.lines] == [
-        *("a. b is kept", "d is kept", "Each of these 2: Ask. Then act"),
+        *("a. b is kept", "d is kept", messages.ADVICE_FOR_EACH.format(2, "Ask. Then act")),
         "c is kept. Wait",
-        *("it differs", "it differs", "Each of these 2: repair it"),
+        *("it differs", "it differs", messages.ADVICE_FOR_EACH.format(2, "repair it")),
     ]
 
 

@@ -194,4 +194,4 @@ def test_the_sums_record_the_locale_of_the_database(engine: Engine, postgres_ser
         create_tables(german)
         with german.begin() as connection:
             sums.note_begun(connection)
-            assert b"de-DE" in named_values.read(connection, "collation of the sums")
+            assert b"de-DE" in named_values.read(connection, sums._ORDER)
