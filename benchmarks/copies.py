@@ -182,7 +182,7 @@ def _command(*arguments: str) -> None:
 
 
 def _download(adler32: str) -> None:
-    """Reads over one kept connection for each thread, and keeps nothing."""
+    """Reads over one open connection for each thread, and keeps nothing."""
 
     def read(urls: Sequence[str]) -> None:
         connection = http.client.HTTPSConnection(urlsplit(urls[0]).netloc, context=ssl._create_unverified_context())

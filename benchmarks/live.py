@@ -166,8 +166,8 @@ def _latency(server: Any, template: str, directory: Path, size: Size) -> Iterato
                 time.sleep(rng.uniform(*PAUSE_S))
     ours, released, rival = (statistics.median(its[WARM_TURNS:]) for its in spent)
     slowest = max(spent[0][WARM_TURNS:])
-    spread = f"{min(spent[0][WARM_TURNS:]):.0f} to {slowest:.0f} in {size.turns} turns"
-    what = f"ms from the COMMIT of a public dataset of {FILES} files until a peer shows it, median; {spread}"
+    extremes = f"{min(spent[0][WARM_TURNS:]):.0f} to {slowest:.0f} in {size.turns} turns"
+    what = f"ms from the COMMIT of a public dataset of {FILES} files until a peer shows it, median; {extremes}"
     yield Row(NAMES[0], ours, f"{what}; logical replication {rival:.2g} ms", {"rival": rival, "slowest": slowest})
     yield Row(NAMES[1], ours / released, f"of the {released:.0f} ms of release 0.2.0")
 

@@ -117,6 +117,6 @@ def run(command: Sequence[str], environment: Mapping[str, str], folder: Path = R
 def ratio(name: str, ours: Sequence[float], rival: Sequence[float], what: str, amount: float, unit: str) -> Row:
     ratios = sorted(its / one for one, its in zip(ours, rival))
     our_rate, rival_rate = amount / statistics.median(ours), amount / statistics.median(rival)
-    spread = f"{ratios[0]:.3g} to {ratios[-1]:.3g} in {len(ratios)} rounds"
-    what = f"{what}: {number(our_rate)} and {number(rival_rate)} {unit} a second; {spread}"
+    extremes = f"{ratios[0]:.3g} to {ratios[-1]:.3g} in {len(ratios)} rounds"
+    what = f"{what}: {number(our_rate)} and {number(rival_rate)} {unit} a second; {extremes}"
     return Row(name, statistics.median(ratios), what, {"ours": our_rate, "rival": rival_rate, "units": amount})

@@ -38,7 +38,7 @@ class _Storage(ThreadingTCPServer):
     latency_s = 0.0
 
 
-class _Door(StreamRequestHandler):
+class _Handler(StreamRequestHandler):
     server: _Storage
 
     def handle(self) -> None:
@@ -54,7 +54,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     shared = max(FILES_MIN, SHARED_FILES * large // LARGE_FILES)
     with (
         testbed(directory, f"--share=atlas={SCOPE}") as (atlas, users, _),
-        _Storage(("127.0.0.1", 0), _Door) as storage,
+        _Storage(("127.0.0.1", 0), _Handler) as storage,
     ):
         threading.Thread(target=storage.serve_forever, daemon=True).start()
         execute(

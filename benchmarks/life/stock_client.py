@@ -100,9 +100,9 @@ def _server(home: Path, instance: Any) -> Iterator[str]:
 
 
 def _client_environment(home: Path) -> dict[str, str]:
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("RUCIO_")}
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("RUCIO_")}
     return {
-        **kept,
+        **inherited,
         "RUCIO_HOME": str(home),
         "RUCIO_CONFIG": str(home / "etc" / "client-root.cfg"),
         "NO_PROXY": "127.0.0.1",

@@ -40,7 +40,7 @@ GUESTS = {
     "own_time_beside_stock_guest": (2, "rucio-clients", 0.0, "2 connections as the stock client, without a pause"),
     "own_time_beside_flood": (8, "curl", 0.0, "8 connections without a pause"),
 }
-"""Gives for each row the guest's connections, her user agent, her pause, and this in words."""
+"""Gives for each row the guest's connections, her user agent, her pause, and a description."""
 READER = Sender("/nsync/public/records?text=muon", {}, 0.07)
 NAMES = (*GUESTS, "own_time_beside_readers")
 

@@ -56,8 +56,8 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         ):
             guest = _far_guest(cms, directory, server.port)
             seconds_of(guest, stock.RUCIO, "whoami")  # the first visit makes the account
-            place = json.dumps([RSE, lent_rse(atlas), storage.port])
-            seconds_of(client_environment(atlas), sys.executable, "-c", _ADD_RSE, place)
+            rse_json = json.dumps([RSE, lent_rse(atlas), storage.port])
+            seconds_of(client_environment(atlas), sys.executable, "-c", _ADD_RSE, rse_json)
             baseline = _rate(guest, _WITH_FOUR_THREADS, directory / "baseline", few)
             for name, count in zip(NAMES, (many, few)):
                 what = f"files a second for a guest's {count:,} files of 1 kB, at a round trip of 280 ms"

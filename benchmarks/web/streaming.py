@@ -103,8 +103,8 @@ def _compare(name: str, ours: Callable[[], None], rival: Callable[[], None], rou
     ratios = sorted(ours_s / rival_s for ours_s, rival_s in pairs)
     our_median_s, rival_median_s = (statistics.median(seconds) for seconds in zip(*pairs))
     medians = f"{our_median_s:.2f} and {rival_median_s:.2f}"
-    spread = f"{ratios[0]:.3g} to {ratios[-1]:.3g} in {rounds} rounds"
-    what = f"times the time of {what}, at a round trip of {1000 * ROUND_TRIP_S:.0f} ms: {medians} s; {spread}"
+    extremes = f"{ratios[0]:.3g} to {ratios[-1]:.3g} in {rounds} rounds"
+    what = f"times the time of {what}, at a round trip of {1000 * ROUND_TRIP_S:.0f} ms: {medians} s; {extremes}"
     return Row(name, statistics.median(ratios), what, {"ours": our_median_s, "rival": rival_median_s})
 
 

@@ -40,7 +40,7 @@ paths:
           description: |
             One DID on each line. A record also has `state`, `title`, `home`, `doi` and `record_id`, and a DID in
             SUSPENDED records has `state`. With `common_names`, these keys come only if the request has the header
-            `Nsync-Open-Data`. A kept row of withdrawn data has the state SUSPENDED and `withdrawn: true`.
+            `Nsync-Open-Data`. A leftover row of withdrawn data has the state SUSPENDED and `withdrawn: true`.
           headers:
             Nsync-Instances: {$ref: '#/components/headers/instances'}
             Link: {schema: {type: string}, description: 'The next page, with `rel="next"`. Without it, this is the last one.'}

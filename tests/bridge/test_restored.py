@@ -15,7 +15,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_access.tables import returned
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import audit, triggers
-from nsync.rucio_bridge.drift.compare import KEPT
+from nsync.rucio_bridge.drift.compare import LEFTOVER
 from nsync.store import migrations
 from nsync.store.logs.progress import branched_logs
 from nsync.store.sql.transactions import writing
@@ -148,7 +148,7 @@ def test_what_arrives_deletes_nothing_that_was_made_here(either: list[Instance],
     archived = "SELECT name, child_name FROM archive_contents"
     assert (atlas.query(archived), cms.query(archived)) == ([], [("a.zip", "f1")])
     assert any(messages.KEPT_AS_MADE_HERE in reason for reason in cms.parked().values())
-    kept = [one for one in diff(cms).differences if one.standing == KEPT]
+    kept = [one for one in diff(cms).differences if one.standing == LEFTOVER]
     assert {str(one.fact) for one in kept} == {
         "cms:d2",
         "cms:f1 in cms:d1",
@@ -163,7 +163,7 @@ def test_what_arrives_deletes_nothing_that_was_made_here(either: list[Instance],
     settle([atlas, cms])
     assert names([atlas]) == [{"d1", "d3"}], "what only stays here is not published again"
     with cms.sessions() as session:
-        (batch,) = {one.batch for one in parked.kept(session)}
+        (batch,) = {one.batch for one in parked.leftovers(session)}
     assert cms.bridge.publish_again(batch) == 5
     settle([atlas, cms])
     assert names([atlas, cms]) == [{"d1", "d2", "d3"}] * 2 and atlas.children("cms", "d2") == {"f1", "f2"}

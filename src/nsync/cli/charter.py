@@ -95,7 +95,7 @@ def replace_roots(
     """Replace the root keys of ORGANISATION: after a loss or a theft, to add a spare, or as its
     heir.
 
-    Give each key that it shall have as --root, also those that stay. The first run proposes the
+    Give each key that it shall have as --root, also those that stay. The first call proposes the
     change, and votes for it with your root.key. More than half of the members must approve, with
     'nsync approve ORGANISATION'. Then run the same command again to finish.
 

@@ -176,7 +176,7 @@ def _print_list(unresolved: Unresolved, all_: bool) -> None:
         _print_parked(unresolved.waiting_by_reason(), all_)
     else:
         _print_waiting(unresolved.waiting)
-    for batch, batch_facts in groupby(unresolved.kept(), key=lambda parked_fact: parked_fact.batch):
+    for batch, batch_facts in groupby(unresolved.leftovers(), key=lambda parked_fact: parked_fact.batch):
         click.echo(f"no longer shared, but still in this Rucio (batch '{batch}'):")
         _print_first((parked_fact.reason for parked_fact in batch_facts), all_)
     if unresolved.has_unwritten:

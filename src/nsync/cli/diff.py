@@ -44,7 +44,7 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
     unpublished  captured, and not published yet
     outruled     lost a conflict, or waits for the home of the scope
     withheld     cannot be shared; see 'nsync did withheld'
-    kept         removed from the namespace, and kept here; see 'nsync did kept'
+    kept         removed from the namespace, but still here; see 'nsync did kept'
     parked       cannot be written into this Rucio; see 'nsync conflict list'
 
     --repair removes no row that local rules or locks need, or that a local account made.

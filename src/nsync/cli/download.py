@@ -36,7 +36,7 @@ _COUNTED = {
     results.FILE_NOT_FOUND: "missing",
     results.FAILED: "missing",
 }
-"""Gives the words of the summary for the state of a file."""
+"""Gives the label in the summary for the state of a file."""
 _MAY_BE_LOST = "may be lost"
 
 
@@ -205,9 +205,9 @@ class _Report:
         return f"{files}, {size(int(task.completed))} of {size(job.bytes)}, after {task.elapsed or 0:.0f} s"
 
     def _summary(self, job: Download, seconds: float) -> str:
-        counts = {words: self._counts[words] for words in (*_COUNTED.values(), _MAY_BE_LOST)}
+        counts = {label: self._counts[label] for label in (*_COUNTED.values(), _MAY_BE_LOST)}
         counts["not finished"] = job.length - sum(counts.values())
-        text = ", ".join(f"{count} {words}" for words, count in counts.items() if count)
+        text = ", ".join(f"{count} {label}" for label, count in counts.items() if count)
         if self._problems:
             text += f" ({printable(', '.join(f'{code}: {count}' for code, count in sorted(self._problems.items())))})"
         if job.beyond_limit:

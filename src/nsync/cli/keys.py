@@ -33,13 +33,13 @@ def key() -> None:
 )
 @click.option(
     "--keep",
-    type=param_types.PLACE,
+    type=param_types.POSITION,
     multiple=True,
     help="Also accept what the old key signed up to SEQ:HASH, as --stolen lists it; may be repeated.",
 )
 @click.option(
     "--drop",
-    type=param_types.PLACE,
+    type=param_types.POSITION,
     multiple=True,
     help="Take the position SEQ:HASH out of a revocation, as 'nsync charter show' lists it; may be repeated.",
 )

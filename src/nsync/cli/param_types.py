@@ -288,7 +288,7 @@ def _root(text: str) -> str:
     return digits
 
 
-def _place(text: str) -> Place:
+def _position(text: str) -> Place:
     found = re.fullmatch(rf"([1-9][0-9]{{0,17}}):([0-9a-fA-F]{{{2 * ID_BYTES}}}),?", text.strip())
     if found is None:
         raise ValueError(f"should be SEQ:HASH with {2 * ID_BYTES} digits, as 'nsync key rotate --stolen' prints it")
@@ -318,7 +318,7 @@ HEADER = Form("name", _word)
 SOURCE = Form("name", _source)
 RENAMING = Form("old=new", _renaming)
 ROOT = Form("file|key", _root)
-PLACE = Form("seq:hash", _place)
+POSITION = Form("seq:hash", _position)
 
 
 # ---- Reads amounts of bytes as people write them. This needs no Rucio.

@@ -228,15 +228,15 @@ class Unresolved:
 
     def causes_by_reason(self) -> Iterator[ParkedFact]:
         """Yields the facts that this Rucio cannot take, in the order of their reasons."""
-        return (row for row in parked.by_reason(self._tx.session, causes=True) if row.kind is not BatchKind.KEPT)
+        return (row for row in parked.by_reason(self._tx.session, causes=True) if row.kind is not BatchKind.LEFTOVER)
 
     def waiting_by_reason(self) -> Iterator[ParkedFact]:
         """Yields the facts that only wait for others, in the order of their reasons."""
         return parked.by_reason(self._tx.session, causes=False)
 
-    def kept(self) -> Iterator[ParkedFact]:
+    def leftovers(self) -> Iterator[ParkedFact]:
         """Yields the facts that left the shared namespace and stay in this Rucio."""
-        return parked.kept(self._tx.session)
+        return parked.leftovers(self._tx.session)
 
     @property
     def waiting(self) -> int:
@@ -246,7 +246,7 @@ class Unresolved:
     @property
     def has_unwritten(self) -> bool:
         """Tells whether any batch waits to be written."""
-        return any(batch.kind is not BatchKind.KEPT for batch in self._all_batches.values())
+        return any(batch.kind is not BatchKind.LEFTOVER for batch in self._all_batches.values())
 
     # ---- in detail
 

@@ -72,7 +72,7 @@ class WithdrawalReport(NamedTuple):
 # ---- at a holder
 
 
-def held_here(tx: RucioTransaction, stated: Collection[Did]) -> dict[Did, tuple[int, int]]:
+def stored_here(tx: RucioTransaction, stated: Collection[Did]) -> dict[Did, tuple[int, int]]:
     """Counts the DIDs and the stored files that this Rucio has of each withdrawal. They are parked,
     either as leftover rows or because their removal waits."""
     dids, files = Counter[Did](), Counter[Did]()
@@ -93,7 +93,7 @@ def answer(database: RucioDatabase) -> Optional[WithdrawnHoldings]:
         stated = withdrawals.in_effect(tx.catalogue)
         if not stated or not database.is_known(tx):
             return None
-        counts = held_here(tx, stated)
+        counts = stored_here(tx, stated)
     newest_first = sorted(counts, key=lambda did: (-stated[did].stated_ms, did))
     return WithdrawnHoldings(
         _digest(stated), len(counts), tuple((_short_name(did), *counts[did]) for did in newest_first)
@@ -136,7 +136,7 @@ def of_others(tx: RucioTransaction) -> list[WithdrawalReport]:
     stated = withdrawals.in_effect(tx.catalogue)
     return [
         WithdrawalReport(did, stated[did].stated_ms, stated[did].reason, [_holder(tx.me.name, *counts)])
-        for did, counts in sorted(held_here(tx, stated).items())
+        for did, counts in sorted(stored_here(tx, stated).items())
         if not tx.charter.is_home(tx.me, did.scope)
     ]
 

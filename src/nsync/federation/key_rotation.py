@@ -5,7 +5,7 @@ and goes on where it was interrupted:
 
     what is found                               list a new key    revoke the old one
     only the key in use is valid                yes               when nobody needs it
-    a file KEY.new is left from an earlier run  yes, that one     when nobody needs it
+    a file KEY.new is left from an earlier try  yes, that one     when nobody needs it
     another key is valid beside the one in use  no                when nobody needs it
     the operator names the new key              unless it is      when nobody needs it
     anything, and the key was stolen            yes               at once, by the same manifest

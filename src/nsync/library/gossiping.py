@@ -257,7 +257,7 @@ class _Session:
         with database.reading() as tx:
             database.clone_check = self._clone_check.recall(tx.connection)
         self._answer_challenge = partial(self._clone_check.answer, key)
-        # As in a node, requests of peers have threads of their own, so that they hold up no step.
+        # As in a node, requests of peers have threads of their own, so that they block no step.
         self._reader, self._receiver = ThreadPoolExecutor(2, "nsync-peers"), ThreadPoolExecutor(2, "nsync-receive")
         self._writer = ThreadPoolExecutor(1, "nsync-write")
         self._woken = asyncio.Event()

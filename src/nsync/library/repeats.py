@@ -191,7 +191,7 @@ def _closed_among(
     # The home accepts attachments by closing or reopening, and may state those of a grantee itself.
     entries = tx.catalogue.tables.entries(foreign | (parents - closed_or_reopened))
     closed = {did_of(did) for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.closed}
-    # The home may have closed it already, after the first run or because the grantee has asked.
+    # The home may have closed it already, after the first call or because the grantee has asked.
     if is_retry:
         return closed | foreign
     asked = tx.catalogue.waiting_statements(me, [close_key(parent) for parent in foreign])

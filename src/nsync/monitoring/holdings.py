@@ -20,7 +20,7 @@ from nsync.preservation.mirrors.manage import MirrorReport
 
 
 @dataclass
-class HeldBytes:
+class StoredBytes:
     """Sums up what one organisation holds. A file counts once for each dataset that it is in."""
 
     total: int = 0
@@ -54,7 +54,7 @@ class HoldingsReport(NamedTuple):
 
     organisation: str
     """The organisation of this instance."""
-    held: dict[str, HeldBytes]
+    stored: dict[str, StoredBytes]
     mirrors: list[MirrorReport]
 
 
@@ -69,10 +69,10 @@ def report() -> HoldingsReport:
         return HoldingsReport(settings.me.organisation, by_organisation(copies.each(tx.connection)), reports)
 
 
-def by_organisation(datasets: Iterable[PublicDataset]) -> dict[str, HeldBytes]:
+def by_organisation(datasets: Iterable[PublicDataset]) -> dict[str, StoredBytes]:
     """Sums up any number of datasets by their holders."""
-    held: dict[str, HeldBytes] = {}
+    stored: dict[str, StoredBytes] = {}
     for dataset in datasets:
         for holding in dataset.holdings:
-            held.setdefault(holding.organisation, HeldBytes()).add(dataset, holding)
-    return held
+            stored.setdefault(holding.organisation, StoredBytes()).add(dataset, holding)
+    return stored

@@ -101,7 +101,7 @@ class Comparing:
         self._changed.set()
 
     async def catch_up(self) -> None:
-        """Compares and counts what is due now. What changes meanwhile is left for the next run."""
+        """Compares and counts what is due now. What changes meanwhile is left for next time."""
         for _ in range(ROUNDS_MIN + await self._threads.run(self._count_due)):
             if not await self._round():
                 break

@@ -3,7 +3,7 @@ They wait for the operator.
 
 The facts of one batch wait together, so that a changeset becomes visible as a whole or not at all.
 A batch is a changeset, with later facts that depend on it. If the operator accepts a batch
-partially, each of its facts waits alone, and holds up only the facts that depend on it by key.
+partially, each of its facts waits alone, and blocks only the facts that depend on it by key.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 _PARKED = schema.parked.c
 BATCH_COLUMNS = (_PARKED.changeset, _PARKED.kind, _PARKED.author)
 """The columns that `Batch.in_row` reads."""
-_IS_KEPT = _PARKED.kind == BatchKind.KEPT.value
+_IS_LEFTOVER = _PARKED.kind == BatchKind.LEFTOVER.value
 _IN_HIDDEN_BATCH = _PARKED.kind == BatchKind.HIDDEN.value
 _IS_HIDDEN = _IN_HIDDEN_BATCH & _PARKED.is_cause
 _WAITS_ALONE = (_PARKED.kind == BatchKind.PARTIAL.value) | _IN_HIDDEN_BATCH
-DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_KEPT & ~_IN_HIDDEN_BATCH
-"""The condition for facts that have a reason of their own, and are neither hidden nor kept."""
+DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_LEFTOVER & ~_IN_HIDDEN_BATCH
+"""The condition for facts that have a reason of their own, and are neither hidden nor leftover."""
 
 BATCH_CHARS_MAX = 100
 """How much of the name of a hidden DID is in the name of its batch, which has 128
@@ -44,7 +44,7 @@ characters."""
 _AFFIXES = {
     BatchKind.WHOLE: ("", ""),
     BatchKind.PARTIAL: ("", " rest"),
-    BatchKind.KEPT: ("", " left"),
+    BatchKind.LEFTOVER: ("", " left"),
     BatchKind.HIDDEN: ("hidden: ", " rest"),
 }
 """What stands before and after the changeset in the name of a batch. Names are stored and typed
@@ -238,14 +238,14 @@ def listing(session: Session, batch: Optional[str] = None, causes: Optional[bool
 def first_attachment(connection: Connection, parent: Did) -> Optional[ParkedFact]:
     """Returns one of the parked attachments to `parent`; None if there is none."""
     low = key_column(Attachment(parent, parent))[: prefix_bytes(parent)]
-    is_in = (_PARKED.key >= low) & (_PARKED.key < low + b"\xff") & ~_IS_KEPT
+    is_in = (_PARKED.key >= low) & (_PARKED.key < low + b"\xff") & ~_IS_LEFTOVER
     row = connection.execute(select(schema.parked).where(is_in).order_by(_PARKED.key).limit(1)).first()
     return None if row is None else _parked_fact(row)
 
 
-def kept(session: Session) -> Iterator[ParkedFact]:
+def leftovers(session: Session) -> Iterator[ParkedFact]:
     """Yields the facts that left the namespace and stay in this Rucio, the oldest first."""
-    return _listing(session, _IS_KEPT)
+    return _listing(session, _IS_LEFTOVER)
 
 
 def dids_with_rows(session: Session) -> Iterator[list[Did]]:
@@ -257,9 +257,9 @@ def dids_with_rows(session: Session) -> Iterator[list[Did]]:
         after = rows[-1].key
 
 
-def count_kept(connection: Connection) -> int:
+def count_leftovers(connection: Connection) -> int:
     """Returns how many facts left the namespace and stay in this Rucio."""
-    return connection.execute(select(func.count()).where(_IS_KEPT)).scalar_one()
+    return connection.execute(select(func.count()).where(_IS_LEFTOVER)).scalar_one()
 
 
 def newest_cause(connection: Connection, instance: Optional[str] = None) -> Optional[ParkedFact]:
@@ -272,7 +272,7 @@ def newest_cause(connection: Connection, instance: Optional[str] = None) -> Opti
     return None if row is None else _parked_fact(row)
 
 
-class KeptRows(NamedTuple):
+class LeftoverRows(NamedTuple):
     """Sums up the facts of one batch that stay in this Rucio with the same code."""
 
     changeset: str
@@ -283,12 +283,12 @@ class KeptRows(NamedTuple):
     facts: int
 
 
-def kept_batches(connection: Connection) -> list[KeptRows]:
+def leftover_batches(connection: Connection) -> list[LeftoverRows]:
     """Sums up the facts that left the namespace and stay in this Rucio, by batch and code."""
     group = (_PARKED.batch, _PARKED.code)
     firsts = (func.min(_PARKED.changeset), func.min(_PARKED.reason), func.min(_PARKED.withdrawal))
-    query = select(*firsts, func.count()).where(_IS_KEPT).group_by(*group).order_by(*group)
-    return [KeptRows(*row) for row in connection.execute(query)]
+    query = select(*firsts, func.count()).where(_IS_LEFTOVER).group_by(*group).order_by(*group)
+    return [LeftoverRows(*row) for row in connection.execute(query)]
 
 
 def by_reason(session: Session, causes: bool) -> Iterator[ParkedFact]:
@@ -394,7 +394,7 @@ def _make_partial(session: Session, batch: Batch) -> None:
 
 def why_not_accepted(batch: str, kind: BatchKind) -> str:
     """Says why a batch that does not wait as a whole cannot be accepted partially."""
-    if kind is not BatchKind.KEPT:
+    if kind is not BatchKind.LEFTOVER:
         return f"{batch!r} is accepted already: the node writes what fits, every 30 s"
     return (
         f"{batch!r} left the shared namespace and stays here until nothing here needs it any more (see its reasons);"

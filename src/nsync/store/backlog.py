@@ -136,7 +136,7 @@ def save(connection: Connection, backlog: StoredBacklog) -> None:
     if load(connection) == (StoredBacklog() if backlog.is_empty else backlog):
         return
     if backlog.is_empty:
-        connection.execute(delete(schema.kept).where(schema.kept.c.name == _NAME))
+        connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _NAME))
         return
     lags = [(author, *lag) for author, lag in sorted(backlog.lags.items())]
     values = (lags, sorted(backlog.waiting_scopes), backlog.began_ms, backlog.began_ops)

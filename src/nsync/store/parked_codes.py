@@ -20,7 +20,7 @@ class BatchKind(Enum):
     """They are written together, or not at all."""
     PARTIAL = "partial"
     """Each one waits alone."""
-    KEPT = "kept"
+    LEFTOVER = "kept"  # the stored value, which has nothing to do with kept copies
     """They left the namespace, and stay until nothing here needs them."""
     HIDDEN = "hidden"
     """The operator hides a DID. Each fact waits alone, and the batch is not tried again."""

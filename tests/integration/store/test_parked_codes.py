@@ -101,7 +101,7 @@ def test_the_batches_of_a_release_get_their_changesets_and_authors(engine, upgra
     batches = {
         "cms 1-2": Batch("cms 1-2", author="cms"),
         "cms-b 30-41 rest": Batch("cms-b 30-41", BatchKind.PARTIAL, "cms-b"),
-        "cms 1-2 left": Batch("cms 1-2", BatchKind.KEPT, "cms"),
+        "cms 1-2 left": Batch("cms 1-2", BatchKind.LEFTOVER, "cms"),
         "cms RSE LEFT rest": Batch("cms RSE LEFT", BatchKind.PARTIAL, "cms"),
         "charter 1-2": Batch("charter 1-2", author="charter"),
         "charter version 3": Batch("charter version 3"),
@@ -202,7 +202,7 @@ def test_the_code_decides_what_peers_are_told_and_not_the_wording(session):
 def test_the_kind_decides_how_a_batch_waits_and_not_its_name(session):
     batch = Batch("hidden: what is left")
     parked.park(session, batch, [DID], {DID: Reason(ReasonCode.LOCAL, "no room")}, 1)
-    assert parked.batches(session) == [batch] and not list(parked.kept(session)) and not parked.hides_any(session)
+    assert parked.batches(session) == [batch] and not list(parked.leftovers(session)) and not parked.hides_any(session)
     assert parked.accept(session, batch.name) == (batch.as_kind(BatchKind.PARTIAL), 1)
     assert parked.batches(session) == [batch.as_kind(BatchKind.PARTIAL)]
 

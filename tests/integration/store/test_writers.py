@@ -131,8 +131,8 @@ def test_each_key_is_read_once_in_bounded_memory(writer: Connection) -> None:
 
 @pytest.mark.parametrize("count", [0, queries.FEW_ROWS, queries.FEW_ROWS + 1])
 def test_few_and_many_rows_are_streamed_whole(writer: Connection, count: int) -> None:
-    bulk_insert(writer, schema.kept.name, ("name", "value"), [(str(i), b"") for i in range(count)])
-    parts = list(streamed(writer, f"SELECT name FROM {schema.kept.name}", {}, 7))
+    bulk_insert(writer, schema.named_value.name, ("name", "value"), [(str(i), b"") for i in range(count)])
+    parts = list(streamed(writer, f"SELECT name FROM {schema.named_value.name}", {}, 7))
     assert sorted(int(name) for part in parts for (name,) in part) == list(range(count))
     assert all(0 < len(part) <= 7 for part in parts)
 

@@ -137,7 +137,7 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
         page.keyboard.press(key)
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
     expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
-    expect(page.locator(".held")).to_have_text(messages.ORGANISATIONS_WITH_ALL_FILES.format(2))
+    expect(page.locator(".holder-count")).to_have_text(messages.ORGANISATIONS_WITH_ALL_FILES.format(2))
     expect(page.locator(".copies li")).to_have_text(
         [
             messages.PAGE_HOLDER_ON_TAPE.format("atlas"),

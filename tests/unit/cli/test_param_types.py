@@ -78,7 +78,7 @@ def test_a_value_is_understood(form: param_types.Form, typed: str, meant: object
         (param_types.FUTURE, "9999-12-31T23:59-12:00", messages.INVALID_TIME),
         (param_types.FUTURE, "2020-01-01T01:00+01:00", messages.IN_THE_PAST.format("2020-01-01 00:00:00 UTC")),
         (param_types.NEW_INSTANCE, "s" * 20, messages.UP_TO.format(19)),
-        (param_types.PLACE, "7:abab", "with 32 digits"),
+        (param_types.POSITION, "7:abab", "with 32 digits"),
         (param_types.NAME, "caf\udce9", messages.NOT_UTF_8),
     ],
 )

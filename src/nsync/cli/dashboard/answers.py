@@ -17,7 +17,7 @@ from nsync.wording import counted, size
 
 if TYPE_CHECKING:
     from nsync.instance.config import PublicSettings
-    from nsync.monitoring.holdings import HeldBytes
+    from nsync.monitoring.holdings import StoredBytes
     from nsync.monitoring.overview import Case, Overview, ProblemKind, Problems
     from nsync.preservation.copies.report import CopyOverview
     from nsync.preservation.copies.tables import CopySum
@@ -58,8 +58,8 @@ def state(_: Mapping[str, str]) -> dict[str, Any]:
 def holdings(_: Mapping[str, str]) -> dict[str, Any]:
     """Returns the table of what each organisation holds and has verified, and that of the
     mirrors."""
-    me, held, mirrors = library.holdings.report()
-    names = sorted(held, key=lambda name: (name != me, name))
+    me, stored, mirrors = library.holdings.report()
+    names = sorted(stored, key=lambda name: (name != me, name))
     return {
         "holders": {
             "columns": (
@@ -71,7 +71,7 @@ def holdings(_: Mapping[str, str]) -> dict[str, Any]:
                 "oldest verification",
                 "bad files",
             ),
-            "rows": [_holder_row(_marked(name, me), held[name]) for name in names],
+            "rows": [_holder_row(_marked(name, me), stored[name]) for name in names],
         },
         "mirrors": {
             "columns": ("mirror", "RSE", "state", "copied", "bytes", "datasets", "budget"),
@@ -121,15 +121,15 @@ def _marked(name: str, me: str) -> str:
     return f"{name} (here)" if name == me else name
 
 
-def _holder_row(name: str, held: HeldBytes) -> list[Any]:
+def _holder_row(name: str, stored: StoredBytes) -> list[Any]:
     return [
         name,
-        size(held.total),
-        size(held.for_others),
-        _share(held.checked, held.total),
-        _share(held.read, held.total),
-        ("none yet", "waits") if held.oldest_check_ms is None else texts.ago(held.oldest_check_ms, wall_ms()),
-        (str(held.bad_files), "bad") if held.bad_files else ("none known", "unknown"),
+        size(stored.total),
+        size(stored.for_others),
+        _share(stored.checked, stored.total),
+        _share(stored.read, stored.total),
+        ("none yet", "waits") if stored.oldest_check_ms is None else texts.ago(stored.oldest_check_ms, wall_ms()),
+        (str(stored.bad_files), "bad") if stored.bad_files else ("none known", "unknown"),
     ]
 
 
@@ -233,7 +233,7 @@ def _lines_and_advice(case: Case) -> tuple[Sequence[CaseLine], str]:
 
 def _case(case: Case, me: str) -> dict[str, Any]:
     effects = [
-        f"{'it' if name == case.subject else name} is incomplete {_places(instances, me)}"
+        f"{'it' if name == case.subject else name} is incomplete {_where(instances, me)}"
         for name, instances in case.incomplete.items()
     ]
     named = list(effects[:EFFECTS_MAX])
@@ -247,7 +247,7 @@ def _case(case: Case, me: str) -> dict[str, Any]:
     return {"subject": case.subject, "is_did": case.is_did, "lines": lines, "command": case.command}
 
 
-def _places(instances: list[str], me: str) -> str:
+def _where(instances: list[str], me: str) -> str:
     *first, last = ("here" if name == me else f"at {name}" for name in instances)
     return f"{', '.join(first)} and {last}" if first else last
 

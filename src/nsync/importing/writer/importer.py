@@ -62,7 +62,7 @@ _Step = Callable[["_Import"], list[ImportOutcome]]
 
 
 class Importer:
-    """Imports from one source, whose name must stay the same from run to run. `account` owns the
+    """Imports from one source, whose name must stay the same in each import. `account` owns the
     new scopes and DIDs. With `dry_run` the outcomes are the same, and no row stays.
 
     All methods raise ConfigError if this Rucio cannot take any import.
@@ -435,7 +435,7 @@ def _independent(items: Sequence[ImportedDid]) -> Iterator[list[ImportedDid]]:
 #
 # A later batch may depend on an earlier one: a container needs its datasets, and a DOI or a file
 # may be there already. So the items that last named the same things are written again before it.
-# One long transaction would instead lock Rucio's rows until the run ends.
+# One long transaction would instead lock Rucio's rows until the import ends.
 
 
 _TABLES = """

@@ -173,7 +173,7 @@ _ROWS = (
     HealthCheck("old-root", QUICK, federation.old_roots,
                 "a replacement of root keys is not finished",
                 fix="nsync charter show", doctor="keys",
-                advice="A member has new [root keys](root_keys.md), and none has signed a manifest yet. Their holder"
+                advice="A member has new [root keys](root_keys.md), and none has signed a manifest yet. Their owner"
                        " runs `nsync charter roots` again; a new heir [starts its sidecar](ending.md)."),
     HealthCheck("old-key", SLOW, federation.old_keys,
                 "an old key is not revoked yet",
@@ -222,7 +222,8 @@ _ROWS = (
                 "1 private DID was shared through another member", "{} private DIDs were shared through other members",
                 fix="nsync did withdraw", needs=Needs.KNOWN_RUCIO, doctor="exposed data",
                 advice="A node up to 0.4.0 has [shared your private data](taking_back.md#data-that-another-member-has-"
-                       "exposed), because another member's collection held them. Run the command in the message."),
+                       "exposed), because another member's collection contained them. Run the command in the"
+                       " message."),
     HealthCheck("listed-by-rucio", QUICK, data.listed_by_rucio,
                 "Rucio's public route lists data that are not public",
                 needs=Needs.KNOWN_RUCIO, doctor="exposed data",
@@ -374,7 +375,7 @@ _ROWS = (
                 "1 file is kept for a rule", "{} files are kept for rules",
                 fix="nsync did kept", needs=Needs.KNOWN_RUCIO, is_note=True, doctor="kept",
                 advice="A rule keeps files that others still offer."),
-    HealthCheck("kept-row", QUICK, waiting.kept_rows,
+    HealthCheck("kept-row", QUICK, waiting.leftover_rows,
                 "1 row has left the namespace but remains here", "{} rows have left the namespace but remain here",
                 fix="nsync conflict list", is_note=True, doctor="kept",
                 advice="Rows have left the shared namespace, and [stay](kept.md#rows-that-stay)."),

@@ -9,7 +9,7 @@ from shlex import quote
 from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files
-from nsync.rucio_bridge.parked import KeptRows
+from nsync.rucio_bridge.parked import LeftoverRows
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches
 from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
@@ -39,7 +39,7 @@ def who_can_unpark(code: ReasonCode, instance: str, author: str) -> tuple[str, .
 def parked_facts(subject: Subject) -> Iterator[Fault]:
     """Counts the facts that do not fit into this Rucio, and gives the newest reason."""
     total = subject.report.counts.parked
-    if total and (count := total - parked.count_kept(subject.connection)) > 0:
+    if total and (count := total - parked.count_leftovers(subject.connection)) > 0:
         cause = parked.newest_cause(subject.connection)
         why = "" if cause is None else f". Last parked: {cause.changeset}: {cause.reason}"
         yield Fault(f"this Rucio cannot store {count} of the shared facts{why}", things=count)
@@ -56,21 +56,21 @@ def parked_at_peers(subject: Subject) -> Iterator[Fault]:
             yield Fault(text, who="" if author_acts else peer.name)
 
 
-def kept_rows(subject: Subject) -> Iterator[Fault]:
+def leftover_rows(subject: Subject) -> Iterator[Fault]:
     """Finds the rows that stay because something here needs them, with one line for each withdrawal
     or other changeset. One that has a line about its kept files gets no second one."""
     if not subject.report.counts.parked:
         return
-    by_event: dict[str, list[KeptRows]] = {}
-    for kept in parked.kept_batches(subject.connection):
-        by_event.setdefault(kept.withdrawal or kept.changeset, []).append(kept)
+    by_event: dict[str, list[LeftoverRows]] = {}
+    for batch in parked.leftover_batches(subject.connection):
+        by_event.setdefault(batch.withdrawal or batch.changeset, []).append(batch)
     with_files = set[str]()
     if by_event and subject.has(Needs.KNOWN_RUCIO):
         with_files = changesets_of_files(subject.connection)
     lines = []
     for batches in by_event.values():
-        if with_files.isdisjoint(kept.changeset for kept in batches):
-            lines.append((min(kept.reason for kept in batches), sum(kept.facts for kept in batches)))
+        if with_files.isdisjoint(batch.changeset for batch in batches):
+            lines.append((min(batch.reason for batch in batches), sum(batch.facts for batch in batches)))
     for reason_text, rows in lines[:NAMED_MAX]:
         more = f" ({rows} rows in all)" if rows > 1 else ""
         yield Fault(reason_text + more, things=rows)

@@ -144,7 +144,7 @@ class ReleaseMarks:
 def _forget(connection: Connection, release_id: str) -> None:
     """Removes the marks and the lease of a release."""
     replica_marks.remove(connection, "t.run = :run", run=release_id)
-    connection.execute(delete(schema.kept).where(schema.kept.c.name == _LEASE + release_id))
+    connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _LEASE + release_id))
 
 
 # ---- the node's part
@@ -170,7 +170,7 @@ def tidy(database: RucioDatabase, now_ms: int) -> None:
 
 
 def _expired_releases(connection: Connection, now_ms: int) -> list[str]:
-    leases = connection.execute(select(schema.kept).where(schema.kept.c.name.startswith(_LEASE)))
+    leases = connection.execute(select(schema.named_value).where(schema.named_value.c.name.startswith(_LEASE)))
     return [name.removeprefix(_LEASE) for name, until_ms in leases if int(until_ms) < now_ms]
 
 

@@ -25,7 +25,7 @@ VERIFICATIONS_MAX = 20
 CHECKS_MAX = 4
 """Limits the verifications whose checks of one dataset at one RSE are stored."""
 
-_ROW, _VERIFICATION = schema.verified.c, schema.verify_run.c
+_ROW, _VERIFICATION = schema.verified.c, schema.verification.c
 
 
 class LeftOut(NamedTuple):
@@ -289,7 +289,8 @@ def open_verifications(connection: Connection) -> list[OpenVerification]:
     """Returns the verifications that have not ended, the last seen first."""
     return list(
         map(
-            OpenVerification._make, connection.execute(select(schema.verify_run).order_by(_VERIFICATION.seen_ms.desc()))
+            OpenVerification._make,
+            connection.execute(select(schema.verification).order_by(_VERIFICATION.seen_ms.desc())),
         )
     )
 
@@ -298,9 +299,9 @@ def note_verification(connection: Connection, verification: OpenVerification) ->
     """Notes that a verification is at work, and forgets the oldest ones if there are too many."""
     other_keys = [other.key for other in open_verifications(connection) if other.key != verification.key]
     end_verifications(connection, [verification.key, *other_keys[VERIFICATIONS_MAX - 1 :]])
-    connection.execute(insert(schema.verify_run).values(verification._asdict()))
+    connection.execute(insert(schema.verification).values(verification._asdict()))
 
 
 def end_verifications(connection: Connection, keys: Collection[str]) -> None:
     """Forgets verifications, so that the next ones begin anew."""
-    connection.execute(delete(schema.verify_run).where(_VERIFICATION.key.in_(keys)))
+    connection.execute(delete(schema.verification).where(_VERIFICATION.key.in_(keys)))

@@ -313,8 +313,8 @@ def _with_intact_file(check: CheckProgress, copy: FileCopy, answer: Probed) -> C
 # ---- When the bad files of an RSE may be declared, and when they are too many
 #
 # A disk that is not mounted answers 404 for every file. So bad files wait until enough files around
-# them are checked. The share is taken over a window and not over the run: a million right files
-# must not hide that all files since ten minutes are missing.
+# them are checked. The share is taken over a window and not over the whole verification: a million
+# right files must not hide that all files since ten minutes are missing.
 
 
 WINDOW_FILES = 200

@@ -34,5 +34,5 @@ def note_writing(connection: Connection) -> None:
 
 def note_adapted(connection: Connection) -> None:
     """Records that the rows are those of the installed release."""
-    connection.execute(delete(schema.kept).where(schema.kept.c.name == _MARK))
+    connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _MARK))
     note_writing(connection)

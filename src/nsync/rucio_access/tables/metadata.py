@@ -331,14 +331,14 @@ _CHANGE_ATTACHMENTS = BoundQuery(
 _EVENTS = f"(SELECT sum(c.events) FROM {CONTENTS.name} c WHERE {same('c', *_DID)})"
 _ADD_UP_EVENTS = BoundQuery(_DID, lambda sql: sql.update(DIDS.name, f"events = {_EVENTS}, updated_at = :now", _AT_DID))
 _REPLACE_JSON = BoundQuery(
-    (*_DID, "kept", "gone"),
+    (*_DID, "new_values", "gone"),
     lambda sql: (
         f"""
-    WITH was AS ({sql.delete(DID_META.name, _AT_DID)} RETURNING {DID_META.name}.*, s.kept, s.gone)
+    WITH was AS ({sql.delete(DID_META.name, _AT_DID)} RETURNING {DID_META.name}.*, s.new_values, s.gone)
     INSERT INTO {DID_META.name} (scope, name, did_type, meta, created_at, updated_at)
     SELECT scope, name, did_type,
         (CASE WHEN jsonb_typeof(meta) = 'object' THEN meta ELSE '{{}}' END
-            - ARRAY(SELECT jsonb_array_elements_text(CAST(gone AS jsonb)))) || CAST(kept AS jsonb),
+            - ARRAY(SELECT jsonb_array_elements_text(CAST(gone AS jsonb)))) || CAST(new_values AS jsonb),
         created_at, :now
     FROM was
     """
@@ -349,11 +349,11 @@ _REPLACE_JSON = BoundQuery(
 Rucio reads the JSON without a lock, and writes it back whole. After an UPDATE, a user who has
 waited for this transaction would undo its keys. This way, that user's call fails instead."""
 _ADD_JSON = BoundQuery(
-    (*_DID, "kept", "gone"),
+    (*_DID, "new_values", "gone"),
     lambda sql: (
         f"""
     INSERT INTO {DID_META.name} (scope, name, meta, created_at, updated_at)
-    SELECT s.scope, s.name, CAST(s.kept AS jsonb), :now, :now FROM {sql.rows}
+    SELECT s.scope, s.name, CAST(s.new_values AS jsonb), :now, :now FROM {sql.rows}
     ON CONFLICT (scope, name) DO NOTHING
     """
     ),

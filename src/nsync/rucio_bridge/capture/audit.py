@@ -123,7 +123,7 @@ def request(connection: Connection, reason: Union[AuditReason, str], scope: Opti
         reason = AuditReason(MISSED, reason)
     connection.execute(insert(schema.audit).values(**reason.columns(), scope=scope))
     if scope is None:
-        connection.execute(delete(schema.kept).where(schema.kept.c.name == _AUDITED))
+        connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _AUDITED))
 
 
 def request_for_own_branch(connection: Connection) -> None:

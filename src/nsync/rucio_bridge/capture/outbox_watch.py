@@ -50,7 +50,7 @@ VALUE_BYTES_MAX = 64
 Wake = Callable[[], None]
 T = TypeVar("T")
 
-_BRANCH, _NAMED_VALUE = schema.branch.c, schema.kept.c
+_BRANCH, _NAMED_VALUE = schema.branch.c, schema.named_value.c
 _CAPTURED = select(func.min(schema.outbox.c.id))
 _NUMBERS = {
     "#captured": _CAPTURED,

@@ -68,13 +68,13 @@ publish counts as unpublished."""
 AVAILABILITY = "availability"
 """The field of a file that tells whether it is lost. It is not shared."""
 MISSING, EXTRA, OTHER = "missing row", "row too much", "other value"
-STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, KEPT, PARKED = (
+STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, LEFTOVER, PARKED = (
     "drift",
     "unheard",
     "unpublished",
     "outruled",
     "withheld",
-    "kept",
+    "kept",  # the public name of a leftover row
     "parked",
 )
 
@@ -113,12 +113,12 @@ class Difference(NamedTuple):
     owner: str
     """Who decides about it: the home of the scope, or the instance of the RSE."""
     why: str = ""
-    """Why the row is kept or withheld, or why no repair helps."""
+    """Why the row is left over or withheld, or why no repair helps."""
 
     @property
     def resolve(self) -> str:
         """Says what resolves the difference."""
-        if self.standing in (KEPT, WITHHELD):
+        if self.standing in (LEFTOVER, WITHHELD):
             return self.why
         if self.standing == UNPUBLISHED:
             return "the node publishes it"
@@ -216,13 +216,15 @@ class Comparison:
 
     def _leftovers(self, scope: Optional[str]) -> Iterator[Difference]:
         """Yields the rows that stay here although their facts left the namespace (R5.7)."""
-        leftovers = (leftover for leftover in parked.kept(self.session) if scope in (None, scope_of(leftover.fact)))
+        leftovers = (
+            leftover for leftover in parked.leftovers(self.session) if scope in (None, scope_of(leftover.fact))
+        )
         while part := list(islice(leftovers, PART_FACTS)):
             rows = self.rows.read([leftover.fact for leftover in part])
-            self.counts[KEPT] += len(part)
+            self.counts[LEFTOVER] += len(part)
             for leftover in part:
                 fact = leftover.fact
-                yield Difference(fact, EXTRA, "", None, rows.get(fact), KEPT, self.owner(fact), leftover.reason)
+                yield Difference(fact, EXTRA, "", None, rows.get(fact), LEFTOVER, self.owner(fact), leftover.reason)
 
     def _was_never_available(self, fact: Fact, row: Entry) -> bool:
         """Tells whether this is a replica of this instance that capture does not publish, since it

@@ -163,14 +163,14 @@ _IS_BELOW = """
     EXISTS (
         SELECT 1 FROM contents c
         WHERE c.child_scope = {scope} AND c.child_name = {name} AND ((c.scope, c.name) IN (
-            WITH RECURSIVE held (scope, name) AS (
+            WITH RECURSIVE below (scope, name) AS (
                 SELECT CAST(scope AS TEXT), CAST(name AS TEXT) FROM dids WHERE scope = :scope AND name = :name
                 UNION
                 SELECT i.child_scope, i.child_name
-                FROM held h JOIN dids d ON d.scope = h.scope AND d.name = h.name AND d.did_type = 'C'
+                FROM below b JOIN dids d ON d.scope = b.scope AND d.name = b.name AND d.did_type = 'C'
                 JOIN contents i ON i.scope = d.scope AND i.name = d.name
             )
-            SELECT scope, name FROM held
+            SELECT scope, name FROM below
         )) IS TRUE
     )
     """

@@ -50,7 +50,7 @@ def _end_undone(tx: RucioTransaction) -> None:
     foreign = {did for did in tx.catalogue.changed_withdrawals if not tx.charter.is_home(tx.me, did.scope)}
     if not foreign - withdrawals.of(tx.catalogue, foreign).keys():
         return
-    for facts in chunks([row.fact for row in parked.kept(tx.session) if row.code is ReasonCode.WITHDRAWN]):
+    for facts in chunks([row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]):
         covered = withdrawals.covering(tx.catalogue, set(map(did_of, facts)))
         parked.change_reason(tx.session, [fact for fact in facts if did_of(fact) not in covered], _UNDONE)
 

@@ -10,7 +10,7 @@ within a savepoint. If it fails, the first of these steps that applies is taken:
 
 Rows that an import has locked are parked too, so that the rest of the log need not wait for it.
 
-A second run writes nothing, so whatever waits can simply be tried again.
+A second call writes nothing, so whatever waits can simply be tried again.
 """
 
 from __future__ import annotations

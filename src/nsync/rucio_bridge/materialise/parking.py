@@ -156,7 +156,7 @@ class Parking:
         self.release([fact for fact in gone if fact not in leftovers])
         if leftovers:
             self._has_leftovers = True
-            self._park(leftovers, leftovers, self.batch.as_kind(BatchKind.KEPT), had_row=leftovers)
+            self._park(leftovers, leftovers, self.batch.as_kind(BatchKind.LEFTOVER), had_row=leftovers)
 
     def leave_out(self) -> bool:
         """Lets refused facts wait alone, so that the next try leaves them out. Returns False if

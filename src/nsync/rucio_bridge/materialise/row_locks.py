@@ -193,7 +193,7 @@ def _try_without_writers(tx: RucioTransaction, table: str) -> bool:
         return True
     if locked.table != table:
         return False
-    # That mode admits Rucio's SELECT FOR UPDATE. A stronger one admits only its own holder.
+    # That mode admits Rucio's SELECT FOR UPDATE. A stronger one admits only its owner.
     LOG.warning("that was not enough; Rucio's writes to %s wait until the changeset is written", table)
     has_table = _wait_for(tx.connection, f"LOCK TABLE {table} IN EXCLUSIVE MODE", TABLE_WAIT_MS)
     return has_table and _try(tx, has_savepoint=True) is None

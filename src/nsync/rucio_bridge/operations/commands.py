@@ -142,7 +142,7 @@ class Commands:
         for years, and nobody waits for it."""
         if now_ms < self._rests_until.get(batch.name, 0):
             return True
-        count = parked.count(tx.session, batch.name) if batch.kind is BatchKind.KEPT else 0
+        count = parked.count(tx.session, batch.name) if batch.kind is BatchKind.LEFTOVER else 0
         if count > LEFTOVER_ROWS_MAX:
             self._rests_until[batch.name] = now_ms + count * REST_MS
         return False
@@ -159,7 +159,7 @@ class Commands:
 def publish_again(tx: RucioTransaction, batch: str) -> int:
     """Captures what of `batch` left the namespace, stays in this Rucio, and belongs to this
     organisation (R5.7). Returns how many facts that are. Raises ConfigError if there are none."""
-    leftovers = (parked_fact.fact for parked_fact in parked.kept(tx.session) if parked_fact.batch == batch)
+    leftovers = (parked_fact.fact for parked_fact in parked.leftovers(tx.session) if parked_fact.batch == batch)
     own = [fact for fact in leftovers if tx.charter.is_home(tx.me, scope_of(fact) or "")]
     if not own:
         raise ConfigError(f"nothing of {batch!r} was made here and left the namespace; 'nsync diff' lists what did")

@@ -2,8 +2,8 @@
 local rules or users need stays, with all that is in it.
 
 It works in parts, each a transaction of its own. Each part looks again at what is there. So the
-process may be killed at any moment, and another run removes the rest. The triggers must be dropped
-before; otherwise the removal would be captured.
+process may be killed at any moment, and another call removes the rest. The triggers must be
+dropped before; otherwise the removal would be captured.
 """
 
 from __future__ import annotations

@@ -170,7 +170,7 @@ def _release_restored_rows(tx: RucioTransaction, did: Did) -> None:
     if not withdrawn.among(tx.connection, [did]):
         return
     since_ms = withdrawn.since_ms(tx.connection, did)
-    for facts in chunks([row.fact for row in parked.kept(tx.session) if row.code is ReasonCode.WITHDRAWN]):
+    for facts in chunks([row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]):
         covering, slots = withdrawals.covering(tx.catalogue, set(map(did_of, facts))), tx.catalogue.slots(facts)
         released = []
         for fact in facts:

@@ -24,7 +24,7 @@ def reason(connection: Connection, author: bytes) -> Optional[str]:
 def forget(connection: Connection, author: bytes) -> None:
     """Deletes the reason, in the transaction that applies the changeset."""
     if reason(connection, author) is not None:
-        connection.execute(delete(schema.kept).where(schema.kept.c.name == _name(author)))
+        connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _name(author)))
 
 
 def _name(author: bytes) -> str:

@@ -67,7 +67,7 @@ def clear(connection: Connection) -> None:
     connection.execute(delete(schema.record))
     if connection.dialect.name == "sqlite":
         connection.exec_driver_sql(f"DELETE FROM {WORDS}")  # noqa: S608 - a constant
-    connection.execute(delete(schema.kept).where(schema.kept.c.name == _UNINDEXED))
+    connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _UNINDEXED))
 
 
 def is_behind(connection: Connection) -> bool:

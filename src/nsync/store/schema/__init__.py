@@ -33,8 +33,8 @@ from nsync.store.schema.catalogue import conflict, did, entry, feed, shared
 from nsync.store.schema.columns import metadata
 from nsync.store.schema.imports import imported, imported_part, source, source_did
 from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
-from nsync.store.schema.nodes import kept, node, peer
-from nsync.store.schema.preservation import bad_copy, dataset, dataset_in, mirror, mirrored, verified, verify_run
+from nsync.store.schema.nodes import named_value, node, peer
+from nsync.store.schema.preservation import bad_copy, dataset, dataset_in, mirror, mirrored, verification, verified
 from nsync.store.schema.records import record
 
 TABLES = tuple(metadata.tables)
@@ -59,12 +59,12 @@ __all__ = [
     "imported",
     "imported_part",
     "keeping",
-    "kept",
     "kept_file",
     "lent",
     "metadata",
     "mirror",
     "mirrored",
+    "named_value",
     "node",
     "op",
     "outbox",
@@ -85,8 +85,8 @@ __all__ = [
     "unwritten",
     "upload",
     "upload_part",
+    "verification",
     "verified",
-    "verify_run",
     "withdrawn",
     "withheld",
 ]

@@ -15,11 +15,11 @@ from sqlalchemy import (
 
 from nsync.store.schema.columns import EMPTY, metadata
 
-kept = Table(
+named_value = Table(
     "nsync_kept", metadata, Column("name", String(32), primary_key=True), Column("value", LargeBinary, nullable=False)
 )
 """Single named values, such as the secret of the index, the charter in effect, and the branch on
-which this database signs."""
+which this database signs. The name of the table has nothing to do with kept copies."""
 
 peer = Table(
     "nsync_peer",

@@ -48,7 +48,7 @@ bad_copy = Table(
 """The local replicas that were found bad, by Rucio's names, until they are
 right again."""
 
-verify_run = Table(
+verification = Table(
     "nsync_verify_run",
     metadata,
     Column("key", String(32), primary_key=True),

@@ -8,7 +8,7 @@ from sqlalchemy.dialects.postgresql import JSONB, TSVECTOR
 from nsync.store.schema.columns import by_bytes, metadata, partial_index
 
 RANKS = ("title_words", "key_words", "all_words")
-"""Names where the words of a query are looked for, the best place first. Each place has the words
+"""The columns in which the words of a query are looked for, the best first. Each has the words
 of the one before it too."""
 
 _JSON = JSON().with_variant(JSONB(), "postgresql")

@@ -24,7 +24,7 @@ IDLE_S_MAX = 5
 
 _IS_AWAITED = f"""
     SELECT EXISTS (
-        SELECT FROM pg_locks WHERE NOT granted AND relation = '{schema.kept.name}'::regclass
+        SELECT FROM pg_locks WHERE NOT granted AND relation = '{schema.named_value.name}'::regclass
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
     )"""  # noqa: S608 - a constant
 

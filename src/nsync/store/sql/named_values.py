@@ -15,7 +15,7 @@ SHORT_BYTES_MAX = 1024
 """Up to which size a writing transaction reads all values at once. Longer ones, such as the
 documents of the federation, are seldom needed."""
 
-_VALUES = schema.kept.c
+_VALUES = schema.named_value.c
 _ONE = select(_VALUES.value).where(_VALUES.name == bindparam("name")).suffix_with(BY_KEY)
 _IS_SHORT = func.length(_VALUES.value) <= literal_column(str(SHORT_BYTES_MAX))  # else it is planned each time
 _SHORT = select(_VALUES.name, case((_IS_SHORT, _VALUES.value))).suffix_with(BY_KEY)
@@ -37,5 +37,5 @@ def read(connection: Connection, name: str) -> Optional[bytes]:
 
 def write(connection: Connection, name: str, value: bytes) -> None:
     """Stores `value` under `name`, instead of the old value."""
-    connection.execute(delete(schema.kept).where(_VALUES.name == name))
-    connection.execute(insert(schema.kept).values(name=name, value=value))
+    connection.execute(delete(schema.named_value).where(_VALUES.name == name))
+    connection.execute(insert(schema.named_value).values(name=name, value=value))

@@ -24,7 +24,7 @@ ANSWERS_MAX = 512
 """How many answers of one kind are cached. That is enough for a small changeset, and a large one
 gains nothing by them."""
 
-LOCKED = frozenset({schema.kept.name})
+LOCKED = frozenset({schema.named_value.name})
 """Names the table of the write lock. A transaction with that lock reads no value there that others
 write without the lock."""
 

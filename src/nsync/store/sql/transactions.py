@@ -183,7 +183,7 @@ def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[i
 
 def begin_writing_late(connection: Connection) -> None:
     """Takes the write lock in a transaction on PostgreSQL that holds rows of Rucio already. It asks
-    again and again and does not queue, so it cannot be part of a deadlock. The holder of the lock
+    again and again and does not queue, so it cannot be part of a deadlock. The owner of the lock
     soon gives these rows up or parks them."""
     pause_s, lock = lock_waits.PAUSE_S_MIN, _LOCK.format(table=_lock_table())
     connection.exec_driver_sql(_POLL.format(tries=round(WRITE_LOCK_WAIT_S_MAX / pause_s), lock=lock, pause_s=pause_s))
@@ -311,7 +311,7 @@ class StillLocked(OperationalError, NsyncError):
 
 
 def _lock_table() -> str:
-    return ".".join(filter(None, (schema.metadata.schema, schema.kept.name)))
+    return ".".join(filter(None, (schema.metadata.schema, schema.named_value.name)))
 
 
 # ---- Tells PostgreSQL that a writer is still at work, while it computes and sends no statement.

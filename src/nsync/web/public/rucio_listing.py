@@ -59,7 +59,7 @@ def _shown_files(session: Session, answer: dict[str, Any]) -> list[dict[str, Any
     is not shared is no matter of the federation, and stays as Rucio lists it."""
     files: list[dict[str, Any]] = answer["files"]
     connection = session.connection()
-    if not inspect(connection).has_table(schema.kept.name):  # nsync's tables are not installed
+    if not inspect(connection).has_table(schema.named_value.name):  # nsync's tables are not installed
         return files
     charter, key = documents.in_effect(connection), token_key.load(connection)
     me = charter.by_author(key.author) if charter is not None and key is not None else None
