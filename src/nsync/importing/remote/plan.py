@@ -1,12 +1,12 @@
 """Finds which DIDs of a source are selected now, and which of the imported ones are gone.
 
-A listing only names candidates. All that stored imported before is a candidate too, and it stays
+A listing only names candidates. All that was imported before is a candidate too, and it stays
 until the source says about this very DID that it is gone, or is not marked any more.
 
 | state at the source | selected by itself                         | in a selected container    |
 |---------------------|--------------------------------------------|----------------------------|
 | PUBLIC              | yes                                        | PUBLIC                     |
-| SUSPENDED           | only if it stored imported before             | SUSPENDED                  |
+| SUSPENDED           | only if it was imported before             | SUSPENDED                  |
 | DRAFT               | no, and neither is what only it contains   | only if that is open data  |
 | none                | by its scope or its rule, if that is asked | yes                        |
 """
@@ -33,7 +33,7 @@ ASKED_MAX = 250
 """Limits the DIDs that one request of a plan names, so that several requests share the work."""
 FAILURES_MAX = 10
 """Limits the DIDs in a row about which the source gives no answer. Then the round ends."""
-MISCOUNTED = "its content does not agree with the source's count: it is changing, or a list stored truncated"
+MISCOUNTED = "its content does not agree with the source's count: it is changing, or a list was truncated"
 
 T = TypeVar("T")
 
@@ -324,7 +324,7 @@ class Planner:
                 raise UnsureAnswer(f"its content lacks {min(rows)}, which is neither detached nor erased")
 
     def _prove(self) -> None:
-        """Compares what stored listed in each container with the sums of the source."""
+        """Compares what was listed in each container with the sums of the source."""
         containers = sorted(self._unproven - self.failed.keys())  # one that has failed keeps its cause
         miscounted = [did for did, agrees in self._each(containers, self._agrees).items() if not agrees]
         self._unproven.clear()

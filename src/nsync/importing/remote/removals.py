@@ -83,7 +83,7 @@ def lately_removed(record: SourceRecord, now_ms: int) -> Amount:
 
 def is_small(record: SourceRecord, going: Amount, percent_max: float, now_ms: int) -> bool:
     """Tells whether `going`, with what went lately, is at most `percent_max` of what there was.
-    Collections, files and replicas are judged apart, and only if chunk of them would go now."""
+    Collections, files and replicas are judged apart, and only if some of them would go now."""
     lately = lately_removed(record, now_ms)
     for going_now, all_gone, had in zip(going, total([lately, going]), total([lately, record.holds])):
         if going_now and 100 * all_gone > percent_max * max(had, all_gone):
