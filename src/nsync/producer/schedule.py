@@ -23,7 +23,7 @@ class SiteProgress:
 
     site: str
     releases: int = 0
-    """Releases that are public now, also those that an earlier one made."""
+    """Releases that are public now, also those that an earlier producer made."""
     failed: int = 0
     files: int = 0
     """Files that this producer added."""

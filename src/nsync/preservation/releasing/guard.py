@@ -70,7 +70,7 @@ class CopyGuard:
         """
         try:
             self.marks.add(choices)
-            # The first look only informs the operator. Nothing is announced until they agree.
+            # Nothing is announced until a first look allows the release, and the operator agrees.
             remaining = self._look()
             confirm(remaining.loss)
             self.marks.renew()  # the operator may have taken long

@@ -235,8 +235,6 @@ def _replicas_by_file(tx: RucioTransaction, files: Collection[Did]) -> dict[Did,
         by_file[copy.did][copy.rse_id] = AddressedCopy(rses[copy.rse_id], copy)
     return by_file
 
-    # ---- whom to ask
-
 
 def _protected(tx: RucioTransaction, files: Collection[Did]) -> set[MarkedReplica]:
     """Returns the replicas of these files that have a lasting lock."""
