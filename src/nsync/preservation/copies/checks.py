@@ -175,7 +175,8 @@ def _how_to_complete(holding: Holding, dataset: PublicDataset, settings: PublicS
     holder = holders.holder_of(holding, dataset.files)
     is_me = holder.organisation == settings.me.organisation
     if holder.ungranted and not is_me:
-        command = f"nsync grant add {_first_without_grant(dataset, settings)} {quote(dataset.did.scope)} replica"
+        instance = next(rse.instance for rse in holding.rses if rse.ungranted)
+        command = f"nsync grant add {instance} {quote(dataset.did.scope)} replica"
         return f"{holder.organisation} has replicas that do not count without a grant; if you trust it, run: {command}"
     if holder.reason in (LEFT, CACHE, SAME_ADDRESS):
         return None
@@ -189,12 +190,6 @@ def _how_to_complete(holding: Holding, dataset: PublicDataset, settings: PublicS
     if is_me:
         return f"{lacks} at shared RSEs that can be read; bring them there with a rule, or end a downtime"
     return f"{lacks}; if it mirrors them, 'nsync mirror list' there shows the progress"
-
-
-def _first_without_grant(dataset: PublicDataset, settings: PublicSettings) -> str:
-    """Returns the first other instance that has replicas of a dataset without a grant."""
-    rses = (rse for holding in dataset.holdings for rse in holding.rses)
-    return next(rse.instance for rse in rses if rse.ungranted and rse.instance != settings.me.name)
 
 
 def uncounted(subject: Subject) -> int:
