@@ -23,7 +23,7 @@ from nsync.testbed import layout
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import free_ports
 from nsync.testbed.site import lent_rse
-from tests.support import messages, testbeds
+from tests.support import testbeds
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK
@@ -34,6 +34,9 @@ NODE_ROUTES = (
     *(f"/nsync/v1/{verb}" for verb in ("hello", "tell", "pull", "push", "join", "documents")),
 )
 DASHBOARD_ROUTES = ("/", "/script.js", "/style.css", "/state", "/did")
+
+HAS_ASKED_TO_JOIN = "has asked to join"
+"""`make` runs this file with the tests of a release, and 0.4.0 has no `tests.support.messages`."""
 
 READ_OPTIONS = """
 import sys
@@ -202,7 +205,7 @@ def found(ska: Operator, dune: Operator) -> None:
     ska.json("init", *ska.described, "--doi", "10.5072/SKA", "--rucio", "https://127.0.0.1:1")
     ska.serve()
     joining = dune.start("join", ska.json("invite")["invitation"], *dune.described, "--json")
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    wait_until(lambda: HAS_ASKED_TO_JOIN in joining.said(), joining.said)
     ska.json("approve")
     ska.json("approve", "dune", "--yes")
     assert joining.ended() == 0, joining.said()
