@@ -240,7 +240,7 @@ def check_sheet(op: Wire) -> None:
         len(op) == 8 and type(op[1]) is int and 0 < op[1] <= FILES_MAX, op[:2], f"a sheet of 1 to {FILES_MAX} files"
     )
     _, file_count, scope, parents, locations, same, varying, body = op
-    # All else is checked before the body, since it limits how much the body may decompress to.
+    # The body comes last, since the other parts say which columns it must have.
     check_text(scope, "scope", SCOPE_CHARS_MAX)
     _check_links(parents, locations)
     for field, value in _arrays(same, (str, None), len(_CHECKS)):
