@@ -117,13 +117,16 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
 
 def _for_installed_rucio(by_check: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[Problem]]:
     """Returns the problems with the commands of the installed Rucio."""
-    return {
-        check: [
-            problem._replace(text=release.adapt_commands(problem.text), command=release.adapt_commands(problem.command))
-            for problem in problems
-        ]
-        for check, problems in by_check.items()
-    }
+    return {check: list(map(_with_adapted_commands, problems)) for check, problems in by_check.items()}
+
+
+def _with_adapted_commands(problem: Problem) -> Problem:
+    return problem._replace(
+        text=release.adapt_commands(problem.text),
+        command=release.adapt_commands(problem.command),
+        finding=release.adapt_commands(problem.finding),
+        advice=release.adapt_commands(problem.advice),
+    )
 
 
 def _findings(name: str, by_check: dict[HealthCheck, list[Problem]]) -> list[Finding]:
