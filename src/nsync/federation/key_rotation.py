@@ -316,7 +316,7 @@ class _Keys:
                 raise ConfigError(
                     f"--to {self.new_file}: this key is revoked; make one with 'nsync charter keygen FILE'"
                 )
-            raise ConfigError(f"{self._fresh_file} is left from an earlier run, and is revoked; remove it")
+            raise ConfigError(f"{self._fresh_file} is left from an earlier try, and is revoked; remove it")
         charter = known.charter()
         owner = charter.by_author(author_id(fresh.public))
         if owner is not None and owner.name != self.settings.me.name:

@@ -182,6 +182,19 @@ def test_the_verifications_of_a_release_say_whether_they_read(engine, upgrade):
 
 
 @both_ways
+def test_the_bad_copies_of_a_release_lose_the_rse_before_their_text(engine, upgrade):
+    texts = {
+        "DISK: it has 3 bytes, and should have 5": "it has 3 bytes, and should have 5",
+        "DISK: the storage does not send it: HTTP 500": "the storage does not send it: HTTP 500",
+        "the storage does not send it: HTTP 500": "the storage does not send it: HTTP 500",
+        "gone": "gone",
+    }
+    other = {"rse_id": "1", "scope": "cms", "finding": "damaged", "standing": "found", "why": "", "also_bad": "[]"}
+    rows = [{"name": stored, "text": stored, "checked_ms": 1, **other} for stored in texts]
+    assert upgraded(engine, upgrade, "nsync_bad_copy", rows, ["name", "text"]) == texts.items()
+
+
+@both_ways
 def test_the_records_of_earlier_nodes_keep_their_keys(engine, upgrade):
     stored = ("boot pid:[1] 7 8", "boot pid:[1] 9 10|0123456789ab|0123456789abcdef", "boot pid:[1] 11 12||")
     rows = [{"process": process, "seen_ms": 1, "ended": False, "problem": ""} for process in stored]

@@ -197,7 +197,7 @@ def _at_rse(rse: str, pfn: str) -> Iterator[None]:
             raise ReplicaFailed(why)
         yield
     except ReplicaFailed as error:
-        raise type(error)(f"{rse}: {error}") from error
+        raise error.at_rse(rse) from error
 
 
 def _warn_of_bypass(host: str) -> None:

@@ -23,7 +23,15 @@ class ReplicaFailed(NsyncError):
 
     def __init__(self, text: str = "") -> None:
         printable = "".join(char if char.isprintable() else " " for char in text[:TEXT_CHARS_MAX])
-        super().__init__(" ".join(printable.split()))
+        self.reason = " ".join(printable.split())
+        """The text without the name of the RSE."""
+        super().__init__(self.reason)
+
+    def at_rse(self, rse: str) -> ReplicaFailed:
+        """Returns a failure of the same kind whose text begins with the name of the RSE."""
+        named = type(self)(f"{rse}: {self}")
+        named.reason = self.reason
+        return named
 
 
 class StorageDown(ReplicaFailed):

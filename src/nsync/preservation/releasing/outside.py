@@ -93,7 +93,7 @@ class Outside:
             return f"{answer.text}; it is counted until {rse.fact.instance} runs 'nsync verify --read', so tell them"
         with self._database.writing_rucio(snapshot=False) as tx:
             if copy.is_like(local_copies.of_files(tx.session, [copy.did]).get((rse.id, copy.did))):
-                bad = BadCopy(rse.id, copy.did, FINDINGS[answer.outcome], answer.text, wall_ms(), wall_ms())
+                bad = BadCopy(rse.id, copy.did, FINDINGS[answer.outcome], answer.reason, wall_ms(), wall_ms())
                 bad_copies.note_found(tx, bad)
         return f"{answer.text}; run 'nsync verify'"
 

@@ -40,7 +40,7 @@ class BadCopy(NamedTuple):
     did: Did
     finding: str
     text: str
-    """What the storage has answered."""
+    """What the storage has answered, without the name of the RSE."""
     checked_ms: int
     since_ms: int
     """Since when each check has found it bad."""

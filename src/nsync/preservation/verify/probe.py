@@ -61,11 +61,18 @@ class Probed:
     outcome: str
     method: str
     """Whether the outcome rests on the storage's checksum, or on all bytes."""
-    text: str = ""
+    rse: str = ""
+    """The name of the RSE, if there is a reason."""
+    reason: str = ""
     """Why, for people. It is empty if there is nothing to tell."""
     bytes_read: int = 0
     is_silent: bool = False
     """Tells whether the storage has not even answered whether it has the file."""
+
+    @property
+    def text(self) -> str:
+        """Returns the reason, after the name of the RSE; empty if there is nothing to tell."""
+        return f"{self.rse}: {self.reason}" if self.reason else ""
 
 
 # ---- Asks for a file through one protocol: over the network, or in a mounted file system.
@@ -108,10 +115,8 @@ class NetworkClient(NamedTuple):
         self.client.read_one_byte({"rse": self.rse, "pfn": pfn}, size)
 
 
-class FileSystemClient(NamedTuple):
+class FileSystemClient:
     """Reaches an RSE that is mounted on this machine."""
-
-    rse: str
 
     def stat(self, pfn: str, algorithm: Optional[str] = None, size: int = 0) -> FileFacts:
         """Returns the size of a file. A file system has no checksums."""
@@ -123,7 +128,7 @@ class FileSystemClient(NamedTuple):
         """Yields all bytes of a file: those on the disk, and not those in the kernel's cache."""
         with self._path(pfn) as path:
             if not stat.S_ISREG(path.stat().st_mode):  # a pipe would never end
-                raise StorageDown(f"{self.rse}: {path} is not a regular file")
+                raise StorageDown(f"{path} is not a regular file")
             with path.open("rb", buffering=0) as file:
                 with suppress(AttributeError, OSError):  # not every system can
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
@@ -143,11 +148,11 @@ class FileSystemClient(NamedTuple):
                 yield path
             except FileNotFoundError:
                 if why := why_unmounted(path, FSTAB):
-                    raise StorageDown(f"{self.rse}: {why}") from None
-                raise FileAbsent(f"{self.rse}: {path} does not exist") from None
+                    raise StorageDown(why) from None
+                raise FileAbsent(f"{path} does not exist") from None
         except OSError as error:
             kind = AccessRefused if isinstance(error, PermissionError) else StorageDown
-            raise kind(f"{self.rse}: {path} cannot be read ({error.strerror})") from error
+            raise kind(f"{path} cannot be read ({error.strerror})") from error
 
 
 def why_unmounted(path: Path, fstab: Path) -> Optional[str]:
@@ -334,11 +339,10 @@ class Examination:
         except ReplicaFailed as error:
             if self._has(client, pfn):
                 self._check_honest(client, pfn)
-                why = str(error).removeprefix(f"{self._rse}: ")
-                return self._outcome(UNREADABLE, f"the storage lists the file, but does not send it: {why}")
+                return self._outcome(UNREADABLE, f"the storage lists the file, but does not send it: {error.reason}")
             if not isinstance(error, FileAbsent):
                 raise
-            return Probed(MISSING, self._method, str(error))
+            return self._outcome(MISSING, error.reason)
 
     def _judge(self, client: ProtocolClient, pfn: str, facts: Optional[FileFacts]) -> Probed:
         """Judges a file at one address, by reading it if that can tell. Raises ReplicaFailed."""
@@ -436,7 +440,7 @@ class Examination:
             client.stat(f"{pfn[: -len(NO_SUCH_FILE)] if _is_long(pfn) else pfn}{NO_SUCH_FILE}")
         except (FileAbsent, AccessRefused):
             return
-        raise StorageDown(f"{self._rse}: it gives an answer for any name, such as a login page; look at {pfn}")
+        raise StorageDown(f"it gives an answer for any name, such as a login page; look at {pfn}")
 
     def _read(self, client: ProtocolClient, pfn: str) -> _Reading:
         """Reads a file and computes its checksums. It stops one byte after the expected size, which
@@ -455,11 +459,11 @@ class Examination:
         self._method = BY_READING
         return _Reading(checksum.size, checksum.wrong(), head)
 
-    def _outcome(self, outcome: str, text: str) -> Probed:
-        return Probed(outcome, self._method, text and f"{self._rse}: {text}")
+    def _outcome(self, outcome: str, reason: str) -> Probed:
+        return Probed(outcome, self._method, self._rse if reason else "", reason)
 
     def _failed(self, error: ReplicaFailed) -> Probed:
-        return Probed(REFUSED if isinstance(error, AccessRefused) else DOWN, self._method, str(error))
+        return self._outcome(REFUSED if isinstance(error, AccessRefused) else DOWN, error.reason)
 
 
 def _decisive(outcomes: Sequence[Probed]) -> Probed:
@@ -549,7 +553,7 @@ class Prober:
     def _client_for(self, rse: str, pfn: str, is_own: bool) -> ProtocolClient:
         scheme = scheme_of(pfn)
         if scheme == "file":
-            return FileSystemClient(rse)
+            return FileSystemClient()
         if not is_own:
             return NetworkClient(self._foreign, rse)
         return NetworkClient(self._with_token if WEB_SCHEMES.get(scheme) == "https" else self._own, rse)
@@ -558,7 +562,7 @@ class Prober:
 def _without_address(rse: str, pfns: Sequence[str], is_own: bool) -> Probed:
     """Returns the outcome for a replica none of whose addresses can be checked."""
     whys = dict.fromkeys(str(_why_closed(pfn, is_own)) for pfn in pfns)
-    return Probed(UNCHECKABLE, BY_CHECKSUM, f"{rse}: {'; '.join(whys) or 'it has no protocol for reading'}")
+    return Probed(UNCHECKABLE, BY_CHECKSUM, rse, "; ".join(whys) or "it has no protocol for reading")
 
 
 def _why_closed(pfn: str, is_own: bool) -> Optional[str]:

@@ -114,7 +114,9 @@ class ProbePool:
         if answer.outcome in FAILURES and self._serves_others(rse, copy, answer):
             answer = probe_once()
             if answer.outcome in FAILURES and self._serves_others(rse, copy, answer):
-                answer = replace(answer, outcome=probe.UNREADABLE, text=f"{answer.text}, while other files are read")
+                answer = replace(
+                    answer, outcome=probe.UNREADABLE, reason=f"{answer.reason}, while other files are read"
+                )
         unread = max(0, copy.bytes - bytes_read)
         advance(unread)
         if answer.outcome == probe.RIGHT:

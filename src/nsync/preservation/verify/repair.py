@@ -70,7 +70,7 @@ def report_of(bad: BadCopy, rse: str) -> BadReplicaReport:
         bad.did,
         rse,
         bad.finding,
-        text=bad.text.removeprefix(f"{rse}: "),  # the report names the RSE itself
+        text=bad.text,
         declared=bad.state == DECLARED,
         why=release.adapt_commands(bad.why),
         also_bad=bad.also_bad,
@@ -351,7 +351,7 @@ def _found_again(earlier: BadCopy, answer: Probed, now_ms: int) -> BadCopy:
     """Returns the finding for a replica that was read once more, and is still bad."""
     # A damaged file was still there, so the wait for a missing one begins only now.
     since_ms = now_ms if earlier.finding == checks.DAMAGED else earlier.since_ms
-    return BadCopy(earlier.rse_id, earlier.did, FINDINGS[answer.outcome], answer.text, now_ms, since_ms, UNREPAIRED)
+    return BadCopy(earlier.rse_id, earlier.did, FINDINGS[answer.outcome], answer.reason, now_ms, since_ms, UNREPAIRED)
 
 
 def _found_bad_too(others: list[_Other], answers: Mapping[str, Optional[Probed]]) -> list[_Other]:

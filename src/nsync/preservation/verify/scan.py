@@ -273,7 +273,7 @@ def _files_behind_first(queue: deque[_AskedPage]) -> int:
 
 def _bad_copy(copy: FileCopy, answer: Probed, earlier: Optional[BadCopy], now_ms: int) -> BadCopy:
     """Returns what to store of a replica that was found bad, perhaps not for the first time."""
-    bad = BadCopy(copy.rse_id, copy.did, FINDINGS[answer.outcome], answer.text, checked_ms=now_ms, since_ms=now_ms)
+    bad = BadCopy(copy.rse_id, copy.did, FINDINGS[answer.outcome], answer.reason, checked_ms=now_ms, since_ms=now_ms)
     if earlier is None or earlier.state == bad_copies.DECLARED:  # Rucio has fetched it since
         return bad
     if bad.finding == checks.MISSING:  # if it comes back, it has the fault that it had before

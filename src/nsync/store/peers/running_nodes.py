@@ -142,7 +142,7 @@ def key_id(public: bytes) -> str:
 
 
 def file_id(path: Path) -> str:
-    """Returns a short name that differs for a copy of the file at another path or on another host."""
+    """Returns a short name that differs for a copy of the file at another path or host."""
     return hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{os.path.realpath(path)}")).hexdigest()[:16]
 
 

@@ -117,6 +117,15 @@ def fill_nodes() -> None:
     )
 
 
+def trim_bad_copies() -> None:
+    # "RSE: ANSWER". The RSE is in `rse_id` too. Its name has no blank, unlike a sentence.
+    rse = before("text", ": ")
+    op.execute(
+        f"UPDATE nsync_bad_copy SET text = {after('text', ': ')}"
+        f" WHERE {position('text', ': ')} > 0 AND {position(rse, ' ')} = 0"
+    )
+
+
 def upgrade() -> None:
     for table, column, column_type, default in COLUMNS:
         op.add_column(table, sa.Column(column, column_type, nullable=False, server_default=default))
@@ -125,6 +134,7 @@ def upgrade() -> None:
     fill_audits()
     fill_mirrors()
     fill_nodes()
+    trim_bad_copies()
     arguments = "command || ' '"
     op.execute(f"UPDATE nsync_verify_run SET by_reading = ({position(arguments, ' --read ')} > 0)")
     # The node fills the new columns when it compares these collections again.
