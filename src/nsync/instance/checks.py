@@ -42,6 +42,8 @@ class Fault(NamedTuple):
     finding: str = ""
     advice: str = ""
     """The two parts of `text`, if other faults may have the same advice."""
+    names_fix: bool = False
+    """Tells whether `text` names the command of the fix, so that `doctor` need not add it."""
 
     @classmethod
     def advising(cls, finding: str, advice: str, fix: Optional[str] = None, things: int = 1, who: str = "") -> Fault:

@@ -285,6 +285,8 @@ class Problem(NamedTuple):
     finding: str = ""
     advice: str = ""
     """The two parts of `text`, if other problems may have the same advice."""
+    names_command: bool = False
+    """Tells whether `text` names `command` already."""
 
 
 class PeerSummary(NamedTuple):

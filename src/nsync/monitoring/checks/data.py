@@ -41,13 +41,14 @@ def branched_logs(subject: Subject) -> Iterator[Fault]:
         if log.instance != me.name:
             yield Fault(str(log), who=log.instance)
         elif not signed_elsewhere:  # they are not applied yet
-            yield Fault(str(log), "nsync key rotate")
+            yield Fault(str(log), "nsync key rotate", names_fix=True)
     if signed_elsewhere:
         choices = " ".join(_choice(branch, signed_elsewhere) for branch in signed_elsewhere)
         yield Fault(
             f"another database has signed as {me.name}: this one before a restore, a copy of it, or a thief's. All"
             f" that is in effect, here and at the peers. {choices} To keep all changes: 'nsync key rotate'",
             "nsync key rotate",
+            names_fix=True,
         )
 
 
@@ -80,7 +81,7 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
         if author is None:
             yield Fault(text)
         elif author.name == me.name:
-            yield Fault(f"{text}. This instance begins a new log with {cure}", "nsync key rotate")
+            yield Fault(f"{text}. This instance begins a new log with {cure}", "nsync key rotate", names_fix=True)
         else:
             yield Fault(f"{text}. {author.name} begins a new log with {cure}", who=author.name)
 

@@ -66,7 +66,7 @@ def rolled_back(subject: Subject) -> Iterator[Fault]:
 def wrong_clock(subject: Subject) -> Iterator[Fault]:
     """Finds that the clock here is ahead of the peers' clocks (R3.7)."""
     if problem := (subject.live or subject.report).clock:
-        yield Fault(f"nothing is published: {problem}")
+        yield Fault(f"nothing is published: {problem}", names_fix=True)
 
 
 # ---- the peers
@@ -218,12 +218,10 @@ def ineffective_revocations(subject: Subject) -> Iterator[Fault]:
     """Finds the revoked keys whose whole logs still count."""
     for revocation in not_in_effect(subject.connection, documents.known(subject.connection)):
         if not (revocation.may_arrive and subject.summary.waiting):
-            is_own = revocation.instance.organisation == subject.settings.me.organisation
-            yield (
-                Fault(revocation.text, revocation.fix)
-                if is_own
-                else Fault(revocation.text, who=revocation.instance.name)
-            )
+            if revocation.instance.organisation == subject.settings.me.organisation:
+                yield Fault(revocation.text, revocation.fix, names_fix=revocation.fix is not None)
+            else:
+                yield Fault(revocation.text, who=revocation.instance.name)
 
 
 def void_keys(subject: Subject) -> Iterator[Fault]:

@@ -77,7 +77,8 @@ def wrong_triggers(subject: Subject) -> Iterator[Fault]:
             yield Fault(f"different from those of this nsync: {some_of(outdated)}")
     elif installed := triggers.installed(subject.connection):
         yield Fault(
-            f"{len(installed)} are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them"
+            f"{len(installed)} are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them",
+            names_fix=True,
         )
 
 

@@ -146,14 +146,12 @@ def _findings(name: str, by_check: dict[HealthCheck, list[Problem]]) -> list[Fin
 
 
 def _with_fix(problem: Problem) -> str:
-    is_said = problem.command in problem.text or problem.command.startswith("nsync doctor")
-    if is_said:
+    """Returns the text of a problem, and then its command if that tells the reader more."""
+    if not problem.command or problem.names_command or problem.command.startswith("nsync doctor"):
         return problem.text
-    return (
-        f"{problem.text}; run: {problem.command}"
-        if "'" in problem.command
-        else f"{problem.text}; run '{problem.command}'"
-    )
+    if "'" in problem.command:
+        return f"{problem.text}; run: {problem.command}"
+    return f"{problem.text}; run '{problem.command}'"
 
 
 def _verify_segments(engine: Engine, now_ms: int, on_progress: damage.OnProgress) -> Sequence[str]:

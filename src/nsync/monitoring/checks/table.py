@@ -64,7 +64,15 @@ class HealthCheck(NamedTuple):
             command = self.fix if fault.fix is None else fault.fix
             problems.append(
                 Problem(
-                    self.code, fault.text, command, fault.things, fault.who, fault.is_rest, fault.finding, fault.advice
+                    self.code,
+                    fault.text,
+                    command,
+                    things=fault.things,
+                    who=fault.who,
+                    is_rest=fault.is_rest,
+                    finding=fault.finding,
+                    advice=fault.advice,
+                    names_command=fault.names_fix,
                 )
             )
         return problems

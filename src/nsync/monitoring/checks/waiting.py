@@ -20,7 +20,7 @@ def stamps_ahead(subject: Subject) -> Iterator[Fault]:
     me, branches = subject.settings.me.name, Branches(subject.connection, subject.settings.charter)
     for text, instance in stamps.problems(subject.connection, branches, me, subject.now_ms, "'nsync key rotate'"):
         if instance == me:
-            yield Fault(text, "nsync key rotate")
+            yield Fault(text, "nsync key rotate", names_fix=True)
         else:
             yield Fault(text, who=instance or "")
 

@@ -25,9 +25,10 @@ def partial(subject: Subject) -> Iterator[Fault]:
 
 def _faults(subject: Subject, is_note: bool) -> Iterator[Fault]:
     for name, problems in subject.cached(_problems).items():
-        texts = [f"{problem.text}; {problem.fix}" for problem in problems if problem.is_note == is_note]
-        if texts:
-            yield Fault(f"mirror {name}: " + ". Also ".join(texts))
+        of_this_kind = [problem for problem in problems if problem.is_note == is_note]
+        if of_this_kind:
+            text = ". Also ".join(f"{problem.text}; {problem.fix}" for problem in of_this_kind)
+            yield Fault(f"mirror {name}: {text}", names_fix=any(problem.names_list for problem in of_this_kind))
 
 
 def _problems(subject: Subject) -> dict[str, list[MirrorProblem]]:

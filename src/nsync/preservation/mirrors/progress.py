@@ -219,9 +219,9 @@ def _of_move(tx: RucioTransaction, old: Mirror) -> MirrorProblem:
     if named := _named(tx, old, _IS_RULED & ~has_arrived):
         text = f"mirror {new.name} moves to {new.rse_expression}, and does not have all files of {named} there"
         fix = f"see 'nsync mirror list {new.name}'. Kept files and data that are not public do not move"
-    else:
-        text = f"mirror {new.name} has all these datasets at {new.rse_expression} now"
-        fix = f"verify them with 'nsync verify'; then {removal} ends the old rules"
+        return MirrorProblem("left-behind", text, fix, is_note=True, names_list=True)
+    text = f"mirror {new.name} has all these datasets at {new.rse_expression} now"
+    fix = f"verify them with 'nsync verify'; then {removal} ends the old rules"
     return MirrorProblem("left-behind", text, fix, is_note=True)
 
 

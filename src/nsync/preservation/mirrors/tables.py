@@ -128,6 +128,8 @@ class MirrorProblem(NamedTuple):
     fix: str
     is_note: bool = False
     """Tells whether the operator may want it so."""
+    names_list: bool = False
+    """Tells whether `fix` refers to `nsync mirror list`."""
 
 
 def rule_options(mirror: Mirror, row: MirroredDataset) -> dict[str, Any]:

@@ -97,12 +97,11 @@ def stopped(subject: Subject) -> Iterator[Fault]:
     postponed = [bad for bad, row in _read(subject, POSTPONED).replicas if not row.is_being_repaired]
     why_at = {bad.rse_id: bad.why for bad in postponed}
     for rse_id, count in Counter(bad.rse_id for bad in postponed).items():
-        yield Fault(f"the repair has stopped with {count} bad files: {why_at[rse_id]}")
+        yield Fault(f"the repair has stopped with {count} bad files: {why_at[rse_id]}", names_fix=True)
     for verification in progress.open_verifications(subject.connection):
         if (silent_ms := subject.now_ms - verification.seen_ms) > SILENT_MS:
-            yield Fault(
-                f"'{verification.command}' stopped {age(silent_ms // 1000)} ago without finishing", verification.command
-            )
+            text = f"'{verification.command}' stopped {age(silent_ms // 1000)} ago without finishing"
+            yield Fault(text, verification.command, names_fix=True)
 
 
 def _read(subject: Subject, *states: str) -> _Listing:
@@ -134,7 +133,8 @@ def _faults(subject: Subject, bad_replicas: Sequence[BadCopy], is_cut: bool, pre
         amount = "many more"
     else:
         return
-    yield Fault(f"{amount} files {predicate}; 'nsync verify' verifies and lists them", things=more or 1, is_rest=True)
+    text = f"{amount} files {predicate}; 'nsync verify' verifies and lists them"
+    yield Fault(text, things=more or 1, is_rest=True, names_fix=True)
 
 
 def _named_faults(subject: Subject, bad_replicas: Sequence[BadCopy]) -> Iterator[Fault]:
@@ -146,7 +146,9 @@ def _named_faults(subject: Subject, bad_replicas: Sequence[BadCopy]) -> Iterator
     for bad in bad_replicas:
         parents = sorted(map(str, datasets_of[bad.did] - {bad.did}))
         file = f"{bad.did} of {some_of(parents)}" if parents else str(bad.did)
-        yield Fault(f"{file} is {bad.finding} at {rses[bad.rse_id].name}: {bad.why}")
+        # The advice is stored as a text, and no column says whether it names the command.
+        names_fix = "nsync verify" in bad.why
+        yield Fault(f"{file} is {bad.finding} at {rses[bad.rse_id].name}: {bad.why}", names_fix=names_fix)
 
 
 def _transaction(subject: Subject) -> RucioTransaction:
