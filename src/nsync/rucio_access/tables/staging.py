@@ -63,7 +63,7 @@ FILES = staged_table(
     *(Column(name, Uuid) if name == "guid" else _metadata(name) for name in COLUMNS),
 )
 """The new files of some sheets, each with the number of its sheet."""
-DATASETS = staged_table("sheet_holders", *_number("sheet"), *_text("scope", "name"), Column("rule_evaluation", Boolean))
+DATASETS = staged_table("sheet_parents", *_number("sheet"), *_text("scope", "name"), Column("rule_evaluation", Boolean))
 """The datasets that hold the files of these sheets. Each file finds them by the key."""
 DATASETS.append_constraint(PrimaryKeyConstraint("sheet", "scope", "name"))
 
