@@ -70,16 +70,23 @@ def join(
     engine: Engine, files: InstanceFiles, invited: Invitation, me: Applicant, proxy: EgressProxy, wait_s: float
 ) -> Charter:
     """Joins, unless this has joined by the same invitation and with the same address before.
-    Returns the charter in effect. Raises ConfigError, and TransportError if it can be tried
-    again."""
+    Raises ConfigError, and TransportError if it can be tried again.
+
+    Returns the charter in effect. If there was one before, it is still that one: the new documents
+    are only stored, and the caller adopts them (`adopt_documents`).
+    """
     with engine.connect() as connection:
         known, charter = stored.known(connection), stored.in_effect(connection)
     if charter is not None:
         _require_same_member(charter, me, newest_key(charter, files))
+        # The history of the charter can split into competing lines, between which an invitation
+        # decides. So there is nothing to do only if this one is on the own line, and no other line
+        # waits for a decision.
         is_settled = invited.charter in known.charter_chain() and not splits.unsettled_lines(known)
         if is_settled and _manifest(known, files, me) is None:
             return charter
         clone_check.require_original(engine, files.make_key().public, proxy)
+
     organisation, root = organisation_of(me.name), files.make_root()
     entry = {
         "name": organisation,
@@ -88,27 +95,34 @@ def join(
         "scopes": [*me.scopes],
         "dois": [*me.dois],
     }
-    admission = Admission(invited, lambda: known, proxy, _Aloud())
+    admission = Admission(invited, mine=lambda: known, proxy=proxy, dialogue=_Aloud())
     theirs = admission.fetch()
-    with engine.connect() as connection:
-        if (
-            known.federation != theirs.federation
-            if charter
-            else Transaction(connection, theirs.charter()).stored_heads()
-        ):
-            raise ConfigError("this database belongs to another federation; join with a new directory and database")
+    _require_same_federation(engine, known, theirs, has_joined=charter is not None)
+
     manifest = _manifest(theirs, files, me)  # before the request, since it checks the arguments
     admission.request(theirs, entry, me.url)
     theirs = admission.wait(theirs, entry, wait_s)
-    if manifest is not None:
+    if manifest is not None:  # only now, since it is refused until the charter lists its organisation
         theirs, refused = theirs.with_documents([manifest.with_signature(root)], verify)
         if refused:
             raise ConfigError("; ".join(refused))
     _require_same_member(theirs.charter(), me, files.make_key())
     admission.send(theirs)
+
     with writing(engine) as connection:
         stored.store(connection, theirs)
         return charter or stored.put_in_effect(connection, organisation)
+
+
+def _require_same_federation(engine: Engine, mine: KnownDocuments, theirs: KnownDocuments, has_joined: bool) -> None:
+    """Raises ConfigError if the database is in use for another federation than that of `theirs`."""
+    with engine.connect() as connection:
+        if has_joined:
+            is_of_another = mine.federation != theirs.federation
+        else:  # any log in it was stored without a join
+            is_of_another = bool(Transaction(connection, theirs.charter()).stored_heads())
+    if is_of_another:
+        raise ConfigError("this database belongs to another federation; join with a new directory and database")
 
 
 def _require_same_member(charter: Charter, me: Applicant, key: SigningKey) -> None:
@@ -153,7 +167,8 @@ def list_new_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
 
 
 def go_back(tx: Transaction, files: InstanceFiles, me: Instance, way: WayBack) -> None:
-    """Does the same from before a wrong stamp, and states the void changes again (R3.7)."""
+    """Lists a new key, and revokes the old ones from before a wrong stamp. The changes that this
+    makes void are stated again with the new key (R3.7)."""
     list(restating.apply_own(tx, way))
     entry = amendments.instance_entry(stored.known(tx.connection), me.name, me.organisation)
     way.revoke_in(entry, me)

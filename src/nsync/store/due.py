@@ -39,8 +39,8 @@ class DueRow(NamedTuple):
     marks: int
     """How often it had been marked."""
     saved_ms: int
-    """When it had been saved last. Another node may save it meanwhile, and new marks may then reach
-    the same number."""
+    """When its result had been saved last; 0 for a new row. Another node may save it meanwhile,
+    and new marks may then reach the same number."""
 
 
 class DueQueue:

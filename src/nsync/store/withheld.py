@@ -55,12 +55,16 @@ COUNT_MAX = 10_000
 _WITHHELD = schema.withheld.c
 
 
+NO_FIELD = ""
+"""The `field` of a fact that is withheld as a whole."""
+
+
 class Withheld(NamedTuple):
     """Describes a fact, or one field of it, that is not shared."""
 
     fact: Fact
     field: str
-    """Empty for the fact as a whole. It is safe to print."""
+    """NO_FIELD for the fact as a whole. It is safe to print."""
     code: str
     """A key of FIXES."""
     reason: str

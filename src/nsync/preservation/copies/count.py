@@ -76,7 +76,7 @@ class Counting:
         hold_states = self.definition.hold_states(placements, datasets_of_other_files)
         return {did: self._counted(did, types[did], placements[did], checks[did], hold_states[did]) for did in types}
 
-    def listing_files_of(self, datasets: Collection[Did]) -> set[Did]:
+    def foreign_datasets_with_files_of(self, datasets: Collection[Did]) -> set[Did]:
         """Returns the datasets that contain a file of these datasets, and have another home than
         that file."""
         inheritance = self._sums.tx.inheritance

@@ -1,4 +1,7 @@
-"""Counts the datasets that are due, and stores the results (R7.13).
+"""Counts the copies of the public datasets that are due, and stores the results (R7.13).
+
+Each public DID that is counted has a row, which is added when it becomes public. The row is *due*
+from then on until it is counted, and again after each change that may alter its count.
 
 The rows are read without a lock, and a short transaction stores the counts. What the counts depend
 on beside the files is their *basis*: the RSEs, the grants and the members. When that changes, the
@@ -140,7 +143,8 @@ def has_old_basis(tx: RucioTransaction) -> bool:
 
 
 def _count_part(tx: RucioTransaction, counting: Counting, rows: list[DueRow], recount: Recount) -> None:
-    """Counts some due datasets, lists the due containers, and adds the results to `recount`."""
+    """Adds each of the due `rows` to `recount`: a dataset or a file with the count of its copies, a
+    container with the datasets in it, and what is not public any more as gone."""
     public_types = _public_types(tx, counting, [row.did for row in rows])
     counts = counting.count({did: did_type for did, did_type in public_types.items() if did_type != fields.CONTAINER})
     began_or_ceased_to_be_public = []
@@ -152,10 +156,12 @@ def _count_part(tx: RucioTransaction, counting: Counting, rows: list[DueRow], re
             recount.datasets[row] = counts[row.did]
         else:
             recount.containers[row] = counting.visibility.below(row.did)
-        is_new = not row.saved_ms
+        is_new = row.saved_ms == 0  # it was never counted, so it has just become public
         if row.did_type == fields.DATASET and (is_gone or is_new):
             began_or_ceased_to_be_public.append(row.did)
-    recount.dependent.update(counting.listing_files_of(began_or_ceased_to_be_public))
+    # A dataset of another home may list the same files, and shows them only while their own home
+    # makes them public (R5.9). So it must be counted again.
+    recount.dependent.update(counting.foreign_datasets_with_files_of(began_or_ceased_to_be_public))
 
 
 def _public_types(tx: RucioTransaction, counting: Counting, dids: list[Did]) -> dict[Did, str]:

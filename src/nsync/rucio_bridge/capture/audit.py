@@ -279,15 +279,20 @@ def fill_outbox(
     rows_max: int = ROWS_MAX,
     once_shared: Collection[str] = (),
 ) -> bool:
-    """Puts the next part of an audit, `rows_max` rows, into the outbox. Returns False if there is
-    none, or if it waits for other transactions. `once_shared` has the ids of the RSEs that are no
-    longer shared. No part of a withdrawal may wait."""
+    """Puts the next part of an audit into the outbox, which covers about `rows_max` rows of Rucio.
+    Returns False if there is none, or if it waits for other transactions. `once_shared` has the ids
+    of the RSEs that are no longer shared.
+
+    Call it only when no part of a withdrawal waits: those are marks in the same table, and would be
+    taken for audits.
+    """
     connection = catalogue.connection
     mark = _next(connection, now_ms)
     if mark is None:
         return False
     progress = _progress_of(mark)
-    # Before `_begin`, which may store a wait in the mark. After that it takes over no others.
+    # This comes before `_begin`, which may store a wait in the mark. A mark that has waited gathers
+    # the DIDs of no later marks.
     roots = None if mark.roots is None else _gather_roots(connection, mark)
     if progress.unit is None and not _begin(connection, mark, progress):
         return False

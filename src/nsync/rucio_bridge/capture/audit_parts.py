@@ -1,6 +1,12 @@
 """Walks through the tables that an audit covers, and names their rows in the outbox (R7.1).
 
-`audit` says what is covered, and stores the progress between two parts.
+`audit` says what is covered, in a row that is called the audit's *mark*, and stores the progress
+between two parts there. To *name* a row is to put its key into the outbox, so that it is compared
+with the catalogue.
+
+The catalogue is walked too, to find what has lost its row. It stores facts in three ways: as
+entries; as *packed* files, which came in bulk and have no entries; and in *runs*, the ops that have
+added replicas to many packed files at once.
 """
 
 from __future__ import annotations
@@ -58,6 +64,8 @@ class _Passed(NamedTuple):
     """How far one call has read a unit."""
 
     rows: int
+    """How much of the part's room that took: the rows that were read, or only those that were
+    named if a table of Rucio was read directly."""
     cursor: Optional[Cursor]
     """Where the next part goes on; None if the unit is done."""
 
@@ -82,8 +90,14 @@ class AuditPart:
         self._shared = set(self.connection.execute(select(schema.shared_scope.c.scope)).scalars())
 
     def fill(self, begun: Optional[Unit], after: Cursor, rows_max: int) -> Optional[tuple[Unit, Cursor]]:
-        """Puts `rows_max` rows into the outbox, from the row `after` of the unit `begun` on.
-        Returns the unit and the row where it stopped; None at the end of the audit."""
+        """Names the next rows in the outbox, beginning behind the row `after` of the unit `begun`.
+        Returns the unit and the row where it stopped; None at the end of the audit.
+
+        `rows_max` limits the work of this part: it names about that many rows at most, and stops in
+        the first unit that has more rows than there is room left. The outbox may get far fewer,
+        since one of its rows can name a whole range of DIDs.
+        """
+        # First, since `begun` was stored in this form.
         units = [self._without_private_rows(unit) for unit in self._units()]
         if begun is not None and begun in units:
             remaining, cursor = units[units.index(begun) :], after
@@ -95,7 +109,8 @@ class AuditPart:
                 passed = self._reader_of(unit)(unit, cursor, room)
             if passed.cursor is not None:
                 return unit, passed.cursor
-            cursor, room = (), max(1, room - passed.rows)
+            cursor = ()  # the next unit is read from its start
+            room = max(1, room - passed.rows)  # a reader must pass a row to have a cursor to return
         return None
 
     def _reader_of(self, unit: Unit) -> Callable[[Unit, Cursor, int], _Passed]:
@@ -267,7 +282,8 @@ class AuditPart:
         for key in map(key_in, page):
             if isinstance(key, (Scope, Attribute)):
                 continue
-            if isinstance(key, Rse) or scope_of(key) in (scopes_of_replicas if isinstance(key, Replica) else scopes):
+            audited_scopes = scopes_of_replicas if isinstance(key, Replica) else scopes
+            if isinstance(key, Rse) or scope_of(key) in audited_scopes:
                 audited.append(key)
         self._put_missing(audited)
         return _Passed(len(page), [bytes(page[-1].key).hex()] if len(page) == room else None)

@@ -186,7 +186,7 @@ class Drain:
         self._names.add_public(rows)
 
         # What leaves the namespace is compared as if it had no row, and so it is retracted.
-        leaving_rows = {fact: rows.pop(fact) for fact in self._leaving.among(rows)}
+        leaving_rows = {fact: rows.pop(fact) for fact in self._leaving.unshared_among(rows)}
         not_yet_public = self._postpone_open_data(rows)
         # A large collection that leaves is only suspended, until its content has left (ADR 38).
         compared = [fact for fact in facts if fact not in self._leaving.emptying]

@@ -3,6 +3,11 @@
 A DID leaves if the operator has withdrawn it. It also leaves if it was shared only because of its
 parents, and it is detached from the last of them, or that one leaves itself. The drain then reads
 such a DID, and each link to it, as if it had no row.
+
+So *withdrawn* is what the operator has named, and *leaving* is that with all that goes along.
+*Withheld* are those rows of it that others would expect, and which are listed for the operator.
+
+A *link* is an attachment or a file in an archive, and `did_of(link)` is its parent.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.drain.sharing import Sharing, is_public, named_dids
 from nsync.store.sql.fact_set import FactSet
-from nsync.store.withheld import WITHDRAWN, Withheld
+from nsync.store.withheld import NO_FIELD, WITHDRAWN, Withheld
 
 _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 
@@ -106,7 +111,7 @@ class Leaving:
                     withdrawal_parts.request_last(tx.connection, withdrawal_parts.EMPTIED, did)
                     self.emptying.add(did)
 
-    def among(self, facts: Collection[Fact]) -> set[Fact]:
+    def unshared_among(self, facts: Collection[Fact]) -> set[Fact]:
         """Returns those of `facts` that are not shared because they, or one of their ends, leave or
         are withdrawn."""
         if not self._dids and not self._sharing.has_withdrawn:
@@ -115,16 +120,22 @@ class Leaving:
         unshared = self._dids.among(dids) | self._sharing.withdrawn(dids)
         return {fact for fact in facts if fact in unshared or not unshared.isdisjoint(ends_of(fact))}
 
-    def withheld(self, rows: Mapping[Fact, Entry]) -> list[Withheld]:
-        """Returns what others lack because of a withdrawal, among `rows` that are not shared: the
-        withdrawn DIDs that are PUBLIC here, and the links from shared parents to withdrawn DIDs."""
-        withdrawn = self._sharing.withdrawn(named_dids(rows))
-        links = [fact for fact in rows if isinstance(fact, (Attachment, Constituent))]
-        unshared_parents = self.among(set(map(did_of, links)))
-        missed = [link for link in links if did_of(link) not in unshared_parents and link.child in withdrawn]
-        private_anyway = self._private_anyway(missed)
-        withheld_facts: list[Fact] = [did for did in withdrawn if is_public(rows.get(did))]
-        withheld_facts += [link for link in missed if link not in private_anyway]
+    def withheld(self, unshared_rows: Mapping[Fact, Entry]) -> list[Withheld]:
+        """Returns what others lack because of a withdrawal: the withdrawn DIDs that are PUBLIC
+        here, and the links from shared parents to withdrawn DIDs.
+
+        The caller passes only the rows of the facts that `unshared_among` has returned.
+        """
+        withdrawn = self._sharing.withdrawn(named_dids(unshared_rows))
+        links = [fact for fact in unshared_rows if isinstance(fact, (Attachment, Constituent))]
+        # If the parent is not shared either, nobody sees a collection that lacks something.
+        unshared_parents = self.unshared_among({did_of(link) for link in links})
+        from_shared_parents = [link for link in links if did_of(link) not in unshared_parents]
+        to_withdrawn = [link for link in from_shared_parents if link.child in withdrawn]
+        private_anyway = self._private_anyway(to_withdrawn)
+
+        withheld_facts: list[Fact] = [did for did in withdrawn if is_public(unshared_rows.get(did))]
+        withheld_facts += [link for link in to_withdrawn if link not in private_anyway]
         return [as_withdrawn(fact) for fact in withheld_facts]
 
     def _private_anyway(self, links: Collection[Union[Attachment, Constituent]]) -> set[Fact]:
@@ -133,6 +144,7 @@ class Leaving:
         to_private_scopes = [link for link in links if link.child.scope not in self._sharing.scopes]
         if not to_private_scopes:
             return set()
+        # Each parent comes with its own open-data state, or with that of a record above it.
         parents = self._tx.visibility(Audience.GUEST).above_each(set(map(did_of, to_private_scopes)))
         outside_open_data = {parent for parent, located in parents.items() if located.state is None}
         return {link for link in to_private_scopes if did_of(link) in outside_open_data}
@@ -166,7 +178,7 @@ class Leaving:
         links = self._sharing.passing(self._links(_CHILD, not_open_data))
         # A link counts if it is shown or this drain shares it, unless one of its ends leaves.
         shared_links = self._tx.catalogue.entries(links).keys() | (shared.among(links) - self._sharing.late)
-        shared_links -= self.among(shared_links)
+        shared_links -= self.unshared_among(shared_links)
         return not_open_data - {link.child for link in links if link in shared_links}
 
     def _stated_links(self, dids: Collection[Did]) -> set[Fact]:
@@ -185,4 +197,4 @@ class Leaving:
 
 def as_withdrawn(fact: Fact) -> Withheld:
     """Returns the row that lists a fact which others lack because of a withdrawal."""
-    return Withheld(fact, "", WITHDRAWN, "the operator has withdrawn it")
+    return Withheld(fact, NO_FIELD, WITHDRAWN, "the operator has withdrawn it")

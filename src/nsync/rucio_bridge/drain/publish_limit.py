@@ -33,7 +33,7 @@ from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, has_row, is_among, same
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import chunks, using_indexes
-from nsync.store.withheld import TOO_MANY, Withheld
+from nsync.store.withheld import NO_FIELD, TOO_MANY, Withheld
 
 LOG = logging.getLogger(__name__)
 
@@ -277,7 +277,7 @@ def paused_facts(connection: Connection) -> set[Fact]:
 def as_paused(fact: Fact, files_max: int) -> Withheld:
     """Returns the row that lists a scope or a DID."""
     reason = f"it got more than {files_max:,} new files ([nsync] publish_max), so none of them is shared"
-    return Withheld(fact, "", TOO_MANY, reason)
+    return Withheld(fact, NO_FIELD, TOO_MANY, reason)
 
 
 def allow(tx: RucioTransaction, fact: Union[Scope, Did]) -> bool:

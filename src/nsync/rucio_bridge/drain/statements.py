@@ -7,6 +7,9 @@ not made yet.
 Throughout, `rows` has the entries that Rucio's rows amount to, and `shown` has the entries of the
 catalogue. A fact that is missing in `rows` has no row, and one that is missing in `shown` is not
 in the namespace.
+
+In a scope of another organisation, this instance may state only what a *grant* of that organisation
+permits. A *slot* is the last statement of one author about one key.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.store import schema, withheld
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in
-from nsync.store.withheld import Withheld
+from nsync.store.withheld import NO_FIELD, Withheld
 
 Entries = Mapping[Fact, Entry]
 
@@ -217,7 +220,11 @@ class StatementMaker:
         self, forbidden: Collection[Key], rows: Entries, shown: Entries
     ) -> list[Withheld]:
         """Lists the own replicas that have changed since their grant ended. Others still see them
-        as they were, and this instance may not correct that."""
+        as they were, and this instance may not correct that.
+
+        `forbidden` has the keys of the changes that it may not state. If the catalogue shows such a
+        replica, this instance was allowed to state it once, and so its grant has ended.
+        """
         outdated = []
         for replica in sorted({keys.fact_of(key) for key in forbidden}.intersection(shown)):
             if not isinstance(replica, Replica) or replica.rse.instance != self.me.name:
@@ -227,12 +234,12 @@ class StatementMaker:
             if not isinstance(row, ReplicaEntry):
                 change = "gone"
             elif row.state == entry.state:
-                change = "moved"
+                change = "moved"  # a replica has only a state and a path, so the path differs
             else:
                 change = row.state
             why = self.catalogue.rulings.may(self.me, replica.did.scope, replica.did.name, "replica").reason
             reason = f"it is {change} here, and others still see it as {entry.state}, since {why}"
-            outdated.append(Withheld(replica, "", withheld.REVOKED, reason))
+            outdated.append(Withheld(replica, NO_FIELD, withheld.REVOKED, reason))
         return outdated
 
     def _unshared_dids(
@@ -246,7 +253,7 @@ class StatementMaker:
             if isinstance(did, Did) and did not in shown and (did in refused or did not in permitted_keys):
                 code = withheld.NO_HOME if self.charter.home(did.scope) is None else withheld.NO_GRANT
                 reason = self.catalogue.rulings.may(self.me, did.scope, did.name, "create").reason
-                unshared[did] = refused.get(did) or Withheld(did, "", code, reason)
+                unshared[did] = refused.get(did) or Withheld(did, NO_FIELD, code, reason)
         return unshared
 
     def _withheld_links(
@@ -265,7 +272,7 @@ class StatementMaker:
                 continue
             if link in late:
                 reason = "it was attached after the reopening of open data"
-                links[link] = Withheld(link, "", withheld.REOPENED, reason)
+                links[link] = Withheld(link, NO_FIELD, withheld.REOPENED, reason)
             elif link.child in unshared_dids:
                 links[link] = unshared_dids[link.child]._replace(fact=link)
         return links

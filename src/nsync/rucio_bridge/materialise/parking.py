@@ -1,5 +1,9 @@
 """Collects what does not fit while a batch is written, and parks it (R7.6).
 
+To *park* a fact is to store it with a reason in place of writing its row, so that it is tried again
+later. To *release* it is to delete that record. The facts of a WHOLE batch are written together or
+not at all, and those of a PARTIAL batch each as soon as it fits.
+
 At the first fact that does not fit, the writing ends, and the other parts are only searched for
 more reasons. Then all is undone and parked. A fact *waits alone* if it is parked while the rest of
 its batch is written. A foreign RSE always does, and so do the facts of a batch that the operator
@@ -298,13 +302,18 @@ class Parking:
         """Parks what differs from its row, with the reasons. What agrees is released, and what
         waits alone goes on waiting alone."""
         self.rows.forget_rses()  # the failed try may have made some, which are undone now
-        whole_batch = self.batch.as_kind(BatchKind.WHOLE) if self.batch.kind is BatchKind.PARTIAL else self.batch
+        # A fact that is parked in a PARTIAL batch thereby waits alone. Those that do so already go
+        # on doing so, but the others must wait together, so they get a WHOLE batch.
+        whole_batch = self.batch
+        if whole_batch.kind is BatchKind.PARTIAL:
+            whole_batch = whole_batch.as_kind(BatchKind.WHOLE)
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
                 self._park_part(part, whole_batch)
 
     def _park_part(self, part: ChangedEntries, whole_batch: Batch) -> None:
-        """Does what `park_all` says for one part."""
+        """Parks the facts of `part` that differ from their rows, and releases the others. Those
+        that do not wait alone go into `whole_batch`."""
         self.take_out_alone(part, of_rses=True)
         actual = self.rows.read(part.keys())
         private = self.checks.in_private_scopes(part.keys())

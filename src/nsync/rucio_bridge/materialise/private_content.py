@@ -1,8 +1,12 @@
 """Finds the private rows that the changeset of another instance may have put into open data (R5.9).
 
-Somebody with a grant can make a collection PUBLIC, or attach it to one that is, while only this
-Rucio has all its content. No trigger reports that. So the next drain reads the links to that
-content, and decides whether they are shared.
+With the home's permission, another instance can make a collection PUBLIC, or attach it to one that
+is, while only this Rucio has all its content. No trigger reports that. So the links to that content
+are read again when this instance next publishes its changes (`drain`), which decides whether they
+are shared.
+
+Only the links count that *pass* an open-data state on to their child: those within one home, and
+those that the child's home has made or permitted (`store.inheritance`).
 """
 
 from __future__ import annotations
@@ -17,8 +21,12 @@ from nsync.rucio_access.tables.content_links import ATTACHED, INTO_OTHER_SCOPES,
 
 
 def links_to_read(tx: RucioTransaction) -> set[Fact]:
-    """Returns the links to own DIDs that are not shared, below what `Catalogue.changes` has
-    published or attached. Call it after the rows are written."""
+    """Returns the links to own DIDs that are not shared, at any depth below the collections that
+    this transaction has made PUBLIC or attached to a container.
+
+    Call it after the rows of these changes are written. It follows the links in Rucio's tables, and
+    would miss those that have just come.
+    """
     to_private: set[Fact] = set()
     seen: set[Did] = set()
     level = _newly_reached(tx)

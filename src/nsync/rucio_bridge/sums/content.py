@@ -2,6 +2,13 @@
 
 Ranges follow the database's own collation, since Rucio's indexes have that order. So only the
 database compares their ends with names.
+
+A file inherits the open-data state of a dataset only if their link *passes* it on, which needs the
+will of the file's home (`store.inheritance`, R5.9). A link *crosses* if its ends have different
+homes.
+
+The SQL here shares these aliases: `s` is a span, `c` a link from its parent, `d` the child of that
+link, `h` any attachment of `d`, and `p` a replica.
 """
 
 from __future__ import annotations
@@ -87,9 +94,13 @@ class ContentReader:
             self._source = self._entries.source
 
     def first_in(self, spans: Sequence[Span], parent_type: str, most: int) -> list[list[ChildDid]]:
-        """Returns the first DIDs of each span, in the order of the database."""
+        """Returns for each span its first children, at most `most`, in the order of the database.
+        The parents of all spans have the type `parent_type`."""
         table = "archive_contents" if parent_type == fields.FILE else "contents"
-        # Only nsync gives one date to new files and their attachments (`materialise.sheet_rows`).
+        # A link that came from a signed log needs no check of a local user's right to make it. Most
+        # such links show by their date: nsync writes new files and their attachments with the same
+        # one (`materialise.sheet_rows`), while Rucio reads the clock for each row. All other links
+        # are looked up in the catalogue (`_links_to_check`).
         is_signed = "c.created_at = d.created_at"
         columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})", is_signed=is_signed)
         bound = [(number, *span.row()) for number, span in enumerate(spans)]
@@ -147,8 +158,9 @@ class ContentReader:
         return other_datasets
 
     def _without_retracted(self, children: list[ChildDid]) -> list[ChildDid]:
-        """Leaves out the replicas whose retraction waits for the home. Their rows are still here,
-        but they are no copies any more (R7.13)."""
+        """Leaves out the replicas that their holder has retracted, while the file's home has not
+        acknowledged that yet. Their rows are still here, but they are no copies any more
+        (R7.13)."""
         candidates = self._perhaps_retracted(children)
         if candidates is None:
             return children

@@ -1,8 +1,13 @@
 """Reads what is shown of packed files, and unpacks them.
 
-A file that came in a sheet is packed while its op there, and the runs after it (`run_index`), say
-all that is shown of it (`did_names`). So its entries follow from these ops. They are written when
-the rules change one of them.
+A *sheet* has the ops about many new files, in columns. A *run* makes one kind of change to many
+files, such as a replica of each at one RSE (`run_index`). It *waits*, and has no effect, while the
+home of the files has yet to acknowledge it.
+
+A file that came in a sheet is *packed* while its op there, and the runs after it, say all that is
+shown of it. Only the position of that op is stored, beside its name (`did_names`). It has no
+entries, and no rows in the index from keys to ops. Both follow from the ops, and are written when
+the rules change one of its entries.
 """
 
 from __future__ import annotations
@@ -123,20 +128,25 @@ class PackedFiles:
     def unpack(self, packed: PackedOps) -> None:
         """Writes the entries and the index rows of packed files, which are then like all others."""
         stated = [(position, op.values) for position, op in packed.values()]
-        in_runs = self.in_runs({did: packed[did][0] for did in packed}, waiting_too=True)
+        # The index lists all statements, also those that have no effect yet.
+        in_runs = self.in_runs({did: position for did, (position, _) in packed.items()}, waiting_too=True)
         stated += [(position, {key: value}) for position, key, value in in_runs]
+        self._add_to_index(stated)
+        if packed:
+            self._tables.add(self.entries_in(packed))
+            self._names.unpack(packed)  # from now on they are read from their entries and the index
+
+    def _add_to_index(self, stated: Sequence[tuple[LogPosition, Mapping[Any, Any]]]) -> None:
+        """Lists ops in the index under their keys. Each is given by its position and its values."""
         for branch in {position.branch for position, _ in stated}:
             index_rows = IndexRows(self._statements.hashes, branch)
             for position, values in stated:
                 if position.branch == branch:
                     index_rows.add(position.seq, values)
-            # A run is listed under its RSE already, and so is a sheet with one file.
             rows = sorted(set(index_rows.rows))
+            # Some of these rows exist: those that list a run under its RSE, and those that list a
+            # sheet of a single file under its parents and RSEs.
             bulk_insert(self._tables.connection, schema.about.name, INDEX_COLUMNS, rows, skip_known=True)
-        if packed:
-            self._tables.add(self.entries_in(packed))
-            # This comes last: from now on, nothing finds their ops by `nsync_did`.
-            self._names.unpack(packed)
 
 
 # ---- many files, column by column
