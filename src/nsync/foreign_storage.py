@@ -129,7 +129,9 @@ class SiteStorage:
 
 def _protocol_at(url: str) -> StorageProtocol:
     parts = urlsplit(url)
-    return StorageProtocol(parts.scheme, parts.hostname or "", parts.port or 0, parts.path, "", None, None, None)
+    return StorageProtocol(
+        parts.scheme, parts.hostname or "", parts.port or 0, parts.path, impl="", lan=None, wan=None, tpc=None
+    )
 
 
 def _areas(protocol: StorageProtocol) -> Iterator[_StorageArea]:

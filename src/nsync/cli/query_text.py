@@ -97,7 +97,8 @@ def print_counts(counts: _Line) -> None:
 
 
 def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple[object, _Cells]]:
-    """Yields the cells of each row, after what is equal if two instances mean the same."""
+    """Yields the rows for one line of an answer, each as its meaning and its cells. Rows of several
+    instances that have the same meaning are printed once."""
     if show == "metadata":
         values = {key: value for key, value in line.items() if key not in ("scope", "name", "instances", *_OF_KEYS)}
         for some in (values, *map(line.get, _OF_KEYS)):

@@ -129,8 +129,8 @@ def _pages(
     after = ""
     while names := catalogue.connection.execute(query.where(_DID.name > after)).scalars().all():
         after = names[-1]
-        is_here = (_PARKED.scope == scope) & _PARKED.name.between(names[0], after)
-        batches = _batches(catalogue.connection, is_here)
+        is_in_page = (_PARKED.scope == scope) & _PARKED.name.between(names[0], after)
+        batches = _batches(catalogue.connection, is_in_page)
         dids = [Did(scope, name) for name in names]
         entries = catalogue.entries(dids)
         yield (

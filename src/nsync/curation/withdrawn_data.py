@@ -197,7 +197,7 @@ def _read_answer(
         return unknown._replace(why="it holds data of more withdrawals than its answer can list")
     if instance.organisation == tx.me.organisation:
         return unknown._replace(why="an instance of the home does not count the rows that it has withdrawn itself")
-    return WithdrawalHolder(instance.name, NOTHING, 0, 0)
+    return WithdrawalHolder(instance.name, NOTHING, dids=0, files=0)
 
 
 def _holder(instance: str, dids: int, files: int) -> WithdrawalHolder:

@@ -145,7 +145,8 @@ def await_node(key_file: Path, new: bytes) -> Optional[str]:
         if (lacking := why_old_key_is_needed(nodes, key_id(new), file_with_new, wall_ms())) is None:
             return None
         is_shared = any(node.key_file == file_with_new for node in nodes)
-        if time.monotonic() - began_s > (ANSWER_S_MAX if is_shared else COPY_S_MAX):
+        wait_s_max = ANSWER_S_MAX if is_shared else COPY_S_MAX
+        if time.monotonic() - began_s > wait_s_max:
             return lacking
         time.sleep(POLL_S)
 

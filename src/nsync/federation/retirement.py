@@ -264,7 +264,8 @@ def _rses_of(tx: Transaction, name: str) -> list[Rse]:
 
 
 def _retraction(tx: Transaction, key: SigningKey, rses: Sequence[Rse], ends: Ends) -> list[Segment]:
-    """Signs the changeset that retracts `rses`, and directly follows the `ends` of their logs."""
+    """Signs the changeset that retracts `rses`, as the first one in the log of `key`. It directly
+    follows `ends`, the last valid positions in the logs of the retired instance's old keys."""
     deps, stamps = [], []
     for author, its_ends in ends.items():
         for end in its_ends:

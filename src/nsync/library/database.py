@@ -87,7 +87,8 @@ class LibraryDatabase:
         self.notice_fork()
         if self.closed.is_set():
             raise NamespaceClosed("the namespace is closed")
-        if (problem := self._fork_problems.writing if writes else self._fork_problems.reading) is not None:
+        problem = self._fork_problems.writing if writes else self._fork_problems.reading
+        if problem is not None:
             raise ConfigError(problem)
         try:
             with guards.public_errors(self.log.engine, is_snapshot=self.moment is not None):

@@ -3,6 +3,8 @@
 The order of statements matters in two ways: the last one about a key counts, and a close accepts
 only the attachments before it. So only a stretch of statements that have different keys, and are
 all about files which the stretch itself states, is rearranged. Any other statement ends it.
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`).
 """
 
 from __future__ import annotations

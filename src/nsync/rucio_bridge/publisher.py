@@ -1,5 +1,9 @@
 """Publishes what the users of this Rucio did, as signed changesets. Each of them has seen all that
-is applied here."""
+is applied here.
+
+Triggers put the names of changed rows into the *outbox*. A *drain* compares these rows with the
+catalogue, and makes statements of the differences. An *audit* names rows that no trigger reported.
+"""
 
 from __future__ import annotations
 

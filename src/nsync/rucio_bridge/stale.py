@@ -92,7 +92,8 @@ class _Marks:
         self.ancestors.add(facts)
 
     def add_sheet(self, scope: str, parents: Sequence[SheetParent], names: Sequence[str]) -> None:
-        """Does the same for files whose shared parents are all known."""
+        """Adds the ranges in which the files `names` are summed, and the public DIDs above them.
+        `parents` must be all their shared parents."""
         dids = [parent.did for parent in parents]
         self.ranges.add_sheet(scope, dids, names)
         self.ancestors.add(dids)

@@ -133,7 +133,8 @@ def load(connection: Connection) -> StoredBacklog:
 
 def save(connection: Connection, backlog: StoredBacklog) -> None:
     """Replaces the stored backlog. Call it under the write lock."""
-    if load(connection) == (StoredBacklog() if backlog.is_empty else backlog):
+    as_it_would_load = StoredBacklog() if backlog.is_empty else backlog  # an empty one has no row
+    if load(connection) == as_it_would_load:
         return
     if backlog.is_empty:
         connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _NAME))

@@ -7,6 +7,8 @@ The records are laid end to end, and each is numbered by the byte at which it en
 ones are deleted by one comparison, and a reader sees each gap. A cursor also has the token of its
 record: a hash of the state after it. A database that was restored, and has since written other
 records under the same numbers, does not know that cursor.
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`).
 """
 
 from __future__ import annotations

@@ -196,8 +196,9 @@ class Meter:
         )
 
     def restore(self, record: PeerRecord, now_ms: int, wall_ms: int) -> PeerState:
-        """Takes over the record of an earlier process, and returns the state in it. The clock is
-        measured again."""
+        """Takes over the record of an earlier process, and returns the state in it. The peer's
+        clock is measured again. A record does not say whether the peer was silent, so a call of the
+        peer does not end the restored pause."""
 
         def steady(then_ms: Optional[int]) -> Optional[int]:
             return None if then_ms is None else min(then_ms - wall_ms, 0) + now_ms

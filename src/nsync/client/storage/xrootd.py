@@ -337,7 +337,9 @@ def _with_command(url: str, login: XrootdLogin, start: int, end: Optional[int]) 
         assert process.stdout
         try:
             while chunk := process.stdout.read(CHUNK_BYTES):
-                if within := chunk[max(start - offset, 0) : None if end is None else end - offset]:
+                start_in_chunk = max(start - offset, 0)
+                end_in_chunk = None if end is None else end - offset
+                if within := chunk[start_in_chunk:end_in_chunk]:
                     yield within
                 offset += len(chunk)
                 if end is not None and offset >= end:

@@ -4,6 +4,9 @@
 alone. Two rules also read others, but only those that the change can concern. The other attachments
 of a container matter only if it is mixed, becomes so, or may have become empty; the `content`
 of its entry tells this. Cycles matter only within the component of a changed attachment.
+
+A *slot* is the last statement of one author about one key. An Assert is *standing* if no Retract
+has seen it, and a statement is *maximal* if no later one has seen it (`crdt.readings`).
 """
 
 from __future__ import annotations
@@ -84,7 +87,9 @@ class _Attachments:
             self.update.put(edge, None, [conflict])
 
     def of_files(self, edges: Mapping[Attachment, Slot]) -> set[Attachment]:
-        """Does the work of `shown_attachments_of_files`."""
+        """Returns those of `edges` that are shown: the parent is shown and can contain files, and
+        neither its close nor a mark "not attachable" hides them. Each edge must have a shown file
+        as its child, and comes with its only statement."""
         by_parent = _by_parent(edges)
         self.update.load_entries(by_parent)
         closed = closed_collections(self.update, by_parent)

@@ -19,6 +19,9 @@ They apply in this order, each only to what the rules before it have left: both 
   or containers.
 - **Monotonic** hides nothing, as in Rucio's own core. It does not change who may withdraw an
   attachment.
+
+A *slot* is the last statement of one author about one key. An Assert is *standing* if no Retract
+has seen it, and a statement is *maximal* if no later one has seen it (`crdt.readings`).
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ decided, and what would change it.
 same SlotReader as the rules. So it can tell why a statement is not valid, which one replaced or
 silenced it, and which one is shown. The conflicts of the fact tell what the rules about other facts
 have hidden.
+
+A *slot* is the last statement of one author about one key. An Assert is *standing* if no Retract
+has seen it, and a statement is *maximal* if no later one has seen it (`crdt.readings`).
 """
 
 from __future__ import annotations

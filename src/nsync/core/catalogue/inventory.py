@@ -81,7 +81,7 @@ def values_as_in_rucio(entry: DidEntry) -> dict[str, Any]:
 
 
 _COMPARED = attrgetter("opendata", "doi", "record", "opendata_meta", "monotonic", "hidden", "obsolete", "meta")
-_NOTHING = _COMPARED(DidEntry(Identity(fields.FILE), "", None, None, None))
+_NOTHING = _COMPARED(DidEntry(Identity(fields.FILE), origin="", closed=None, opendata=None, doi=None))
 
 
 def _digest(value: Any) -> int:

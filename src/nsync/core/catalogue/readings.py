@@ -3,6 +3,9 @@
 
 All slots must be effective. A reading uses only the maximal standing statements (R3.3). The
 SlotReader answers everything that depends on homes, their logs, rights or the names of instances.
+
+A *slot* is the last statement of one author about one key. An Assert is *standing* if no Retract
+has seen it, and a statement is *maximal* if no later one has seen it (`crdt.readings`).
 """
 
 from __future__ import annotations

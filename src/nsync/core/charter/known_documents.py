@@ -432,7 +432,8 @@ class KnownDocuments:
         newest: dict[str, Instance] = {}
         for manifest in manifests:
             for instance in self._manifests[manifest.hash].instances:
-                # Users' queries go to the Rucio of an instance, even if its keys are revoked.
+                # A manifest that does not count must not name a Rucio: users' queries would go
+                # there, even if the instance's keys are revoked.
                 newest[instance.name] = instance if manifest.hash in counted else replace(instance, rucio=None)
 
         keys_by_instance: dict[str, list[InstanceKey]] = {}

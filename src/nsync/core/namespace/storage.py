@@ -80,8 +80,9 @@ def shown_storage(
 ) -> tuple[tuple[StorageProtocol, ...], Attributes]:
     """Returns what is shown of an RSE whose three fields have these values.
 
-    `storage` is used if it has the right form, and was stated for these `protocols`. Otherwise
-    0.2.0 has published last. It stated None for 0, and left out what an srm address needs.
+    `stated`, the value of the field `storage`, is used if it has the right form, and was stated for
+    these `protocols`. Otherwise release 0.2.0 has published last. That release stated no priority
+    0: it gave None for it, as for "off". It also left out the path that an srm address needs.
     """
     if is_storage(stated) and stated[0] == _digest(protocols):
         _, stated_protocols, shown_attributes, *_ = stated

@@ -65,8 +65,9 @@ def clone(subject: Subject) -> Iterator[Fault]:
     with suppress(ConfigError):  # another check reports that
         proxy = config.egress_proxy()
     check = CloneCheck(subject.connection.engine, settings.charter, settings.me, proxy).recall(subject.connection)
-    # A node checks by itself.
-    if (reason := check.reason(CLONE_CHECK_S_MAX) if subject.live is None else check.known_reason()) is not None:
+    # A node checks by itself, so within one only its last result is read.
+    reason = check.reason(CLONE_CHECK_S_MAX) if subject.live is None else check.known_reason()
+    if reason is not None:
         yield Fault(reason)
 
 

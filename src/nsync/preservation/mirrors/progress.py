@@ -98,7 +98,8 @@ def amounts(tx: RucioTransaction, mirror: Mirror) -> MirrorAmounts:
     for row in tables.datasets(tx.connection, mirror.name, _IS_RULED, ~is_done):
         locks = select(func.count(), func.coalesce(func.sum(LOCKS.c.bytes), 0)).where(LOCKS.c.rule_id == row.rule_id)
         arrived_files, arrived_bytes = tx.connection.execute(locks.where(LOCKS.c.state == LockState.OK)).one()
-        # Shared files count with the dataset that pays for them, so they are subtracted here.
+        # A file that is in several datasets of the mirror counts with the first of them (`plan`).
+        # In the others it is among the shared files, which are subtracted.
         copied_files += max(0, min(arrived_files, row.files) - row.shared_files)
         copied_bytes += max(0, min(int(arrived_bytes), row.bytes) - row.shared_bytes)
     return MirrorAmounts(

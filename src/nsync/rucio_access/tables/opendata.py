@@ -221,7 +221,8 @@ def dids_with(session: Session, column: UniqueColumn, values: Collection[Any]) -
 
 
 def dids_with_any_case(session: Session, column: UniqueColumn, values: Collection[Any]) -> dict[UniqueName, Did]:
-    """Does the same by the rules of the merge, in which letter case does not count (R6.6)."""
+    """Returns the DIDs that have the `values` in this Rucio, compared as the merge compares them:
+    the letter case of a DOI does not count (R6.6)."""
     compared = column._replace(column=f"upper({column.column})") if column.field == fields.DOI else column
     by_value = dids_with(session, compared, {unique_name(column.field, value)[1] for value in values})
     return {(column.field, value): did for value, did in by_value.items()}
@@ -245,7 +246,7 @@ def _open_data_of(entry: DidEntry) -> tuple[Any, ...]:
 
 
 _NOTHING = (None, None, None, None)
-_EMPTY = DidEntry(keys.Identity(keys.FILE), "", None, None, None)
+_EMPTY = DidEntry(keys.Identity(keys.FILE), origin="", closed=None, opendata=None, doi=None)
 
 
 def _differ(entry: DidEntry, row: Optional[DidEntry]) -> bool:

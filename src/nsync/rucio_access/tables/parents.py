@@ -66,7 +66,8 @@ class PublicAncestors:
 
     @property
     def counted(self) -> set[Did]:
-        """Returns the same of what `preservation.copies.tables` counts."""
+        """Returns the DIDs whose copies are counted (`preservation.copies.tables`), and that were
+        added or contain such a DID, at any depth."""
         self._read()
         return self._counted
 

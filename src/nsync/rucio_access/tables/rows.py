@@ -219,7 +219,8 @@ class Rows:
         return dict(self._dids(facts))
 
     def read_states(self, dids: Collection[Did]) -> dict[Did, DidState]:
-        """Does the same for only their states, so it decodes no metadata and no document."""
+        """Returns the states of those of `dids` that have rows. Unlike `read`, it decodes no
+        metadata and no document."""
         reader, search = DidRows(self.session, self.shared_records), Search(STATE_COLUMNS, STATE_SOURCE, AT_DID)
         if len(dids) <= FEW_ROWS:  # then `read_dids` needs no query of its own for them
             search = Search(reader.columns, reader.source, AT_DID)

@@ -192,7 +192,8 @@ class Visibility:
         return with_states
 
     def above_each(self, dids: Iterable[Did]) -> dict[Did, Located]:
-        """Does the same for any number of DIDs, of any scopes."""
+        """Returns those of `dids` that the audience finds, each with its own state or that of the
+        records above it. Unlike `above`, it takes any number of DIDs, of any scopes."""
         by_scope: dict[str, set[str]] = defaultdict(set)
         for did in dids:
             by_scope[did.scope].add(did.name)

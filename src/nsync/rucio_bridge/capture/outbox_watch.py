@@ -125,7 +125,11 @@ class Watch:
             await asyncio.sleep(self._retry_s)
 
     async def _watch(self, wake: Wake, changed: Wake, gathers_replicas: Callable[[], bool]) -> None:
-        """Polls on one connection, until that fails or the task is cancelled."""
+        """Polls on one connection, until that fails or the task is cancelled.
+
+        It calls `wake` if the outbox has rows, and `changed` if other work may have come. While the
+        node `gathers_replicas` to publish them together, replicas alone do not wake it.
+        """
         reader = WatchConnection(self._engine)
         glanced_s = woken_s = -math.inf
         pause_s = 0.0

@@ -74,7 +74,8 @@ def _replica_differences(replica: Replica, row: ReplicaEntry, shown: Optional[Re
     statements: list[Statement] = []
     if shown is None or row.path != shown.path:
         statements.append(Assert(replica, row.path))
-    if row.state != (shown.state if shown is not None else fields.AVAILABLE):
+    shown_state = fields.AVAILABLE if shown is None else shown.state
+    if row.state != shown_state:
         statements.append(Assert(Attribute(replica, fields.STATE), row.state))
     return statements
 

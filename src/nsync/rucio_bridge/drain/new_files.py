@@ -12,6 +12,9 @@ same way, and compared with their sheets (`unchanged_files`). If they agree, the
 publish.
 
 `sheet_files` lists all these files, so that `drain` can leave them out.
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`). Such a file is
+*packed* while nothing but the position of its op is stored for it (`store.catalogue.packed_files`).
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ here costs time, and changes no finding.
 
 Files come in the order of the logs. In the order of their names, each sheet would be read again and
 again if the names of several datasets are mixed.
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`). Such a file is
+*packed* while nothing but the position of its op is stored for it (`store.catalogue.packed_files`).
 """
 
 from __future__ import annotations

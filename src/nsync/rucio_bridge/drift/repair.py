@@ -84,6 +84,7 @@ class Repair:
         self.session = tx.session
         self.left: dict[Fact, str] = {}
         self._proxies = {account_of(organisation.name) for organisation in tx.charter.organisations}
+        """The accounts that stand for the members here, and own the rows that nsync writes."""
 
     def run(self, drifted: DriftedFacts, now_ms: int) -> RepairResult:
         """Repairs those of the `drifted` facts that still drift."""
@@ -128,7 +129,8 @@ class Repair:
     # ---- what is not touched
 
     def _needed_here(self, extra: Collection[Fact]) -> Iterator[tuple[Fact, str]]:
-        """Yields those of the rows too much that must stay, with the reasons."""
+        """Yields the facts that a repair must not remove, with the reasons. `extra` has the facts
+        that have a row, and that the catalogue does not show."""
         yield from self._protected_links([fact for fact in extra if isinstance(fact, (Attachment, Constituent))])
         yield from self._locked_replicas([fact for fact in extra if isinstance(fact, Replica)])
         for did, owner in self._owners({fact for fact in extra if isinstance(fact, Did)}).items():

@@ -6,6 +6,8 @@ row, there are no others, and its rows are not read.
 
 Private rows are never read. It searches the shared scopes, foreign scopes, DIDs that the
 catalogue shows with all that is in them, foreign RSEs, and PUBLIC open data.
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`).
 """
 
 from __future__ import annotations

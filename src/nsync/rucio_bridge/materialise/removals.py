@@ -287,7 +287,8 @@ class Removal:
         return {did: set(uses) for did, uses in self._ordered_uses(dids).items()}
 
     def _ordered_uses(self, dids: Collection[Did]) -> dict[Did, list[str]]:
-        """Does the same in the order of _LOCAL_USES."""
+        """Returns those of `dids` to which local rows refer, each with the kinds of these rows in
+        the order of _LOCAL_USES."""
         by_names = {names_of(did): did for did in dids}
         uses = {}
         for scope, name, *has_use in _FIND_USES.rows(self.session.connection(), by_names):

@@ -3,6 +3,8 @@ statement for each table writes them. So many small datasets cost little more th
 
 This is only for files that fit without exception. Otherwise the sheets are taken apart, and their
 facts are written one by one (`materialise`).
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`).
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ column by column (R7.1).
 It states just what the drain would state fact by fact, and leaves it all that is not plain: other
 states of replicas, other identities, flags, what is private or not allowed. A file that the drain
 reads anyway, for example because it leaves the namespace, is left to it too.
+
+A *run* is an op that makes one kind of change to many files. A file is *packed* if it came in bulk,
+and only runs have changed it since. The *drain* turns the rest of the outbox into statements.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ def open_rses(rows: Rows) -> dict[str, bool]:
 
 
 def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
-    """Returns the same without the RSEs of absent instances."""
+    """Returns `open_rses` without the RSEs of absent instances."""
     rses = open_rses(tx.rows)
     if absent := absent_instances(tx):
         for rse in tx.rows.all_rses():

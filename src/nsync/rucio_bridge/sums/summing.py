@@ -98,7 +98,7 @@ class Sums:
         return {did: [summed.sums for summed in self._ranges[did] if summed.sums is not None] for did in parents}
 
     def below(self, parents: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
-        """Does the same for these parents and all parents in them, at any depth."""
+        """Returns the sums of these parents and of all parents in them, at any depth."""
         reached: dict[Did, list[RangeSums]] = {}
         while parents:
             reached.update(self.of(parents, way))

@@ -77,7 +77,8 @@ class ChangedRanges:
         self._look_up(unless_below=KEYS_MAX)
 
     def add_sheet(self, scope: str, parents: Iterable[Did], names: Sequence[str]) -> None:
-        """Does the same for files whose shared parents are all known."""
+        """Adds the ranges that have the files `names`. `parents` must be all their shared
+        parents."""
         for parent in parents:
             begins = (*names_of(parent), internal(scope))
             self._links += [(*begins, name) for name in names]

@@ -1,5 +1,8 @@
 """Reads stored ops by position, decodes them, and caches those of one transaction within a
-limit."""
+limit.
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`).
+"""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple, Optional
 
-from sqlalchemy import Connection, exists, func, select
+from sqlalchemy import Connection, FromClause, exists, func, select
 
 from nsync.core.catalogue.entries import Conflict, time_of
 from nsync.core.charter.charter import Charter
@@ -54,16 +54,19 @@ def status(connection: Connection) -> Status:
     for row in connection.execute(
         select(_BRANCH.author, _BRANCH.last, _BRANCH.applied, _BRANCH.refused).order_by(_BRANCH.author)
     ):
-        so_far = logs.get(row.author, LogStatus(row.author, 0, 0, None))
+        so_far = logs.get(row.author, LogStatus(row.author, stored=0, applied=0, refused=None))
         logs[row.author] = LogStatus(
             row.author, max(so_far.stored, row.last), max(so_far.applied, row.applied), so_far.refused or row.refused
         )
+
+    def count(rows: FromClause) -> int:
+        return connection.execute(select(func.count()).select_from(rows)).scalar_one()
+
     return Status(
         tuple(logs.values()),
-        *(
-            connection.execute(select(func.count()).select_from(rows)).scalar_one()
-            for rows in (schema.conflict, _PARKED_BY_NSYNC, schema.outbox)
-        ),
+        conflicts=count(schema.conflict),
+        parked=count(_PARKED_BY_NSYNC),
+        outbox=count(schema.outbox),
     )
 
 

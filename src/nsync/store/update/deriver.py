@@ -1,6 +1,9 @@
 """Derives the entries of the changed keys by the rules, and stores them (R6.1-R6.7).
 
 The cost grows with the change, not with the state.
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`). Such a file is
+*packed* while nothing but the position of its op is stored for it (`store.catalogue.packed_files`).
 """
 
 from __future__ import annotations
@@ -258,7 +261,7 @@ class SheetCheck:
         branches, position = self._catalogue.branches, LogPosition(files.branch, files.first + files.indexes[-1])
         _, _, stamp, sheet = self._catalogue.statements.reader.sheet_with(position)
         file = Did(sheet.scope, sheet.names[files.indexes[-1]])
-        slot = Slot(branches.dot(position), stamp, False, True, branches.segment_at(position))
+        slot = Slot(branches.dot(position), stamp, retract=False, value=True, segment=branches.segment_at(position))
         edges = {Attachment(parent.did, file): slot for parent in sheet.parents if parent.kind == fields.ATTACHMENT}
         author = branches.charter.by_author(slot.dot.author)
         is_valid = author is not None and all(branches.charter.is_home(author, key[1]) for key in (file, *edges))

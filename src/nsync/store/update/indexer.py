@@ -1,4 +1,7 @@
-"""Indexes applied segments: by key, by who decides about them, and as grants (R3.3)."""
+"""Indexes applied segments: by key, by who decides about them, and as grants (R3.3).
+
+A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`).
+"""
 
 from __future__ import annotations
 

@@ -69,7 +69,8 @@ def check_lifetime(call: Call, seconds: object) -> None:
     if not isinstance(seconds, (int, float)) or abs(seconds) > LIFETIME_S_MAX:
         raise InvalidObject("lifetime should be a number of seconds, below 1000 years")
     is_file = rights.rows([did], _DID.did_type)[did].did_type == DIDType.FILE
-    if _others_rely_on(rights, {did} if is_file else {did, *_held_by_rules_above(rights, did)}):
+    affected = {did} if is_file else {did, *_held_by_rules_above(rights, did)}
+    if _others_rely_on(rights, affected):
         raise _in_use(call, f"this would erase {did}")
 
 

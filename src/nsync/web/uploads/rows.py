@@ -48,8 +48,8 @@ class UploadRows:
         self._staged = 0
 
     def store(self, missing: Missing, is_trial: bool) -> None:
-        """Adds the files, and their replicas with a rule for each. A trial leaves out the rules
-        that cannot be copied, which take longer than all else."""
+        """Adds the files, and their replicas with a rule for each. A trial, which the caller
+        rolls back, leaves out the rules that cannot be copied: they take longer than all else."""
         new = {(file["scope"], file["name"]) for file in missing.new}
         for files in _by_scope(missing.to_store):
             for are_new in (True, False):

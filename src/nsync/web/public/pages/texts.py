@@ -131,7 +131,7 @@ class _Links:
         self.source = source
         addresses = dict.fromkeys(phrase.link for paragraph in paragraphs for phrase in paragraph.phrases)
         recids = [recid for address in addresses if address and (recid := self._recid(address))]
-        relations = [Relation(OTHER, "", "", recid, "") for recid in recids[:RECORDS_MAX]]
+        relations = [Relation(OTHER, title="", description="", recid=recid, doi="") for recid in recids[:RECORDS_MAX]]
         records = describe_related(view, Did(record["scope"], record["name"]), relations)
         self._records = {other["recid"]: other for other in records if other["name"]}
 
