@@ -3,7 +3,7 @@
 Namespace.open("sqlite:///here.db", charter, key)    in a database of its own
 Namespace.join("directory", invitation, …)           the same, as a member of a federation
 Namespace.of_rucio()                                 beside a Rucio, to read
-Namespace.of_sidecar(url, instance)                  from another host, to read
+Namespace.of_sidecar(url)                            from another host, to read
 """
 
 from __future__ import annotations
@@ -151,17 +151,17 @@ class Namespace:
         return opened
 
     @classmethod
-    def of_sidecar(cls, url: str, instance: str) -> Namespace:
+    def of_sidecar(cls, url: str) -> Namespace:
         """Opens the database of a sidecar, to read. Each call sees what its node has applied since.
 
-        `url` begins with `postgresql://`, and its role needs only SELECT. `instance` is the name of
-        the sidecar. No rucio.cfg is read. Raises ConfigError, and TransportError.
+        `url` begins with `postgresql://`, and its role needs only SELECT. The sidecar must
+        have `[nsync] followed = true`. Raises ConfigError, and TransportError.
         """
         with ExitStack() as stack:
             engine = open_store(re.sub("^postgres(ql)?:", "postgresql+psycopg:", url))
             stack.callback(engine.dispose)
             with guards.public_errors(engine), transactions.reading(engine) as connection:
-                charter = guards.charter_of_node(connection, instance)
+                instance, charter = guards.followed_instance(connection)
             opened = cls(PeerLog(engine, charter, verify))
             opened._database.rucio_instance = instance
             opened._opened = stack.pop_all()
@@ -539,6 +539,12 @@ class Namespace:
         with self._database.reading() as tx:
             theirs = progress.believed_heads(peer_table.load(tx.connection), self.log.charter)
             return progress.progress(tx.connection, theirs)
+
+    def applied_ops(self) -> int:
+        """Returns `progress().applied`, without counting the rest. It falls if the database is
+        restored, so a program that remembers it can tell that the namespace has gone back."""
+        with self._database.reading() as tx:
+            return sum(backlog.applied_seqs(tx.catalogue.branches).values())
 
     def is_catching_up(self) -> bool:
         """Tells whether the node is working through a backlog. The namespace may then show data

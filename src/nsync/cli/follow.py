@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 @click.option("--status", "only_status", is_flag=True, help="Show the lag and what does not fit, and exit.")
 @click.option("--compare", is_flag=True, help="Begin by comparing all foreign rows, which undoes local edits.")
 @click.option(
+    "--accept-restore", is_flag=True, help="Follow a restored sidecar even though it cannot get back all that it had."
+)
+@click.option(
     "--sleep-time",
     type=click.IntRange(2, 86_400),
     default=10,
@@ -39,7 +42,9 @@ if TYPE_CHECKING:
     "--bulk", type=click.IntRange(1, 100_000), default=5000, show_default=True, metavar="N", help="DIDs in one round."
 )
 @json_option("With --run-once or --status: print JSON.")
-def follow(run_once: bool, only_status: bool, compare: bool, sleep_time: int, bulk: int, json_: bool) -> None:
+def follow(
+    run_once: bool, only_status: bool, compare: bool, accept_restore: bool, sleep_time: int, bulk: int, json_: bool
+) -> None:
     """Write the other members' shared data from a sidecar into this Rucio.
 
     It reads the [nsync-follow] section of this Rucio's rucio.cfg, and logs as Rucio's daemons do.
@@ -48,8 +53,8 @@ def follow(run_once: bool, only_status: bool, compare: bool, sleep_time: int, bu
     Exit codes: 0 stopped normally or up to date, 1 failed, 2 wrong usage. With --run-once or
     --status also 3 changes are not written yet, 4 something does not fit.
     """
-    if only_status and (run_once or compare):
-        raise click.UsageError("--status changes nothing, so it goes with neither --run-once nor --compare")
+    if only_status and (run_once or compare or accept_restore):
+        raise click.UsageError("--status changes nothing, so it goes with no option that writes")
     if json_ and not (run_once or only_status):
         raise click.UsageError("--json needs --run-once or --status")
     daemon = _load_daemon()
@@ -57,7 +62,7 @@ def follow(run_once: bool, only_status: bool, compare: bool, sleep_time: int, bu
         _set_up_logging(to_stderr=run_once)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, daemon.stop)
-        daemon.run(run_once, sleep_time, bulk, compare)
+        daemon.run(run_once, sleep_time, bulk, compare, accept_restore)
     if only_status or run_once:
         status = daemon.status()
         if json_:
@@ -109,6 +114,11 @@ def _as_dict(status: Status) -> dict[str, Any]:
 def _print(status: Status) -> None:
     if not status.has_run:
         click.echo("Nothing is written yet: start rucio-nsync-follow.")
+    elif status.sidecar_has_gone_back:
+        click.echo("The sidecar has less than it had before, as after a restore, so nothing is written.")
+        click.echo(
+            "Run its node. If no peer has the rest any more, run: rucio-nsync-follow --run-once --accept-restore"
+        )
     elif status.waits_for_sidecar:
         click.echo("The sidecar is catching up with its peers. Until then, only suspensions are written.")
     elif not status.is_behind:

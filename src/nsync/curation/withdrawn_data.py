@@ -24,7 +24,7 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.operations import holds_shared
-from nsync.store import withdrawn
+from nsync.store import followed, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.withdrawals import StatedWithdrawal
 from nsync.store.peers import peer_table, running_nodes
@@ -88,10 +88,13 @@ def stored_here(tx: RucioTransaction, stated: Collection[Did]) -> dict[Did, tupl
 
 
 def answer(database: RucioDatabase) -> Optional[WithdrawnHoldings]:
-    """Returns what this instance tells its peers; None if nothing is withdrawn anywhere."""
+    """Returns what this instance tells its peers; None if nothing is withdrawn anywhere, or if it
+    cannot tell."""
     with database.reading() as tx:
         stated = withdrawals.in_effect(tx.catalogue)
         if not stated or not database.is_known(tx):
+            return None
+        if followed.instance(tx.connection) is not None:  # another Rucio has the site's copies
             return None
         counts = stored_here(tx, stated)
     newest_first = sorted(counts, key=lambda did: (-stated[did].stated_ms, did))
@@ -187,7 +190,7 @@ def _read_answer(
         return unknown._replace(why="it does not answer")
     holdings = None if record.compared is None else record.compared.withdrawn
     if holdings is None:
-        return unknown._replace(why="it has not reported yet, or its release of nsync cannot")
+        return unknown._replace(why="it has not reported yet, or it cannot, as with an older release or a follower")
     if holdings.digest != digest:
         return unknown._replace(why="it has not applied the same withdrawals yet")
     for name, dids, files in holdings.counts:

@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from typing import Any, NamedTuple, Optional
 
-from rucio.common.config import config_get, config_get_bool, config_get_list
+from rucio.common.config import config_get, config_get_bool, config_get_list, get_config
 from rucio.core.monitor import MetricManager
 from rucio.core.vo import map_vo, vo_exists
 from rucio.daemons.common import HeartbeatHandler, run_daemon
@@ -17,11 +17,12 @@ from rucio.db.sqla.session import db_session
 from rucio.db.sqla.util import is_old_db
 
 from nsync import ConfigError, Namespace, TransportError, foreign
-from nsync.follower.rounds import BULK_DIDS, Follower, Report, is_behind
+from nsync.follower.rounds import BULK_DIDS, Follower, Report, has_gone_back, is_behind, must_wait
 from nsync.follower.rses import ALLOW_STORAGE, StorageOptions
 from nsync.follower.state import Code, Misfit, Position, State
 
 SECTION = "nsync-follow"
+OPTIONS = ("sidecar", "vo", "fts", "distance", "allow_storage")
 METRICS = MetricManager(prefix="daemons.nsync_follow")
 
 graceful_stop = threading.Event()
@@ -32,8 +33,6 @@ class Options(NamedTuple):
 
     sidecar: str
     """The URL of the sidecar's database."""
-    instance: str
-    """The sidecar's name in the federation."""
     vo: str
     storage: StorageOptions
 
@@ -44,16 +43,22 @@ class Status(NamedTuple):
     has_run: bool
     is_behind: bool
     waits_for_sidecar: bool
+    sidecar_has_gone_back: bool
     position: Position
     misfits: list[Misfit]
 
 
-def run(once: bool = False, sleep_time: int = 10, bulk: int = BULK_DIDS, compare: bool = False) -> None:
+def run(
+    once: bool = False, sleep_time: int = 10, bulk: int = BULK_DIDS, compare: bool = False, accept_restore: bool = False
+) -> None:
     """Follows until `stop`. With `once`, it ends when all is written that can be. With `compare`,
-    it begins with a comparison of everything. Raises ConfigError, and with `once` any error."""
+    it begins with a comparison of everything. With `accept_restore`, it follows a sidecar that has
+    gone back. Raises ConfigError, and with `once` any error."""
     options = read_options()
-    with Namespace.of_sidecar(options.sidecar, options.instance) as namespace:
-        daemon = _Daemon(Follower(namespace, options.vo, options.storage, bulk), once, compare)
+    with Namespace.of_sidecar(options.sidecar) as namespace:
+        # The operator may have restarted it after a fix, so the misfits are tried at once.
+        first_round = {"retry": True, "compare": compare, "accept_restore": accept_restore}
+        daemon = _Daemon(Follower(namespace, options.vo, options.storage, bulk), once, first_round)
         run_daemon(
             once=once,
             graceful_stop=graceful_stop,
@@ -74,17 +79,17 @@ def status() -> Status:
     options = read_options()
     with db_session(DatabaseOperationType.READ) as session:
         state = State(session, options.vo, lock=False)
-    with Namespace.of_sidecar(options.sidecar, options.instance) as namespace:
-        behind, waits = is_behind(state.position, namespace), namespace.is_catching_up()
-    return Status(state.has_run, behind, waits, state.position, state.misfits())
+    with Namespace.of_sidecar(options.sidecar) as namespace:
+        behind, waits = is_behind(state.position, namespace), must_wait(state.position, namespace)
+        gone_back = has_gone_back(state.position, namespace)
+    return Status(state.has_run, behind, waits, gone_back, state.position, state.misfits())
 
 
 class _Daemon:
     """Does rounds when Rucio's loop calls it."""
 
-    def __init__(self, follower: Follower, once: bool, compare: bool) -> None:
-        self._follower, self._once, self._must_compare = follower, once, compare
-        self._must_retry = True  # the operator may have restarted it after a fix
+    def __init__(self, follower: Follower, once: bool, first_round: dict[str, bool]) -> None:
+        self._follower, self._once, self._next_round = follower, once, first_round
 
     def run_once(self, heartbeat_handler: HeartbeatHandler, **_: Any) -> None:
         """Does rounds until nothing is left."""
@@ -95,14 +100,14 @@ class _Daemon:
                 logger(logging.DEBUG, "another daemon follows for this VO")
                 return
             try:
-                report = self._follower.round(self._must_retry, self._must_compare)
+                report = self._follower.round(**self._next_round)
             except (TransportError, ConfigError) as error:
                 if self._once:
                     raise
                 METRICS.counter("sidecar_errors").inc()
                 logger(logging.ERROR, "nothing is written, since the sidecar cannot be read: %s", error)
                 return
-            self._must_retry = self._must_compare = False
+            self._next_round = {}
             self._tell(report, logger)
             if not report.has_more:
                 return
@@ -123,7 +128,7 @@ class _Daemon:
         if report.resolved_misfits:
             logger(logging.INFO, "%d misfits are resolved", len(report.resolved_misfits))
         if report.waits_for_sidecar:
-            logger(logging.INFO, "the sidecar is catching up; until then, only suspensions are written")
+            logger(logging.WARNING, "waiting until the sidecar has caught up with its peers; its node must run")
         elif report.dids_compared:
             task = position.task
             progress = "all changes are written" if task is None else f"next: {task.phase.value} after {task.after}"
@@ -139,11 +144,13 @@ class _Daemon:
 
 def read_options() -> Options:
     """Reads rucio.cfg, and checks it against Rucio's database. Raises ConfigError."""
-    sidecar, instance = _option("sidecar"), _option("instance")
-    if sidecar is None or instance is None:
-        raise ConfigError(
-            f"rucio.cfg needs a section [{SECTION}] with 'sidecar = postgresql://…' and 'instance = NAME'"
-        )
+    sidecar, fts = _option("sidecar"), _option("fts")
+    if sidecar is None:
+        raise ConfigError(f"rucio.cfg needs a section [{SECTION}] with 'sidecar = postgresql://…'")
+    if unknown := set(get_config().options(SECTION)) - {*OPTIONS, *get_config().defaults()}:
+        raise ConfigError(f"[{SECTION}] has no option {min(unknown)}; its options are {', '.join(OPTIONS)}")
+    if fts is not None and not fts.startswith(("https://", "http://")):
+        raise ConfigError(f"[{SECTION}] fts = {fts} is not a URL, such as https://fts.example.org:8446")
     distance = _option("distance") or str(StorageOptions().distance)
     if not (distance.isascii() and distance.isdigit()):
         raise ConfigError(f"[{SECTION}] distance = {distance} is not a whole number")
@@ -151,7 +158,7 @@ def read_options() -> Options:
     foreign.SiteStorage({}, allowed, ALLOW_STORAGE)  # so that a wrong URL ends the start, and not each round
     if is_old_db():
         raise ConfigError("Rucio's database is not of the installed release of Rucio; upgrade it first")
-    return Options(sidecar, instance, _vo(), StorageOptions(_option("fts"), int(distance), tuple(allowed)))
+    return Options(sidecar, _vo(), StorageOptions(fts, int(distance), tuple(allowed)))
 
 
 def _vo() -> str:

@@ -30,21 +30,31 @@ _JSON = JSONDidMeta()
 def write_page(site: Site, dids: list[Did]) -> list[Misfit]:
     """Writes the differences of `dids`. If the database refuses, the page is halved until the DID
     is found that it refuses, so all others are written."""
-    page = _Page(site, dids)
+    page = _Page(site, dids, with_columns=True)
     refusal = refusal_of(site.session, page.write)
     if refusal is None:
         return list(page.misfits.values())
     if len(dids) == 1:
-        return [Misfit(Kind.DID, dids[0].scope, dids[0].name, Code.REFUSED, refusal)]
+        return [_write_refused(site, dids[0], refusal)]
     middle = len(dids) // 2
     return write_page(site, dids[:middle]) + write_page(site, dids[middle:])
+
+
+def _write_refused(site: Site, did: Did, refusal: str) -> Misfit:
+    """Tries a DID without its metadata columns. Most often the database refuses one of these: a
+    letter that its character set lacks, or on Oracle a GUID that is in use."""
+    misfit = partial(Misfit, Kind.DID, did.scope, did.name)
+    if refusal_of(site.session, _Page(site, [did], with_columns=False).write) is None:
+        return misfit(Code.BAD_VALUE, f"its metadata columns are not written; its home must change them: {refusal}")
+    return misfit(Code.REFUSED, f"this Rucio refuses it; remove the cause here, or tell its home: {refusal}")
 
 
 class _Page:
     """One try to write some DIDs."""
 
-    def __init__(self, site: Site, dids: list[Did]) -> None:
+    def __init__(self, site: Site, dids: list[Did], with_columns: bool) -> None:
         self._site, self._session, self._dids = site, site.session, dids
+        self._with_columns = with_columns
         self._details = site.namespace.details(dids)
         self.misfits: dict[Did, Misfit] = {}
 
@@ -80,13 +90,15 @@ class _Page:
                 if self._has_valid_name(did):
                     followed[did], missing[did] = details, details.entry
             elif not self._site.is_followed(row):
-                self._note(did, Code.LOCAL_NAME, f"it exists here, and belongs to the account {row.account}; erase it")
+                self._note(
+                    did, Code.LOCAL_NAME, f"it exists here, and belongs to the account {row.account}; it stays as it is"
+                )
             elif _is_same_content(row, details.entry):
                 self._write_columns(did, details, row)
                 followed[did] = details
             else:
                 # Another claim of this name has won (R3.6). The row stands for the loser.
-                self._note(did, Code.LOCAL_NAME, f"it is now a {details.entry.identity}; erase the old one here")
+                self._note(did, Code.LOCAL_NAME, f"it is now a {details.entry.identity}, and the old one stays here")
                 followed[did] = None
         self._add(missing)
         return followed
@@ -117,7 +129,9 @@ class _Page:
     def _columns(self, did: Did, entry: DidEntry) -> dict[str, Any]:
         """Returns the metadata columns, or empty ones if a value does not fit. MySQL might cut it
         off in silence."""
-        if (problem := foreign.metadata_problem(entry)) is not None:
+        if not self._with_columns:
+            entry = entry._replace(meta=())
+        elif (problem := foreign.metadata_problem(entry)) is not None:
             self._note(did, Code.BAD_VALUE, f"{problem}; its home must change it")
             entry = entry._replace(meta=())
         columns = foreign.columns_of(entry)
@@ -161,7 +175,7 @@ class _Page:
 
     def _add_parents(self, children: Followed) -> dict[Did, DIDType]:
         """Returns the foreign parents that have a usable row, with their types. Adds those that are
-        missing; their own turn may come in a later round."""
+        missing, without metadata: their own turn may come in a later round."""
         named = {parent for details in children.values() if details for parent in details.parents}
         parents = [parent for parent in named if parent.scope in self._site.scopes.owners]
         rows = self._site.did_rows(parents)
@@ -169,7 +183,7 @@ class _Page:
         for parent, details in self._site.namespace.details(parents).items():
             row, did_type = rows.get(parent), DIDType[details.entry.did_type]
             if row is None and self._has_valid_name(parent):
-                usable[parent], missing[parent] = did_type, details.entry
+                usable[parent], missing[parent] = did_type, details.entry._replace(meta=())
             elif row is not None and self._site.is_followed(row) and row.did_type == did_type:
                 usable[parent] = did_type
         self._add(missing)

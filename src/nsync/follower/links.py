@@ -76,10 +76,14 @@ def _detach(site: Site, parent: Did, parent_type: DIDType, children: list[Did], 
         site.resized.add(parent)
     else:
         # Rucio's judge would unlock the local copies, and no other member may cause that.
+        withdrawn = site.namespace.withdrawn(children)
         for child in children:
-            note(child, Code.LOCAL_RULE, f"it has left {parent}, and stays in it here until {rule} ends")
+            if child in withdrawn:
+                note(child, Code.WITHDRAWN, f"its home has withdrawn it, and it stays in {parent} until {rule} ends")
+            else:
+                note(child, Code.LOCAL_RULE, f"it has left {parent}, and stays in it here until {rule} ends")
         # Rucio lists all content of a PUBLIC collection, also what its home has withdrawn.
-        if site.namespace.withdrawn(children):
+        if withdrawn:
             opendata.suspend(site, site.with_ancestors([parent]))
 
 

@@ -24,9 +24,14 @@ def write(site: Site, followed: Followed, note: Note) -> None:
     """Adds, changes and ends replicas."""
     foreign_ids = set(site.rse_ids.values())
     rows: dict[Did, dict[str, Row[Any]]] = defaultdict(dict)
+    gone_with_copies = set()
     for row in _rows(site, list(followed)):
         if row.rse_id in foreign_ids:
             rows[did_of(row)][row.rse_id] = row
+        elif did_of(row) in followed and followed[did_of(row)] is None:
+            gone_with_copies.add(did_of(row))
+    for did in site.namespace.withdrawn(gone_with_copies):
+        note(did, Code.WITHDRAWN, "its home has withdrawn it, and this site has a copy; end the rules that lock it")
     new, changed = [], []
     for did, details in followed.items():
         stated = {} if details is None else _stated(site, details, note)

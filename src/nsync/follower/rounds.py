@@ -69,22 +69,25 @@ class Follower:
         self.storage = storage or StorageOptions()
         self.changed: Optional[ChangedDids] = None
 
-    def round(self, retry: bool = False, compare: bool = False) -> Report:
+    def round(self, retry: bool = False, compare: bool = False, accept_restore: bool = False) -> Report:
         """Does one round. `retry` tries the misfits now, and `compare` starts a comparison of
-        everything."""
+        everything. `accept_restore` follows a sidecar even if it has less than it had before."""
         with db_session(DatabaseOperationType.WRITE) as session:
             state = State(session, self.vo)
             state.position.must_compare |= compare
             if retry:
                 state.position.retry_at_s = 0
-            dids_compared, relisted, waits = 0, set[Did](), False
+            if accept_restore:
+                state.position.applied_ops = 0
+            dids_compared, relisted = 0, set[Did]()
             # The snapshot comes after the lock, so it is never older than what is written already.
             with self.namespace.snapshot() as namespace:
-                if _has_work(state.position, namespace):
+                waits = must_wait(state.position, namespace)
+                if _has_work(state.position, namespace) and not has_gone_back(state.position, namespace):
+                    state.position.applied_ops = namespace.applied_ops()
                     this_round = _Round(self, session, namespace, state)
                     this_round.run()
                     dids_compared, relisted = this_round.dids_compared, this_round.listings()
-                    waits = namespace.is_catching_up()
                 _note_lag(state.position, _has_work(state.position, namespace))
             state.save()
         # Only after the commit, or a reader could fill the cache with the old rows again.
@@ -98,6 +101,17 @@ class Follower:
 def is_behind(position: Position, namespace: Namespace) -> bool:
     """Tells whether the namespace has changes that are not written yet."""
     return position.task is not None or position.must_compare or position.cursor != namespace.cursor()
+
+
+def has_gone_back(position: Position, namespace: Namespace) -> bool:
+    """Tells whether the sidecar was restored, and has not yet got from its peers what it had. It
+    may show data again that are suspended or withdrawn."""
+    return namespace.applied_ops() < position.applied_ops
+
+
+def must_wait(position: Position, namespace: Namespace) -> bool:
+    """Tells whether the sidecar shows a moment of the past."""
+    return has_gone_back(position, namespace) or namespace.is_catching_up()
 
 
 def _has_work(position: Position, namespace: Namespace) -> bool:

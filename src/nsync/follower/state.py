@@ -59,6 +59,8 @@ class Position:
     """All changes up to this cursor are written."""
     suspensions_cursor: Optional[str] = None
     """The suspensions up to this cursor are written. It runs ahead of `cursor`."""
+    applied_ops: int = 0
+    """How far the sidecar has been. One that has less was restored, and shows the past."""
     task: Optional[Task] = None
     must_compare: bool = True
     has_unlisted: bool = False
@@ -76,6 +78,7 @@ class Code(str, Enum):
     BAD_VALUE = "bad-value"
     OWN_STORAGE = "own-storage"
     LOCAL_RULE = "local-rule"
+    WITHDRAWN = "withdrawn"
     WAITING = "waiting"
     NOT_WHOLE = "not-whole"
     REFUSED = "refused"

@@ -225,7 +225,8 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
     metrics = options.text("metrics")
     distance = options.whole_number("distance", range(1, DISTANCE_MAX + 1))
     server_limits.read()  # Rucio's server reads them, where a mistake would show only in its log
-    is_public()  # likewise, this only checks the value
+    is_public()  # likewise, these only check the values
+    options.flag("followed")
     return {
         "host": host,
         "port": port,

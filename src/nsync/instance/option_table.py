@@ -98,6 +98,11 @@ OPTIONS = {
         "The id of a [sidecar](sidecar.md), which is also stored in its database. nsync writes this option; never"
         " change it."
     ),
+    "followed": ConfigOption(
+        "With `true`, [a follower](following.md) may read this database. The node then does not claim that your site"
+        " holds nothing of withdrawn data.",
+        default="false",
+    ),
     "readers_listen": ConfigOption(
         "With `public`: the `ADDRESS:PORT` at which the node of a sidecar [answers readers](sidecar.md#readers)."
     ),

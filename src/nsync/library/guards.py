@@ -13,10 +13,10 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.core.charter.charter import Charter
 from nsync.errors import ConfigError, TransportError
-from nsync.store import documents, migrations
+from nsync.store import documents, followed, migrations
+from nsync.store.migrations import rights
 from nsync.store.sql import engines
 from nsync.store.sql.stand_alone import AFTER_FORK
-from nsync.store.transaction import Transaction
 
 BESIDE_RUCIO = (
     "this is the database of a Rucio, where only nsync's node writes the namespace. Make the change with Rucio's own"
@@ -50,21 +50,25 @@ def refuse_bridge(connection: Connection, in_any_schema: bool = False) -> None:
         raise ConfigError(BESIDE_RUCIO)
 
 
-def charter_of_node(connection: Connection, instance: str) -> Charter:
-    """Returns the charter in the database of a node. Raises ConfigError if this nsync cannot read
-    its tables, or if it is not the database of `instance`."""
-    if (problem := migrations.outdated(connection)) is not None:
-        raise ConfigError(f"in the database {connection.engine.url}, {problem}")
-    charter = documents.in_effect(connection) or documents.newest(connection)
-    if charter.by_name(instance) is None:
-        members = ", ".join(sorted({member.name for member in charter.instances}))
-        raise ConfigError(f"the federation has no instance {instance!r}; it has {members}")
-    # The database knows its own name only once it has signed something.
-    branches = Transaction(connection, charter).branches
-    signers = {member.name for member in charter.instances if branches.own_branch(member.author) is not None}
-    if signers and instance not in signers:
-        raise ConfigError(f"{connection.engine.url} is the database of {min(signers)!r}, not of {instance!r}")
-    return charter
+def followed_instance(connection: Connection) -> tuple[str, Charter]:
+    """Returns the name and the charter of a sidecar. Raises ConfigError if this nsync cannot read
+    its database, or its operator has not said that it is followed."""
+    database = f"the database {connection.engine.url}"
+    if rights.lacking(connection):
+        role = connection.execute(text("SELECT quote_ident(current_user)")).scalar()
+        raise ConfigError(f"{role} cannot read {database}; run there: GRANT pg_read_all_data TO {role}")
+    revision = migrations.current(connection)
+    if revision is None:
+        raise ConfigError(f"{database} has no tables of nsync, so it is not that of a sidecar")
+    if revision != migrations.newest():
+        raise ConfigError(
+            f"{database} has the tables {revision}, and this nsync reads {migrations.newest()}; install the same"
+            " release of nsync here and at the sidecar, and run 'nsync bridge install' there"
+        )
+    instance = followed.instance(connection)
+    if instance is None:
+        raise ConfigError(f"set '[nsync] followed = true' in the rucio.cfg of {database}, and restart its node")
+    return instance, documents.in_effect(connection) or documents.newest(connection)
 
 
 # ---- forks

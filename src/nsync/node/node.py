@@ -37,6 +37,7 @@ from nsync.preservation.releasing import marks
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.bridge import WorkReport
 from nsync.rucio_bridge.capture import Watch
+from nsync.store import followed
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.gossip import Gossip, SyncReport
 from nsync.transport.http.client import over_http
@@ -284,6 +285,8 @@ class Node:
         await self._threads.write(lambda: prepare_documents(self.bridge, self.settings.key_file))
         await self._threads.write(lambda: self.bridge.map_scopes(self.settings.scope_map))
         await self._threads.write(lambda: self.bridge.share(self.settings.shared_scopes))
+        followed_name = self.settings.me.name if options.flag("followed") else None
+        await self._threads.write(lambda: followed.note(self.bridge.engine, followed_name))
         await self._threads.write(self._working.check_token_key_and_partitions)
         await self.peer_table_writer.restore()
 

@@ -24,7 +24,7 @@ from tests.support.follower.site import VO, public
 @pytest.fixture
 def options(site, monkeypatch):
     """Provides the section of rucio.cfg. The sidecar is that of `site`."""
-    section = {"sidecar": "postgresql://sidecar", "instance": "ska", "vo": VO}
+    section = {"sidecar": "postgresql://sidecar", "vo": VO}
     monkeypatch.setitem(config.get_config()._sections, daemon.SECTION, section)
     monkeypatch.setattr(Namespace, "of_sidecar", lambda *_: site.sidecar)
     monkeypatch.setattr(site.sidecar, "close", lambda: None)
@@ -64,7 +64,15 @@ def test_the_exit_code_says_whether_all_is_written(site, options, caplog):
 
 
 @pytest.mark.parametrize(
-    ("option", "value"), [("sidecar", ""), ("vo", "nobody"), ("distance", "far"), ("allow_storage", "eos/open")]
+    ("option", "value"),
+    [
+        ("sidecar", ""),
+        ("vo", "nobody"),
+        ("distance", "far"),
+        ("fts", "fts.example.org"),
+        ("ftss", "https://fts.example.org"),
+        ("allow_storage", "eos/open"),
+    ],
 )
 def test_a_wrong_option_ends_the_start(options, option, value):
     options[option] = value
@@ -78,7 +86,7 @@ def heartbeats(worker_number):
 
 def test_a_second_daemon_stands_by(site):
     site.publish(public("a"))
-    looping = daemon._Daemon(Follower(site.sidecar, VO), once=False, compare=False)
+    looping = daemon._Daemon(Follower(site.sidecar, VO), once=False, first_round={})
     looping.run_once(heartbeats(1))
     assert site.state("a") is None
     looping.run_once(heartbeats(0))
@@ -93,5 +101,5 @@ def test_a_sidecar_that_is_down_changes_nothing_and_is_told(site, monkeypatch, c
         raise TransportError("down")
 
     monkeypatch.setattr(site.sidecar, "snapshot", fail)
-    daemon._Daemon(Follower(site.sidecar, VO), once=False, compare=True).run_once(heartbeats(0))
+    daemon._Daemon(Follower(site.sidecar, VO), once=False, first_round={"compare": True}).run_once(heartbeats(0))
     assert [record.levelname for record in caplog.records] == ["ERROR"] and site.rows() == before

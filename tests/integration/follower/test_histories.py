@@ -17,6 +17,7 @@ import pytest
 
 from nsync import Did, Namespace
 from nsync.rucio_access.host import release
+from nsync.store import followed
 from tests.support.databases.prepared import KINDS, POSTGRESQL, prepare
 from tests.support.fixed_keys import learn_documents
 from tests.support.follower.plain_rucio import VO, PlainRucio
@@ -69,9 +70,10 @@ def test_a_history_ends_the_same_by_the_bridge_and_by_the_follower(request, prep
         story = Story(stack.enter_context(prepared.copied(tmp_path)))
         belle2 = story.instances["belle2"]
         learn_documents(belle2.engine)
+        followed.note(belle2.engine, "belle2")
         url = belle2.engine.url.render_as_string(hide_password=False)
         sidecar_url = f"{url}&options=-csearch_path%3D{SCHEMA}"
-        sidecar = stack.enter_context(Namespace.of_sidecar(sidecar_url, "belle2"))
+        sidecar = stack.enter_context(Namespace.of_sidecar(sidecar_url))
         bridged = PlainRucio(tmp_path / "bridged", url, vo=None)
         bridged.write("rucio.cfg", database={"schema": SCHEMA})
         if database == "mariadb":
@@ -79,7 +81,7 @@ def test_a_history_ends_the_same_by_the_bridge_and_by_the_follower(request, prep
         else:
             empty = request.getfixturevalue("postgres_server").database()
         site = PlainRucio(tmp_path / "site", stack.enter_context(empty), VO, rucio)
-        site.follows(sidecar_url, "belle2")
+        site.follows(sidecar_url)
         for rucio_of_member in (bridged, site):
             stack.enter_context(rucio_of_member.running())
         site.ask("build", VO, "ali")

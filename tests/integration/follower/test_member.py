@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from nsync.testbed import federation, layout, site, stock
-from nsync.testbed.instance import client_environment
+from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import LOOPBACK, free_ports
 from tests.support import messages, nodes, testbeds
 from tests.support.follower.plain_rucio import VO, PlainRucio
@@ -40,7 +40,7 @@ class Federation:
         self.ska = PlainRucio(directory / "ska", site_url, VO)
         certificate = str(federation.client_certificate(self.atlas))
         self.ska.write("rucio.cfg", conveyor={"scheme": "https", "usercert": certificate, "cacert": certificate})
-        self.ska.follows(sidecar_url, "ska", fts=self.atlas.fts_url)
+        self.ska.follows(sidecar_url, fts=self.atlas.fts_url)
         stack.enter_context(self.ska.running())
         self.ska.ask("build", VO, "ali")
         self.ska.ask("serve", self.ska.port)
@@ -78,7 +78,10 @@ class Federation:
         wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said() or not joining.running(), joining.said, WAIT_S)
         testbeds.operate(self.atlas, "approve", "ska", "--yes")
         assert joining.ended(WAIT_S) == 0, joining.said()
-        self.start("node", ["nsync", "serve"], self._operator)
+        config = self.directory / "operator/.config/nsync/sidecar/rucio.cfg"
+        config.write_text(config.read_text().replace("[nsync]\n", "[nsync]\nfollowed = true\n"))
+        node = self.start("node", ["nsync", "serve"], self._operator)
+        wait_until(lambda: "listens" in node.said(), node.said, WAIT_S)
 
     def imported(self):
         """Imports once, and returns the result of each DID that is not unchanged."""
@@ -154,3 +157,14 @@ def test_a_site_with_a_sidecar_and_a_follower_is_a_full_member(members):
     assert f"nsync-follow --vo {VO}" not in ska.ask("heartbeats")
     done = testbeds.run(ska.environment, FOLLOW, "--run-once", "--json")
     assert (done.returncode, json.loads(done.stdout)["misfits"]) == (0, [])
+
+    # The sidecar has no copy of withdrawn data, but it cannot speak for the Rucio that has one.
+    testbeds.operate(atlas, "did", "withdraw", "atlas.run:run1", "--yes")
+
+    def misfits():
+        return json.loads(testbeds.run(ska.environment, FOLLOW, "--run-once", "--json").stdout)["misfits"]
+
+    assert [misfit["code"] for misfit in wait_until(misfits, "ska learns of the withdrawal", WAIT_S)] == ["withdrawn"]
+    assert public_at_ska() == {"sky"}
+    report = json.loads(testbeds.run(server_environment(atlas), "nsync", "did", "withdrawn", "--json").stdout)
+    assert [holder["holds"] for holder in report["withdrawn"][0]["holders"]] == ["cannot tell"]

@@ -209,3 +209,25 @@ def test_two_followers_take_turns(site, tmp_path):
         with ThreadPoolExecutor(2) as pool:
             list(pool.map(follow, range(2)))
     assert (site.state("a"), len(site.urls("a"))) == ("PUBLIC", 40)
+
+
+def test_a_restored_sidecar_brings_nothing_back(site):
+    site.follow(public("a"), public("b"))
+    with Namespace.open("sqlite://", site.sidecar.log.charter, site.sidecar._database.key) as restored:
+        restored.pull(site.sidecar)
+        site.follow(withdrawal("a"), nsync.opendata("atlas.open:b", "SUSPENDED"))
+        before, site.sidecar = site.rows(), restored
+        site.follow(retry=True)
+        assert site.report.waits_for_sidecar and site.rows() == before
+        site.follow(public("c"))
+        assert [site.state(name) for name in "abc"] == ["SUSPENDED", "SUSPENDED", "PUBLIC"]
+
+
+def test_the_operator_can_accept_a_sidecar_that_has_lost_changes(site):
+    site.follow(public("a"))
+    with Namespace.open("sqlite://", site.sidecar.log.charter, site.sidecar._database.key) as restored:
+        restored.pull(site.sidecar)
+        site.follow(public("b"))
+        site.sidecar = restored
+        site.follow(accept_restore=True)
+        assert [site.state(name) for name in "ab"] == ["PUBLIC", "SUSPENDED"] and not site.report.waits_for_sidecar

@@ -185,9 +185,15 @@ def test_what_the_database_refuses_stops_no_other_did(site):
     same = [nsync.set_metadata(f"atlas.open:a.00{number}", "guid", "0" * 32) for number in (2, 5)]
     with unique_guids(site):
         misfits = site.follow(public("a", 9), public("b"), same)
-    assert misfits == {"atlas.open:a": "not-whole", "atlas.open:a.005": "refused"}
-    assert (len(site.content("a")), site.state("a"), site.state("b")) == (8, "DRAFT", "PUBLIC")
-    assert (site.follow(retry=True), site.state("a")) == ({}, "PUBLIC")
+    assert misfits == {"atlas.open:a.005": "bad-value"}
+    assert (len(site.urls("a")), site.state("a"), site.metadata("a.005")["guid"]) == (9, "PUBLIC", None)
+    assert (site.follow(retry=True), site.metadata("a.005")["guid"]) == ({}, "0" * 32)
+
+
+def test_a_letter_that_the_database_lacks_costs_only_the_metadata_columns(site):
+    misfits = site.follow(public("z"), nsync.set_metadata("atlas.open:z", "campaign", "Z→μμ"))
+    assert misfits == ({"atlas.open:z": "bad-value"} if site.engine.dialect.name == "mysql" else {})
+    assert (site.state("z"), len(site.urls("z"))) == ("PUBLIC", 2)
 
 
 def test_names_that_differ_in_case_are_never_taken_for_each_other(site):
@@ -241,7 +247,7 @@ def test_nothing_is_detached_below_a_local_rule(site, ruled):
     assert judge(site) == site.content("a") == ["a.000", "a.001", "a.002"]
 
     site.end_rule(rule_id)
-    assert site.follow(retry=True) == {}
+    assert site.follow(retry=True) == {"atlas.open:a.002": "withdrawn"}, "until the reaper has deleted the copy"
     assert (site.state("a"), site.state("all"), site.content("a")) == ("PUBLIC", "PUBLIC", ["a.000"])
 
 

@@ -8,6 +8,7 @@ import pytest
 import nsync
 from nsync import ConfigError, Did, Namespace, Rse
 from nsync.library import reading
+from nsync.store import followed
 from tests.support.fixed_keys import CHARTER, KEYS, learn_documents
 
 
@@ -58,17 +59,18 @@ def test_a_list_of_dids_goes_on_after_any_name(atlas, monkeypatch):
 
 
 @pytest.mark.postgres
-def test_a_sidecar_is_opened_only_under_its_own_name(postgres_url):
+def test_a_sidecar_is_opened_only_if_it_says_that_it_is_followed(postgres_url):
     as_for_psql = postgres_url.replace("postgresql+psycopg:", "postgresql:")
     with pytest.raises(ConfigError):  # it has no tables yet
-        Namespace.of_sidecar(as_for_psql, "atlas")
+        Namespace.of_sidecar(as_for_psql)
     with Namespace.open(postgres_url, CHARTER, KEYS["atlas"]) as atlas:
         atlas.publish(nsync.dataset("atlas:d"))
         learn_documents(atlas.log.engine)
-    for wrong in ("cms", "nobody"):
-        with pytest.raises(ConfigError, match=wrong):
-            Namespace.of_sidecar(as_for_psql, wrong)
-    with Namespace.of_sidecar(as_for_psql, "atlas") as sidecar:
+        with pytest.raises(ConfigError, match="followed"):
+            Namespace.of_sidecar(as_for_psql)
+        followed.note(atlas.log.engine, "atlas")
+    with Namespace.of_sidecar(as_for_psql) as sidecar:
+        assert (sidecar.instance, sidecar.applied_ops()) == ("atlas", sidecar.progress().applied)
         assert "atlas:d" in sidecar and not sidecar.is_catching_up()
         assert [sidecar.home(scope) for scope in ("cms.open", "nobody")] == ["cms", None]
         with pytest.raises(ConfigError):

@@ -68,9 +68,9 @@ class PlainRucio:
         with (self.home / name).open("w", encoding="utf-8") as file:
             config.write(file)
 
-    def follows(self, sidecar: str, instance: str, **more: str) -> None:
+    def follows(self, sidecar: str, **more: str) -> None:
         """Adds the section that the manual asks for."""
-        options = {"sidecar": sidecar.replace("%", "%%"), "instance": instance, **({"vo": self.vo} if self.vo else {})}
+        options = {"sidecar": sidecar.replace("%", "%%"), **({"vo": self.vo} if self.vo else {})}
         self.write("rucio.cfg", **{"nsync-follow": {**options, **more}})
 
     @contextmanager
