@@ -45,12 +45,11 @@ def _provenance(connection: Connection, did: Did) -> dict[str, Any]:
         key=lambda slot: slot.order,
         default=None,
     )
+    version = None if newest is None else f"{catalogue.charter.name_of(newest.dot.author)} {newest.dot.seq}"
     return {
         "nsync_origin": entry.origin if isinstance(entry, DidEntry) else None,
         "nsync_home": home.name if home is not None else None,
-        "nsync_version": f"{catalogue.charter.name_of(newest.dot.author)} {newest.dot.seq}"
-        if newest is not None
-        else None,
+        "nsync_version": version,
         "nsync_conflicts": len(conflicts),
         "nsync_conflict_rules": sorted({conflict.rule for conflict in conflicts}),
         "nsync_parked": reason,

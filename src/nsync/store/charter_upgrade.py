@@ -41,9 +41,8 @@ def _losses(connection: Connection) -> dict[str, str]:
     if in_effect is None:
         return {}
     by_new_rules, losses = documents.known(connection), {}
-    by_old_rules = documents.without_anchor(
-        connection, by_new_rules
-    )  # what waiting documents change is not due to the upgrade
+    # Both read all known documents, since what the waiting ones change is not due to the upgrade.
+    by_old_rules = documents.without_anchor(connection, by_new_rules)
     line, version = by_new_rules.charter_chain(), in_effect.charter_chain()[-1]
     if version not in line and by_old_rules.charter_chain() != line:
         losses[version.hex()] = (

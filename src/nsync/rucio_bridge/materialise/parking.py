@@ -10,7 +10,7 @@ its batch is written. A foreign RSE always does, and so do the facts of a batch 
 has accepted partially (`parked.waiting_alone`). What depends on them by key waits with them.
 
 Each parked fact is stored with `had_row`, which says whether its own row was in this Rucio then. If
-not, a row of that name belongs to local users, and must stay when the fact leaves the namespace.
+not, a row that local users have made with that name must stay when the fact leaves the namespace.
 
 A removal waits like any other change, and is made with its batch. Only a suspension never waits: it
 needs no other row, and deletes nothing.
