@@ -73,6 +73,12 @@ class Batch(NamedTuple):
         """Returns the batch of a row that has BATCH_COLUMNS."""
         return cls(row.changeset, BatchKind(row.kind), row.author)
 
+    @classmethod
+    def named(cls, name: str, kind: BatchKind) -> Batch:
+        """Returns the batch of this kind that has this name, without its author."""
+        prefix, suffix = _AFFIXES[kind]
+        return cls(name.removeprefix(prefix).removesuffix(suffix), kind)
+
     @property
     def name(self) -> str:
         """Returns the name as it is stored and printed."""

@@ -14,7 +14,7 @@ from sqlalchemy import Connection
 
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release, rows_release
-from nsync.rucio_bridge import stale
+from nsync.rucio_bridge import late_rows, stale
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -48,6 +48,12 @@ class Upgrade(NamedTuple):
 
 
 UPGRADES = (
+    Upgrade(  # first, since the others may write parked batches
+        "late rows",
+        UpgradeMoment.BEFORE_PUBLISHING,
+        is_needed=late_rows.exist,
+        list_changes=lambda tx, _: late_rows.complete(tx),
+    ),
     Upgrade(
         release_change.BATCH,
         UpgradeMoment.BEFORE_PUBLISHING,

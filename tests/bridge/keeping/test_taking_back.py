@@ -15,6 +15,7 @@ from nsync.rucio_bridge.drift.compare import Comparison
 from tests.support import messages
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
+from tests.support.bridge.storage import restart
 from tests.support.bridge.taking_back import audited, change, publish, withdraw
 from tests.support.databases.instances import settle
 
@@ -252,6 +253,15 @@ def test_a_suspension_passes_the_parts_of_a_withdrawal_and_no_part_is_offered(pu
     assert withdraw(atlas, D, undo=True) == (True, (D,), True)
     assert causes(published, D) == ["", ""] and offered(cms) == {D, F0, F1} and withheld_at(atlas) == []
     assert own_rows(atlas)[:3] == rows[:3] and differences(atlas) == differences(cms) == []
+
+
+def test_a_withdrawal_that_an_old_node_began_after_the_upgrade_of_the_tables_ends(published):
+    atlas, cms = published
+    only_begin(atlas, D)
+    atlas.edit("UPDATE nsync_audit SET kind = 'missed'")  # 0.4.0 does not know the column
+    restart(atlas)
+    settle(published)
+    assert cms.names(SCOPE) == set() and waiting(atlas) == []
 
 
 def suspend(at):

@@ -17,6 +17,7 @@ from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.transport.protocol.headers import decode_status_report, encode_status_report
 from tests.support import messages
+from tests.support.bridge.storage import restart
 from tests.support.databases.instances import Instance, settle
 
 SHARED = "atlas.shared"
@@ -62,6 +63,18 @@ def test_what_left_goes_once_nothing_holds_it(instances: list[Instance]) -> None
         connection.exec_driver_sql("DELETE FROM rules")
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.query("SELECT name FROM dids WHERE name = 'd1'") == []
+    assert cms.parked() == {}
+
+
+def test_what_an_old_node_parked_after_the_upgrade_of_the_tables_is_tried_again(instances: list[Instance]) -> None:
+    cms = instances[1]
+    remove_what_cms_holds(instances)
+    before = cms.query("SELECT batch, changeset, author FROM nsync_parked")
+    cms.edit("UPDATE nsync_parked SET changeset = '', author = ''")  # 0.4.0 does not know these columns
+    restart(cms)
+    assert cms.query("SELECT batch, changeset, author FROM nsync_parked") == before
+    cms.edit("DELETE FROM rules")
+    cms.bridge.retry_parked(cms.now_ms)
     assert cms.parked() == {}
 
 
