@@ -159,7 +159,7 @@ def test_a_site_with_a_sidecar_and_a_follower_is_a_full_member(members):
     assert (done.returncode, json.loads(done.stdout)["misfits"]) == (0, [])
 
     # The sidecar has no copy of withdrawn data, but it cannot speak for the Rucio that has one.
-    testbeds.operate(atlas, "did", "withdraw", "atlas.run:run1", "--yes")
+    testbeds.operate(atlas, "did", "withdraw", "atlas.run:run1")
 
     def misfits():
         return json.loads(testbeds.run(ska.environment, FOLLOW, "--run-once", "--json").stdout)["misfits"]

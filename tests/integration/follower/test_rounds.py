@@ -157,8 +157,8 @@ def test_a_comparison_writes_only_differences(site):
     site.follow(public("a", doi="10.5072/A", meta={"x": 1.5}), public("b"), metadata)
     site.follow(withdrawal("b"))
     with site.statements() as sent:
-        site.follow(compare=True)
-    assert site.report.dids_compared > 6 and writes(sent) == []
+        report = site.round(compare=True)
+    assert report.position.task is None and report.dids_compared > 6 and writes(sent) == []
 
     urls = site.urls("a")
     with site.session() as session:
