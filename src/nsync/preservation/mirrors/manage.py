@@ -175,7 +175,8 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
     while not _store(database, planned):  # somebody has stored another plan in the meantime
         with database.reading() as tx:
             planned = _plan(tx, request)
-    failpoint("mirror-stored")  # from here on, the node makes the rules if this command is killed
+    # From here on, the node makes the rules if this command is killed.
+    failpoint("mirror-stored")
     _make_rules(database, planned.mirror, dialogue)
     with database.reading() as tx:
         mirror = mirror_named(tx.connection, planned.mirror.name)
