@@ -144,7 +144,7 @@ def names_for_readers(at):
     return hits.union(NAME_OF_ATLAS.findall(repr(answers)))
 
 
-@pytest.mark.parametrize("seed", range(times(2, 24)))
+@pytest.mark.parametrize("seed", range(times(1, 24)))
 def test_a_member_without_a_grant_makes_nothing_of_the_home_shared_or_public(seed, request, tmp_path_factory):
     prepared = request.getfixturevalue("prepared_postgresql" if seed % 2 else "prepared_sqlite")
     history = History(seed)

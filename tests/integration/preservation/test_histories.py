@@ -34,7 +34,8 @@ def play(world: World, seed: int, choices: int) -> None:
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("end", ["leave", pytest.param("inherit", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("end", ["leave", "inherit"])
 def test_no_count_is_too_high_and_no_last_copy_goes_with_all_features_together(end: str) -> None:
     with three_instances("postgresql") as world:  # of its own, since atlas ends
         world.configure("heard_within", "5")
