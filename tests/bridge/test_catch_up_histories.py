@@ -26,8 +26,6 @@ pytestmark = pytest.mark.usefixtures("untimed_turns")
 SCOPE = "atlas.private"
 TOP = Did(SCOPE, "top")
 JOINT = Did("atlas.shared", "joint")
-ALONE = {"0": [0]}
-"""The arguments of the cases that mutation tests run."""
 
 
 class Authors:

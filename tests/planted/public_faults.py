@@ -9,15 +9,15 @@ from nsync.store.inheritance import Inheritance
 from tests.planted.faults import Fault, function, method
 
 COMPARED = "bridge.web.test_without_a_grant::test_a_member_without_a_grant_makes_nothing_of_the_home_shared_or_public"
-HISTORIES = (
-    "bridge.test_catch_up_histories::"
-    "test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_applies_singly"
-)
 BEHIND = "bridge.test_catching_up::"
 
 PUBLIC_FAULTS = [
     Fault("each link passes PUBLIC on", method(Inheritance, "passing", lambda _, links: set(links)), f"{COMPARED}[0]"),
-    Fault("no state waits for a lagging log", function(waiting_states.postpone, lambda *_: None), f"{HISTORIES}[0]"),
+    Fault(
+        "no state waits for a lagging log",
+        function(waiting_states.postpone, lambda *_: None),
+        f"{BEHIND}test_a_withdrawn_record_is_never_public_while_its_log_arrives_in_pieces",
+    ),
     Fault(
         "readers get the new links of a lagging log",
         method(StoredBacklog, "new_links", lambda *_: set()),
