@@ -16,7 +16,7 @@ from sqlalchemy import func, select, update
 
 from nsync import Did
 from nsync.follower import opendata
-from nsync.follower.site import PAGE_DIDS, Site, at, child_of, pages, refusal_of
+from nsync.follower.site import PAGE_DIDS, Site, at, child_of, did_of, pages, refusal_of
 from nsync.follower.state import Code, Kind, Misfit
 
 
@@ -66,18 +66,21 @@ class Finisher:
 
     def _find_flaw(self, collection: Did) -> Optional[str]:
         site = self._site
-        content = select(Link.child_scope, Link.child_name).where(*at(Link, site.key(collection)))
+        all_links = select(Link.scope, Link.name, Link.child_scope, Link.child_name)
         stated_count = 0
         for page in pages(site.namespace.content(collection)):
             stated_count += len(page)
             self.dids_read += len(page)
-            attached = set(map(child_of, site.rows(content, Link.child_scope, Link.child_name, dict(page))))
+            # Asked by child alone, or the database might read the whole collection each time.
+            links = site.rows(all_links, Link.child_scope, Link.child_name, dict(page))
+            attached = {child_of(link) for link in links if did_of(link) == collection}
             for child, entry in page:
                 if child not in attached:
                     return f"{child} is missing in {collection}"
                 if entry.did_type != "FILE" and (flaw := self._flaw(child)) is not None:
                     return flaw
-        if site.session.execute(select(func.count()).select_from(content.subquery())).scalar() == stated_count:
+        count = select(func.count()).select_from(Link).where(*at(Link, site.key(collection)))
+        if site.session.execute(count).scalar() == stated_count:
             return None
         return self._withdrawn_content(collection)
 

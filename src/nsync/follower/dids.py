@@ -62,6 +62,7 @@ class _Page:
         """Writes rows before what refers to them."""
         site = self._site
         rows = site.did_rows(self._dids)
+        site.added = set()
         followed = self._write_rows(rows)
         children = {**followed, **self._own_children(rows)}
         links.write(site, children, self._add_parents(children), self._note)
@@ -111,6 +112,7 @@ class _Page:
     def _add(self, entries: dict[Did, DidEntry]) -> None:
         """Adds rows. A collection is open until its content is here. No row is new to Rucio's
         transmogrifier, so no subscription makes a rule for it."""
+        self._site.added.update(entries)
         files = []
         for did, entry in entries.items():
             key, account = self._site.key(did), self._site.scopes.owners[did.scope]
@@ -193,7 +195,8 @@ class _Page:
 
     def _write_json(self, followed: Followed) -> None:
         model = models.DidMeta
-        rows = self._site.rows(select(model.scope, model.name, model.meta), model.scope, model.name, followed)
+        query = select(model.scope, model.name, model.meta)
+        rows = self._site.rows(query, model.scope, model.name, self._site.with_old_rows(followed))
         stored_by_did = {did_of(row): opendata.parsed(row.meta) for row in rows}
         for did, details in followed.items():
             stated, stored = {} if details is None else _json_keys(details.entry), stored_by_did.get(did, {})

@@ -27,7 +27,7 @@ _TABLES = (DataIdentifierAssociation, ConstituentAssociation)
 def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: Note) -> None:
     """Gives `children` the foreign parents that the namespace shows. `parents` has those that have
     a usable row here."""
-    linked = _parents_here(site, children)
+    linked = _parents_here(site, site.with_old_rows(children))
     extra: dict[Did, list[Did]] = defaultdict(list)
     missing: dict[Did, dict[Did, DidDetails]] = defaultdict(dict)
     for child, details in children.items():
@@ -43,14 +43,15 @@ def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: 
     for parent, row in site.did_rows(extra).items():
         if parent in extra and site.is_followed(row):
             _detach(site, parent, row.did_type, extra[parent], note)
-    for parent, new_children in missing.items():
+    # Archives come last, since `_add_constituents` marks the datasets that contain them.
+    for parent, new_children in sorted(missing.items(), key=lambda item: parents[item[0]] == DIDType.FILE):
         if parents[parent] == DIDType.FILE:
             _add_constituents(site, parent, new_children)
         else:
             _attach(site, parent, parents[parent], new_children, note)
 
 
-def _parents_here(site: Site, children: Mapping[Did, object]) -> dict[Did, set[Did]]:
+def _parents_here(site: Site, children: list[Did]) -> dict[Did, set[Did]]:
     parents = defaultdict(set)
     for link in _TABLES:
         query = select(link.scope, link.name, link.child_scope, link.child_name)
@@ -115,7 +116,7 @@ def _attach(site: Site, parent: Did, parent_type: DIDType, children: dict[Did, D
     if needs_judge:  # a local rule covers what is attached later
         models.UpdatedDID(**site.key(parent), rule_evaluation_action=DIDReEvaluation.ATTACH).save(session=site.session)
     archives = select(DataIdentifier.name).where(DataIdentifier.is_archive, DataIdentifier.did_type == DIDType.FILE)
-    if site.rows(archives, DataIdentifier.scope, DataIdentifier.name, children):
+    if site.rows(archives, DataIdentifier.scope, DataIdentifier.name, site.with_old_rows(children)):
         _mark(site, [parent], "is_archive")
     site.resized.add(parent)
 

@@ -46,7 +46,7 @@ def suspend(site: Site, dids: Collection[Did]) -> None:
 
 def write(site: Site, followed: Followed, note: Note) -> None:
     """Writes all open data of some DIDs, except that it makes no collection PUBLIC."""
-    stored = states(site, followed)
+    stored = states(site, site.with_old_rows(followed))
     stored.update(_add_drafts(site, followed, stored))
     documents: dict[Did, dict[str, Any]] = {}
     dois: dict[Did, Optional[str]] = {}

@@ -25,7 +25,7 @@ def write(site: Site, followed: Followed, note: Note) -> None:
     foreign_ids = set(site.rse_ids.values())
     rows: dict[Did, dict[str, Row[Any]]] = defaultdict(dict)
     gone_with_copies = set()
-    for row in _rows(site, list(followed)):
+    for row in _rows(site, site.with_old_rows(followed)):
         if row.rse_id in foreign_ids:
             rows[did_of(row)][row.rse_id] = row
         elif did_of(row) in followed and followed[did_of(row)] is None:
@@ -43,7 +43,7 @@ def write(site: Site, followed: Followed, note: Note) -> None:
             else:
                 entry = details.entry
                 new.append({**replica, "bytes": entry.size, "adler32": entry.adler32, "md5": entry.md5})
-        if differences:
+        if differences and did not in site.added:  # the parents of a new file are in `resized`
             site.relisted.add(did)
     _add(site, new)
     update_replicas_states(changed, session=site.session)

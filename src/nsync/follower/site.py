@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Optional, TypeVar
 from rucio.common.exception import RucioException
 from rucio.common.types import InternalAccount, InternalScope
 from rucio.db.sqla.models import DataIdentifier, DataIdentifierAssociation
-from sqlalchemy import Row, Select, select
+from sqlalchemy import Row, Select, literal, select
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
@@ -53,6 +53,8 @@ class Site:
     """The foreign RSEs that exist here."""
     created: set[Did] = field(default_factory=set)
     """The collections that this round has made. No rule can be on them yet."""
+    added: set[Did] = field(default_factory=set)
+    """The DIDs whose rows the present page has added. No other row refers to them yet."""
     resized: set[Did] = field(default_factory=set)
     """The collections whose length, bytes or events may have changed."""
     relisted: set[Did] = field(default_factory=set)
@@ -79,10 +81,17 @@ class Site:
                 names_by_scope[did.scope].append(did.name)
         rows: list[Row[Any]] = []
         for scope, all_names in names_by_scope.items():
-            in_scope = query.where(scope_column == InternalScope(scope, vo=self.vo))
+            # A subquery hides the scope from the planner. A new scope is in no statistics, so the
+            # planner would take it for empty, and read all its rows for each page.
+            hidden_scope = select(literal(InternalScope(scope, vo=self.vo), scope_column.type)).scalar_subquery()
+            in_scope = query.where(scope_column == hidden_scope)
             for names in pages(all_names):
                 rows += self.session.execute(in_scope.where(name_column.in_(names)))
         return rows
+
+    def with_old_rows(self, dids: Iterable[Did]) -> list[Did]:
+        """Leaves out the DIDs that were just added, about which no query could find anything."""
+        return [did for did in dids if did not in self.added]
 
     def did_rows(self, dids: Collection[Did]) -> dict[Did, Row[Any]]:
         """Returns the rows of those DIDs that exist here, whoever has made them."""
