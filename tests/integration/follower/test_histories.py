@@ -105,7 +105,9 @@ def test_a_history_ends_the_same_by_the_bridge_and_by_the_follower(request, prep
             by_bridge, by_follower = bridged.ask("listed", dids), site.ask("listed", dids)
             for entry in by_bridge.values() if rucio == OLDEST else ():
                 entry.update({"record_id": None} if "record_id" in entry else {})
-            assert by_follower == by_bridge
+            assert by_follower.keys() == by_bridge.keys()
+            for name, entry in by_bridge.items():
+                assert by_follower[name] == entry, name
         assert ends[-signal.SIGKILL] and ends.keys() <= {-signal.SIGKILL, 0, 4}
         assert sum(name.startswith("public ") for name in by_follower) >= 2
         assert any(entry.get("urls") for entry in by_follower.values())

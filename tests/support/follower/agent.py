@@ -80,6 +80,8 @@ def listed(dids: list[str]) -> dict[str, Any]:
         except DataIdentifierNotFound:
             continue
         shown[did] = {column: row[column] for column in COLUMNS}
+        if row["is_open"]:  # Rucio computes these at a close; until then they depend on the history
+            shown[did].update(dict.fromkeys(("length", "bytes", "events")))
         shown[did]["json"] = client.get_metadata(scope, name, plugin="JSON")
         if row["did_type"] == "FILE":
             files = client.list_replicas([{"scope": scope, "name": name}], all_states=False)
