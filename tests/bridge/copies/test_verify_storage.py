@@ -10,7 +10,8 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did, Rse
 from nsync.preservation.copies import count
-from nsync.preservation.verify import pages, scan
+from nsync.preservation.verify import pages, repair, scan
+from nsync.preservation.verify.request import VerifyWatcher
 from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
@@ -65,6 +66,29 @@ def test_no_file_is_declared_while_one_that_was_right_is_missing_too(pair):
     assert messages.STORAGE_MAY_BE_DOWN in atlas.verify("atlas:d").bad[0].why
     atlas.shelf.files["SE", other] = content(other)
     assert found(atlas.verify("atlas:d")) == [(file, "missing", True)]
+
+
+def test_a_file_that_rucio_is_replacing_says_nothing_about_the_storage(pair, monkeypatch):
+    monkeypatch.setattr(repair, "AT_ONCE", 1)
+    atlas, cms = pair
+    damaged, missing = mirrored(atlas, cms, count=2)
+    atlas.damage(damaged)
+    atlas.lose(missing)
+
+    class Conveyor(VerifyWatcher):
+        def found(self, bad):
+            atlas.shelf.files.pop(("SE", bad.did.name), None)  # a transfer first deletes its target
+
+    assert found(atlas.verify(watcher=Conveyor())) == [(damaged, "damaged", True), (missing, "missing", True)]
+
+
+def test_a_file_that_was_cut_says_nothing_about_the_storage(pair, monkeypatch):
+    monkeypatch.setattr(repair, "AT_ONCE", 1)
+    atlas, cms = pair
+    missing, cut = mirrored(atlas, cms, count=2)
+    atlas.lose(missing)
+    atlas.shelf.files["SE", cut] = content(cut)[:5]
+    assert found(atlas.verify()) == [(missing, "missing", True), (cut, "damaged", True)]
 
 
 def test_a_continuous_run_waits_for_a_server_and_keeps_to_its_limit(pair):

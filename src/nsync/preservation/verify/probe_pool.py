@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import replace
 from typing import Any, Callable, NamedTuple, Optional, TypeVar
@@ -185,6 +185,7 @@ class ReferenceFiles:
         """Files that earlier verifications have found intact."""
         self.far_ahead: Sequence[FileCopy] = ()
         """Files from all over the work of this round."""
+        self._discarded: set[Did] = set()
         self._judging = threading.Lock()
         self._is_out, self._fails_until_s = False, 0.0
 
@@ -199,6 +200,21 @@ class ReferenceFiles:
             if copy not in self._right_now.copy():
                 self._right_now.appendleft(copy)
             self._fails_until_s = 0.0
+
+    def discard(self, files: Iterable[Did]) -> None:
+        """Judges the storage without these files from now on."""
+        with self._judging:
+            self._discarded.update(files)
+            self._fails_until_s = 0.0
+
+    def others_than(self, failed: Did) -> list[FileCopy]:
+        """Returns the reference files in the order in which they are tried: each once, without
+        empty ones and the one that has `failed`."""
+        # The deques are copied, since other threads append to them.
+        candidates = (*self._right_now.copy(), *self.right_before, *self.far_ahead, *self._queued.copy())
+        by_did = {copy.did: copy for copy in candidates if copy.bytes and copy.did not in self._discarded}
+        by_did.pop(failed, None)
+        return list(by_did.values())
 
     def judge_storage(self, failed: Did) -> str:
         """Returns the state of the storage by other files than the one that has `failed`."""
@@ -216,10 +232,9 @@ class ReferenceFiles:
 
     def _try_files(self, failed: Did) -> str:
         """Opens reference files until one works. Returns the state by the table above."""
-        # The deques are copied, since other threads append to them.
-        known_intact = [copy for copy in (*self._right_now.copy(), *self.right_before) if copy.did != failed]
+        was_one_intact = any(copy.did != failed for copy in (*self._right_now.copy(), *self.right_before))
         answers = []
-        for copy in _usable_references([*known_intact, *self.far_ahead, *self._queued.copy()], failed):
+        for copy in self.others_than(failed):
             answer = self._open_file(copy)
             if answer.outcome == probe.RIGHT:
                 self.note_right(copy)
@@ -229,13 +244,6 @@ class ReferenceFiles:
             return UNKNOWN
         if all(answer.is_silent for answer in answers):
             return OUT
-        if known_intact and all(answer.outcome == probe.REFUSED for answer in answers):
+        if was_one_intact and all(answer.outcome == probe.REFUSED for answer in answers):
             return OUT
         return FAILS
-
-
-def _usable_references(candidates: Sequence[FileCopy], failed: Did) -> list[FileCopy]:
-    """Returns each file once, in the given order, without empty ones and the one that has
-    failed."""
-    by_did = {copy.did: copy for copy in candidates if copy.did != failed and copy.bytes}
-    return list(by_did.values())

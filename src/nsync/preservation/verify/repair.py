@@ -180,10 +180,27 @@ class Repairer:
         if why := why_too_early(bad, self._request, self._has_consent(rse)):
             return why
         # An outage can make a file missing or unreadable, but not damaged.
-        if bad.finding != checks.DAMAGED and not self.may_all_be_lost(rse) and self._pool.fails_for_others(rse, own):
+        if bad.finding != checks.DAMAGED and not self.may_all_be_lost(rse) and self._may_be_down(rse, own):
             return f"the other files that were tried at {rse.name} fail too, so the storage may be down"
         with self._database.quick_read() as tx:
             return why_too_much(tx.connection, self._request, own.bytes, bad.checked_ms)
+
+    def _may_be_down(self, rse: LocalRse, own: FileCopy) -> bool:
+        """Tells whether the reference files fail too. Those with a reason of their own do not
+        count: a damaged one, or one that Rucio has begun to replace or delete meanwhile."""
+        references = self._pool.references(rse)
+        while self._pool.fails_for_others(rse, own):
+            tried = references.others_than(own.did)
+            files = [copy.did for copy in tried]
+            with self._database.reading() as tx:
+                rows_now = local_copies.of_files(tx.session, files)
+                findings = bad_copies.of(tx.connection, rse.id, files)
+            changed = {copy.did for copy in tried if not copy.is_like(rows_now.get((rse.id, copy.did)))}
+            damaged = {did for did, finding in findings.items() if finding.finding == checks.DAMAGED}
+            if not changed and not damaged:
+                return True
+            references.discard(changed | damaged)
+        return False
 
     @retried
     def _end_finding(self, rse: LocalRse, own: FileCopy) -> None:
