@@ -17,22 +17,24 @@ import pytest
 import nsync
 from nsync.testbed import layout
 from nsync.testbed.instance import server_environment
-from tests.support import released
+from nsync.testbed.programs import postgresql
+from tests.support import nodes, released
 from tests.support.preservation.world import Dataset, World
 from tests.support.programs import venvs
+from tests.support.sidecars import Sidecar
 from tests.support.testbeds import open_directory, rucio, running
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.installation, pytest.mark.postgres, pytest.mark.timeout(1800)]
 
-COMMIT = "7a2bc27c"
+BEFORE_HEIRS, WITH_HEIRS = "7a2bc27c", "04876da1"
 SERVICES = ("node", "server", "daemons")
 
 SUPERVISOR = """
 import sys
 from pathlib import Path
 
-source, directory = map(Path, sys.argv[1:])
+source, directory, members = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3])
 sys.path.insert(0, str(source / "src"))
 from nsync.testbed import process, supervisor
 
@@ -41,8 +43,15 @@ def spawn(instance, role, log, command, environment):
     return process.spawn(instance, role, log, [python, *command[1:]], environment)
 
 supervisor.spawn = spawn
-supervisor.run(directory / "testbed", supervisor.Plan(3, "postgresql"), {}, True, print, daemons=True)
+supervisor.run(directory / "testbed", supervisor.Plan(members, "postgresql"), {}, True, print, daemons=True)
 """
+
+
+def install_present(programs):
+    """Runs the manual's command in the virtual environment that has these programs."""
+    manual = (venvs.ROOT / "docs/operator/upgrading.md").read_text()
+    install = re.search(r"pip install '[^`\n]*", manual)[0]
+    venvs.run("env", f"PATH={programs}:{os.environ['PATH']}", "sh", "-c", install)
 
 
 class Installed(World):
@@ -58,30 +67,71 @@ class Installed(World):
         return done
 
     def upgrade(self, at):
-        manual = (venvs.ROOT / "docs/operator/upgrading.md").read_text()
-        install = re.search(r"pip install '[^`\n]*", manual)[0]
         self.kill(at, "node")
         at.log("node").rename(at.log("released-node"))
         self.back_up(at)
-        venvs.run("env", f"PATH={self.programs(at)}:{os.environ['PATH']}", "sh", "-c", install)
+        install_present(self.programs(at))
         assert nsync.__version__ in self.operate(at, "--version")
         self.operate(at, "bridge", "install")
         self.kill(at, "server", "daemons")
         self.start(at, *SERVICES)
-        self.operate(at, "bridge", "audit")
 
     def wait_for_success(self, at, *arguments):
         self.wait(lambda: self.type(at, *arguments).returncode == 0, lambda: self.type(at, *arguments).stdout)
 
 
+class InstalledHeir(Sidecar):
+    """Takes over an ended member for cms, with the nsync that was installed for that member."""
+
+    def __init__(self, world, ended):
+        postgresql.make_database(world.bed.postgresql, "heir")
+        super().__init__(world.bed.directory, f"{ended.name}-heir", postgresql.url(world.bed.postgresql, "heir"))
+        self.world, self.ended, self.programs = world, ended, world.programs(ended)
+
+    def type(self, *arguments):
+        return nodes.run([str(self.programs / "nsync"), *arguments], self.environment(), starts_warm=False)
+
+    def says(self, *arguments):
+        done = self.type(*arguments)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def serve(self):
+        log = self.home / f"{len(self.processes)}.log"
+        command = [str(self.programs / "nsync"), "serve"]
+        self.processes.append(nodes.Process(command, log, self.environment(), self.url, starts_warm=False))
+
+    def take_over(self):
+        """Follows docs/operator/ending.md."""
+        world, cms, name, root = self.world, self.world.cms, self.ended.name, str(self.home / "root.key")
+        signing = ("--root", root, "--yes")
+        world.operate(cms, "charter", "keygen", root)
+        world.operate(cms, "charter", "roots", name, *signing)
+        for voter in (world.atlas, world.belle2):
+            world.wait(lambda voter=voter: world.ask(voter, "approve")[1])
+            world.operate(voter, "approve", name, "--yes")
+        world.wait(lambda: "heir cms" in world.operate(cms, "charter", "show"))
+        self.says("join", world.ask(cms, "invite")[1]["invitation"], *self.as_heir, *signing)
+        self.serve()
+        world.wait(lambda: self.shows(f"{name}.open"), self.said)
+        self.says("charter", "retire", name, "--storage-gone", "--curator", "cms", *signing)
+
+    def upgrade(self):
+        self.stop()
+        install_present(self.programs)
+        assert nsync.__version__ in self.says("--version")
+        self.says("bridge", "install")
+        self.serve()
+
+
 @contextmanager
-def released_federation():
-    source = released.source(COMMIT)
+def released_federation(commit, members=3):
+    source = released.source(commit)
     with open_directory() as directory:
-        for name in layout.NAMES[:3]:
+        for name in layout.NAMES[:members]:
             venvs.fresh(sys.executable, directory / name, f"{source}[testbed]", f"rucio=={version('rucio')}")
         bed = directory / "testbed"
-        with subprocess.Popen([sys.executable, "-c", SUPERVISOR, source, directory]) as supervisor:
+        with subprocess.Popen([sys.executable, "-c", SUPERVISOR, source, directory, str(members)]) as supervisor:
 
             def is_ready():
                 assert supervisor.poll() is None
@@ -90,6 +140,7 @@ def released_federation():
             try:
                 wait_until(is_ready, str, 600)
                 with closing(Installed(layout.load(bed))) as world:
+                    assert released.RELEASES[commit] in world.operate(world.atlas, "--version")
                     yield world
             finally:
                 supervisor.terminate()
@@ -114,57 +165,70 @@ def archive():
         yield data
 
 
-def test_a_federation_with_mirrors_imports_and_a_withdrawal_stays_whole(archive, tmp_path):
-    import_archive = ("import", "rucio", archive.home.server_url, "--client-config", archive.home.client_config)
-    with released_federation() as world:
+class Holdings:
+    """Fills a federation with an imported Rucio, an imported record, mirrors and a withdrawal."""
+
+    def __init__(self, world, archive):
         atlas, cms, belle2 = world.instances
-        assert released.RELEASES[COMMIT] in world.operate(atlas, "--version")
-        world.operate(belle2, *import_archive)
+        self.world, self.archive = world, archive
+        self.import_archive()
         world.wait_for_content(archive)
-        mirrored = world.publish(atlas, 25)
-        record = world.import_record(atlas, mirrored.scope)
-        world.mirror(cms, "all", "--scope", mirrored.scope)
-        world.wait_for_copies(mirrored, atlas, cms)
-        world.wait_for_copies(record, atlas, cms)
-        world.operate(cms, "verify", mirrored.did)
-        mistake = world.mirrored(2, belle2)
-        world.operate(atlas, "did", "withdraw", mistake.did)
-        world.set_state(mistake, "suspended")
-        world.wait(lambda: mistake.scope in world.type(belle2, "did", "kept").stdout)
+        self.mirrored = world.publish(atlas, 25)
+        self.record = world.import_record(atlas, self.mirrored.scope)
+        world.mirror(cms, "all", "--scope", self.mirrored.scope)
+        self.wait_for_copies()
+        world.operate(cms, "verify", self.mirrored.did)
+        self.mistake = world.mirrored(2, belle2)
+        world.operate(atlas, "did", "withdraw", self.mistake.did)
+        world.set_state(self.mistake, "suspended")
+        world.wait(lambda: self.mistake.scope in world.type(belle2, "did", "kept").stdout)
         world.rest()
+        self.public = [archive, self.mirrored, self.record]
 
-        def rows():
-            return [world.rows(at, data) for at in world.instances for data in (archive, mirrored, record, mistake)]
+    def import_archive(self):
+        source = self.archive.home
+        world = self.world
+        world.operate(world.belle2, "import", "rucio", source.server_url, "--client-config", source.client_config)
 
-        before = rows()
+    def wait_for_copies(self):
+        for data in (self.mirrored, self.record):
+            self.world.wait_for_copies(data, self.world.atlas, self.world.cms)
+
+    def rows(self):
+        return [self.world.rows(at, data) for at in self.world.instances for data in (*self.public, self.mistake)]
+
+    def upgrade_in_turn(self):
+        """Upgrades each member. New data arrive and are mirrored after each, and the old stay."""
+        world, before = self.world, self.rows()
+        atlas, cms, belle2 = world.instances
         for member in (cms, atlas, belle2):
             world.upgrade(member)
             world.publish(member, 1)
-            world.wait_for_copies(world.publish(atlas, 1, mirrored.scope), atlas, cms)
-            assert rows() == before
+            world.wait_for_copies(world.publish(atlas, 1, self.mirrored.scope), atlas, cms)
+            assert self.rows() == before
 
-        world.import_folder(record)
-        world.operate(belle2, *import_archive)
-        for data in (mirrored, record):
-            world.wait_for_copies(data, atlas, cms)
-        assert rows() == before
+        world.import_folder(self.record)
+        self.import_archive()
+        self.wait_for_copies()
+        assert self.rows() == before
 
+    def assert_whole(self, downloads):
+        world, mirrored, mistake = self.world, self.mirrored, self.mistake
+        atlas, cms, belle2 = world.instances
         assert mistake.did in world.type(atlas, "did", "withdrawn").stdout
-        world.operate(atlas, "did", "withdraw", mistake.did)
         world.wait(lambda: "withdrawn-copy" in world.type(belle2, "status", "--json").stdout)
         assert mistake.is_whole(belle2) and world.rows(cms, mistake) == []
 
-        file = next(iter(mirrored.files))
-        mirrored.damage(atlas, file)
+        mirrored.damage(atlas, next(iter(mirrored.files)))
         world.type(atlas, "verify", "--read", mirrored.did)
         world.wait(lambda: mirrored.is_whole(atlas))
         world.rest()
         world.operate(atlas, "verify", "--read", mirrored.did)
 
         for at in world.instances:
-            for data in (archive, mirrored, record):
-                assert world.download(at, data, tmp_path / at.name) == data.files
-            assert record.did in world.operate(at, "query", "--from", at.server_url, "--text", record.name)
+            for data in self.public:
+                assert world.download(at, data, downloads / at.name) == data.files
+            assert self.record.did in world.operate(at, "query", "--from", at.server_url, "--text", self.record.name)
             world.wait_for_success(at, "diff")
             assert "Traceback" not in at.log("node").read_text()
         assert len({str(world.ask(at, "charter", "show")[1]["anchor"]) for at in world.instances}) == 1
@@ -172,3 +236,44 @@ def test_a_federation_with_mirrors_imports_and_a_withdrawal_stays_whole(archive,
             world.wait_for_success(at, "doctor")
             world.wait_for_success(at, "status")
         assert [problem["code"] for problem in world.ask(belle2, "status")[1]["problems"]] == ["withdrawn-copy"]
+
+
+def test_a_federation_with_mirrors_imports_and_a_withdrawal_stays_whole(archive, tmp_path):
+    with released_federation(BEFORE_HEIRS) as world:
+        holdings = Holdings(world, archive)
+        holdings.upgrade_in_turn()
+        for at in world.instances:  # the manual's steps for a release before 0.4.0
+            world.operate(at, "bridge", "audit")
+        world.operate(world.atlas, "did", "withdraw", holdings.mistake.did)
+        holdings.assert_whole(tmp_path)
+
+
+def test_a_federation_that_also_has_an_heir_stays_whole(archive, tmp_path):
+    with released_federation(WITH_HEIRS, members=4) as world:
+        cms, ended = world.cms, world.bed.instances[3]
+        legacy, faulty = (world.publish(ended, 2, f"{ended.name}.open") for _ in range(2))
+        world.mirror(cms, "legacy", "--scope", legacy.scope)
+        for data in (legacy, faulty):
+            world.wait_for_copies(data, ended, cms)
+        world.kill(ended, *SERVICES, "storage")
+
+        heir = InstalledHeir(world, ended)
+        try:
+            heir.take_over()
+            for data in (legacy, faulty):
+                world.wait_for_copies(data, cms)
+            holdings = Holdings(world, archive)
+            holdings.public.append(legacy)
+            holdings.upgrade_in_turn()
+            heir.upgrade()
+
+            rucio(cms, "opendata", "did", "update", faulty.did, "--state", "suspended")
+            world.wait_for_content(faulty, is_public=False)
+            world.mirror(world.atlas, "legacy", legacy.did)
+            world.wait_for_copies(legacy, world.atlas, cms)
+            holdings.assert_whole(tmp_path)
+            for command in ("diff", "doctor", "status"):
+                world.wait(lambda c=command: heir.type(c).returncode == 0, lambda c=command: heir.type(c).stdout)
+            assert "Traceback" not in heir.said()
+        finally:
+            heir.stop()
