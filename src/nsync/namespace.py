@@ -49,7 +49,7 @@ from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
 from nsync.store.logs.progress import Progress
 from nsync.store.peer_log import PeerLog
-from nsync.store.peers import peer_table
+from nsync.store.peers import peer_table, running_nodes
 from nsync.store.sql import transactions
 from nsync.store.sql.stand_alone import open_store
 from nsync.store.transaction import Transaction
@@ -551,6 +551,12 @@ class Namespace:
         that their home has taken back since."""
         with self._database.reading() as tx:
             return bool(backlog.load(tx.connection).lagging(tx.catalogue.branches))
+
+    def has_running_node(self) -> bool:
+        """Tells whether a node keeps this database up to date, as at a sidecar. One on another
+        host counts until it has been silent for a minute."""
+        with self._database.reading() as tx:
+            return running_nodes.any_works(tx.connection, wall_ms())
 
 
 def _engine(url: str, stack: ExitStack, signs: bool) -> Engine:

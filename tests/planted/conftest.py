@@ -11,6 +11,8 @@ from tests.support.bridge.held_files import Holder, holders
 from tests.support.bridge.restoring import machines
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import Prepared
+from tests.support.follower.site import FollowingSite, following, postgresql_engine
+from tests.support.programs.postgres import Server
 from tests.support.web import queried_server, requested_server
 from tests.support.web.odd_names_site import filled
 from tests.support.web.storage_site import Site
@@ -31,6 +33,13 @@ def either(federation: list[Instance]) -> list[Instance]:
 @pytest.fixture
 def site(template_database: Path, tmp_path: Path) -> Iterator[Site]:
     with filled(template_database, tmp_path) as made:
+        yield made
+
+
+@pytest.fixture
+def following_site(postgres_server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[FollowingSite]:
+    """Provides what the follower's tests call `site`."""
+    with postgresql_engine(postgres_server) as engine, following(engine, monkeypatch) as made:
         yield made
 
 

@@ -16,6 +16,7 @@ from functools import partial
 import pytest
 
 from tests.planted.faults import FAULTS, Fault
+from tests.planted.follower_faults import FOLLOWER_FAULTS
 from tests.planted.guest_faults import GUEST_FAULTS
 from tests.planted.keeping_faults import KEEPING_FAULTS
 from tests.planted.log_faults import LOG_FAULTS
@@ -34,6 +35,7 @@ ALL = [
     *KEEPING_FAULTS,
     *VERIFY_FAULTS,
     *PUBLIC_FAULTS,
+    *FOLLOWER_FAULTS,
 ]
 FAULT_BY_TEST = {fault.caught_by: fault for fault in ALL}
 TIME_OUTS = (TimedOut, TimeoutError, asyncio.TimeoutError, subprocess.TimeoutExpired)
@@ -45,7 +47,10 @@ def find_test(fault: Fault) -> Callable[..., None]:
     module = importlib.import_module(f"tests.{where}")
     name, _, case = name.partition("[")
     test: Callable[..., None] = getattr(module, name)
-    return partial(test, *module.ALONE[case[:-1]]) if case else test
+    if not case:
+        return test
+    arguments = module.ALONE[case[:-1]]
+    return partial(test, **arguments) if isinstance(arguments, dict) else partial(test, *arguments)
 
 
 @pytest.mark.parametrize("fault", ALL, ids=lambda fault: fault.name)
@@ -55,9 +60,12 @@ def test_a_fault_can_be_planted_and_names_its_test(fault: Fault, monkeypatch: py
     assert callable(find_test(fault))
 
 
-def with_fixtures(test: Callable[..., None], request: pytest.FixtureRequest) -> Callable[[], None]:
-    """Makes the fixtures of a test now, and returns the test with them as arguments."""
-    return partial(test, **{name: request.getfixturevalue(name) for name in inspect.signature(test).parameters})
+def with_fixtures(fault: Fault, request: pytest.FixtureRequest) -> Callable[[], None]:
+    """Makes the fixtures of a fault's test now, and returns the test with them as arguments."""
+    test = find_test(fault)
+    renamed = {"site": "following_site"} if fault in FOLLOWER_FAULTS else {}
+    required = [name for name, one in inspect.signature(test).parameters.items() if one.default is one.empty]
+    return partial(test, **{name: request.getfixturevalue(renamed.get(name, name)) for name in required})
 
 
 def is_caught(test: Callable[[], None]) -> bool:
@@ -81,7 +89,7 @@ def test_a_planted_fault_is_caught(
     fault: Fault, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     # The fixtures come first, so that none is made with the fault.
-    test = with_fixtures(find_test(fault), request)
+    test = with_fixtures(fault, request)
     fault.plant(monkeypatch)
     assert is_caught(test)
 
@@ -89,7 +97,7 @@ def test_a_planted_fault_is_caught(
 @pytest.mark.long
 @pytest.mark.parametrize("name", FAULT_BY_TEST)
 def test_without_the_fault_its_test_passes(name: str, request: pytest.FixtureRequest) -> None:
-    with_fixtures(find_test(FAULT_BY_TEST[name]), request)()
+    with_fixtures(FAULT_BY_TEST[name], request)()
 
 
 def test_a_time_out_is_no_caught_fault() -> None:

@@ -51,7 +51,8 @@ def follow(
     SIGTERM and Ctrl-C stop it after the current round.
 
     Exit codes: 0 stopped normally or up to date, 1 failed, 2 wrong usage. With --run-once or
-    --status also 3 changes are not written yet, 4 something does not fit.
+    --status also 3 changes are not written yet or the sidecar's node is down, 4 something does not
+    fit.
     """
     if only_status and (run_once or compare or accept_restore):
         raise click.UsageError("--status changes nothing, so it goes with no option that writes")
@@ -103,6 +104,7 @@ def _as_dict(status: Status) -> dict[str, Any]:
         "behind": status.is_behind,
         "lag_s": _lag_s(status),
         "sidecar_catching_up": status.waits_for_sidecar,
+        "sidecar_running": status.sidecar_runs,
         "misfits": [
             {"kind": misfit.kind.value, "subject": misfit.subject, "code": misfit.code.value, "reason": misfit.reason}
             for misfit in status.misfits
@@ -127,6 +129,8 @@ def _print(status: Status) -> None:
         click.echo("The sidecar has changes that no round has seen yet. If this lasts, start rucio-nsync-follow.")
     else:
         click.echo(f"Changes have been waiting for {lag_s} s.")
+    if not status.sidecar_runs:
+        click.echo("The sidecar's node is not running, so no change of other members arrives. Start it: nsync serve")
     if status.misfits:
         more = ", and more that are not listed" if status.position.has_unlisted else ""
         click.echo(f"Misfits: {len(status.misfits)}{more}")
@@ -137,4 +141,5 @@ def _print(status: Status) -> None:
 def _exit_code(status: Status) -> int:
     if status.misfits or status.position.has_unlisted:
         return exit_codes.ATTENTION
-    return exit_codes.UNFINISHED if status.is_behind or status.waits_for_sidecar else exit_codes.OK
+    is_up_to_date = status.sidecar_runs and not status.is_behind and not status.waits_for_sidecar
+    return exit_codes.OK if is_up_to_date else exit_codes.UNFINISHED

@@ -44,6 +44,7 @@ class Status(NamedTuple):
     is_behind: bool
     waits_for_sidecar: bool
     sidecar_has_gone_back: bool
+    sidecar_runs: bool
     position: Position
     misfits: list[Misfit]
 
@@ -81,8 +82,8 @@ def status() -> Status:
         state = State(session, options.vo, lock=False)
     with Namespace.of_sidecar(options.sidecar) as namespace:
         behind, waits = is_behind(state.position, namespace), must_wait(state.position, namespace)
-        gone_back = has_gone_back(state.position, namespace)
-    return Status(state.has_run, behind, waits, gone_back, state.position, state.misfits())
+        gone_back, runs = has_gone_back(state.position, namespace), namespace.has_running_node()
+    return Status(state.has_run, behind, waits, gone_back, runs, state.position, state.misfits())
 
 
 class _Daemon:
@@ -90,6 +91,7 @@ class _Daemon:
 
     def __init__(self, follower: Follower, once: bool, first_round: dict[str, bool]) -> None:
         self._follower, self._once, self._next_round = follower, once, first_round
+        self._sidecar_ran = True
 
     def run_once(self, heartbeat_handler: HeartbeatHandler, **_: Any) -> None:
         """Does rounds until nothing is left."""
@@ -101,6 +103,7 @@ class _Daemon:
                 return
             try:
                 report = self._follower.round(**self._next_round)
+                sidecar_runs = self._follower.namespace.has_running_node()
             except (TransportError, ConfigError) as error:
                 if self._once:
                     raise
@@ -109,8 +112,18 @@ class _Daemon:
                 return
             self._next_round = {}
             self._tell(report, logger)
+            self._tell_of_sidecar(sidecar_runs, logger)
             if not report.has_more:
                 return
+
+    def _tell_of_sidecar(self, runs: bool, logger: Any) -> None:
+        """Without the sidecar's node there is no lag, although not even suspensions arrive."""
+        METRICS.gauge("sidecar_running.{vo}").labels(vo=self._follower.vo).set(int(runs))
+        if self._sidecar_ran and not runs:
+            logger(logging.WARNING, "the sidecar's node is not running, so no change of other members arrives")
+        elif runs and not self._sidecar_ran:
+            logger(logging.INFO, "the sidecar's node runs again")
+        self._sidecar_ran = runs
 
     def _tell(self, report: Report, logger: Any) -> None:
         vo, position = self._follower.vo, report.position

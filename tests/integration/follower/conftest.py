@@ -6,9 +6,9 @@ from contextlib import ExitStack
 
 import pytest
 from rucio.db.sqla import models, session
-from sqlalchemy import create_engine, event
+from sqlalchemy import create_engine
 
-from tests.support.follower.site import following
+from tests.support.follower.site import following, postgresql_engine
 from tests.support.programs import mariadb
 from tests.support.programs.postgres import SCHEMA
 
@@ -29,13 +29,10 @@ def engine(request):
         if request.param == "mariadb":
             url = stack.enter_context(request.getfixturevalue("mariadb_server").database(SCHEMA))
             engine = create_engine(url, connect_args={"conv": session.mysql_convert_decimal_to_float(pymysql=True)})
+            stack.callback(engine.dispose)
+            models.register_models(engine)
         else:
-            engine = create_engine(stack.enter_context(request.getfixturevalue("postgres_server").database()))
-            event.listen(engine, "connect", session.psql_convert_decimal_to_float)
-            with engine.begin() as connection:
-                connection.exec_driver_sql(f"CREATE SCHEMA {SCHEMA}")
-        stack.callback(engine.dispose)
-        models.register_models(engine)
+            engine = stack.enter_context(postgresql_engine(request.getfixturevalue("postgres_server")))
         yield engine
 
 

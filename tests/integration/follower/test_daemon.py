@@ -18,7 +18,7 @@ from nsync import ConfigError, Namespace, TransportError
 from nsync.cli import follow as command
 from nsync.follower import daemon
 from nsync.follower.rounds import Follower
-from tests.support.follower.site import VO, public
+from tests.support.follower.site import VO, note_node, public
 
 
 @pytest.fixture
@@ -31,6 +31,7 @@ def options(site, monkeypatch):
     monkeypatch.setattr(daemon, "is_old_db", lambda: False)  # its tables were made without alembic
     monkeypatch.setattr(command, "_set_up_logging", lambda to_stderr: None)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
+    note_node(site.sidecar.log.engine)
     yield section
     monkeypatch.delattr(site.sidecar, "close")
 
@@ -46,7 +47,7 @@ def metric(name, **labels):
 
 def test_the_exit_code_says_whether_all_is_written(site, options, caplog):
     site.publish(public("a", 5))
-    nothing_listed = {"sidecar_catching_up": False, "misfits": [], "more_misfits": False}
+    nothing_listed = {"sidecar_catching_up": False, "sidecar_running": True, "misfits": [], "more_misfits": False}
     assert run("--status") == (3, {"behind": True, "lag_s": None, **nothing_listed})
     assert run("--run-once", "--bulk", "2") == (0, {"behind": False, "lag_s": 0, **nothing_listed})
     assert site.state("a") == "PUBLIC"
@@ -61,6 +62,16 @@ def test_the_exit_code_says_whether_all_is_written(site, options, caplog):
             )
     assert caplog.text.count("[bad-name]") == 1
     assert (metric("misfits", code="bad-name"), metric("lag_seconds")) == (1, 0)
+
+
+def test_a_sidecar_whose_node_has_stopped_is_not_up_to_date(site, options, caplog):
+    assert (run("--run-once")[0], metric("sidecar_running")) == (0, 1)
+    note_node(site.sidecar.log.engine, ended=True)
+    for option in ("--run-once", "--status"):
+        code, status = run(option)
+        assert (code, status["sidecar_running"], status["behind"]) == (3, False, False)
+    assert metric("sidecar_running") == 0
+    assert [record.levelname for record in caplog.records].count("WARNING") == 1
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ from nsync.store import followed
 from tests.support.databases.prepared import KINDS, POSTGRESQL, prepare
 from tests.support.fixed_keys import learn_documents
 from tests.support.follower.plain_rucio import VO, PlainRucio
+from tests.support.follower.site import note_node
 from tests.support.plugins.repetitions import times
 from tests.support.programs.postgres import SCHEMA
 from tests.support.scenarios.histories import FIRST_STEPS, Chooser, act, everybody_hears
@@ -100,6 +101,7 @@ def test_a_history_ends_the_same_by_the_bridge_and_by_the_follower(request, prep
                     play(story, everybody_hears())
                     ends[site.ask("follow", 3, rng.randint(4, 9))] += 1
             story.settle()
+            note_node(belle2.engine)
             assert site.ask("follow", 3) == 0
             dids = [str(did) for did in sidecar]
             by_bridge, by_follower = bridged.ask("listed", dids), site.ask("listed", dids)
@@ -108,6 +110,6 @@ def test_a_history_ends_the_same_by_the_bridge_and_by_the_follower(request, prep
             assert by_follower.keys() == by_bridge.keys()
             for name, entry in by_bridge.items():
                 assert by_follower[name] == entry, name
-        assert ends[-signal.SIGKILL] and ends.keys() <= {-signal.SIGKILL, 0, 4}
+        assert ends[-signal.SIGKILL] and ends.keys() <= {-signal.SIGKILL, 0, 3, 4}
         assert sum(name.startswith("public ") for name in by_follower) >= 2
         assert any(entry.get("urls") for entry in by_follower.values())

@@ -20,6 +20,8 @@ from nsync.follower.rses import StorageOptions
 from tests.support.follower.site import OTHER_VO, VO, files, public, withdrawal
 
 ROOT = InternalAccount("root", vo=VO)
+ALONE = {"container": {"ruled": "all"}}
+"""The cases that tests/planted runs."""
 
 
 def add_dataset(site, name, vo=VO):

@@ -17,17 +17,36 @@ from rucio.core.account_limit import set_local_account_limit
 from rucio.db.sqla import models
 from rucio.db.sqla import session as rucio_session
 from rucio.db.sqla.constants import AccountType, DatabaseOperationType
-from sqlalchemy import Engine, event, select
+from sqlalchemy import Engine, create_engine, event, select
 from sqlalchemy.orm import Session, sessionmaker
 
 import nsync
 from nsync import Did, Namespace, SigningKey
+from nsync.clocks import wall_ms
 from nsync.follower.rounds import Follower, Report
 from nsync.store.catalogue import withdrawals
+from nsync.store.peers import running_nodes
+from nsync.store.peers.running_nodes import NodeRecord
+from tests.support.programs.postgres import SCHEMA, Server
 
 VO, OTHER_VO = "ska", "ali"
 ROUNDS_MAX = 300
 ALL_ON = {"read": 1, "write": 1, "delete": 1}
+
+
+@contextmanager
+def postgresql_engine(server: Server) -> Iterator[Engine]:
+    """Yields a new database with Rucio's tables, and none of nsync."""
+    with server.database() as url:
+        engine = create_engine(url)
+        event.listen(engine, "connect", rucio_session.psql_convert_decimal_to_float)
+        try:
+            with engine.begin() as connection:
+                connection.exec_driver_sql(f"CREATE SCHEMA {SCHEMA}")
+            models.register_models(engine)
+            yield engine
+        finally:
+            engine.dispose()
 
 
 def empty(engine: Engine) -> None:
@@ -63,6 +82,11 @@ def files(dataset: str, count: int = 2, scope: str = "atlas.open") -> list[Any]:
 def public(dataset: str, count: int = 2, **values: Any) -> list[Any]:
     """Returns the same for a PUBLIC dataset of atlas."""
     return [files(dataset, count), nsync.opendata(f"atlas.open:{dataset}", "PUBLIC", **values)]
+
+
+def note_node(engine: Engine, ended: bool = False) -> None:
+    """Writes the record by which a sidecar's node shows that it runs."""
+    running_nodes.write(engine, NodeRecord(running_nodes.this_process(), wall_ms(), ended))
 
 
 def withdrawal(name: str) -> list[Any]:

@@ -1,0 +1,39 @@
+"""Lists how the follower could harm local data, or show what it should not."""
+
+from __future__ import annotations
+
+from nsync.follower import links, rounds
+from nsync.follower.collections import Finisher
+from nsync.follower.site import Site
+from tests.planted.faults import Fault, function, method
+
+ROUNDS = "integration.follower.test_rounds::"
+SAFETY = "integration.follower.test_safety::"
+
+FOLLOWER_FAULTS = [
+    Fault(
+        "the follower changes a local DID of the same name",
+        method(Site, "is_followed", lambda *_: True),
+        f"{SAFETY}test_another_vo_and_local_rows_of_the_same_names_stay_as_they_are",
+    ),
+    Fault(
+        "the follower detaches below a local rule",
+        function(links._rule_above, lambda *_: None),
+        f"{SAFETY}test_nothing_is_detached_below_a_local_rule[container]",
+    ),
+    Fault(
+        "the follower makes a part of a dataset PUBLIC",
+        method(Finisher, "_flaw", lambda *_: None),
+        f"{SAFETY}test_another_vo_and_local_rows_of_the_same_names_stay_as_they_are",
+    ),
+    Fault(
+        "a suspension waits behind the follower's other work",
+        method(rounds._Round, "_suspend", lambda _: None),
+        f"{ROUNDS}test_a_suspension_overtakes_a_long_task",
+    ),
+    Fault(
+        "a restored sidecar brings withdrawn data back",
+        function(rounds.has_gone_back, lambda *_: False),
+        f"{ROUNDS}test_a_restored_sidecar_brings_nothing_back",
+    ),
+]
