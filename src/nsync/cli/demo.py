@@ -6,6 +6,7 @@ import json
 import shlex
 import shutil
 import signal
+import stat
 import tempfile
 from dataclasses import asdict
 from pathlib import Path
@@ -68,12 +69,13 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
     if layout.exists(testbed_dir) and layout.load(testbed_dir).in_containers:
         _print(_run_in_containers(layout.load(testbed_dir), file_count, say), json_)
         return
-    testbed_dir.chmod(0o711)  # the user of PostgreSQL has a directory below
     if layout.exists(testbed_dir):
         raise NsyncError(
             f"there is a testbed in {testbed_dir} already, and the demonstration makes a new one; remove it, or"
             " give another --dir"
         )
+    # The user of PostgreSQL has a directory below. Other permissions stay as they are.
+    testbed_dir.chmod(testbed_dir.stat().st_mode | stat.S_IXGRP | stat.S_IXOTH)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the testbed is always stopped
     _print(_run_demo(testbed_dir, count, file_count, keep, say), json_)
     if keep:
