@@ -6,7 +6,7 @@ After each kill,
 - every segment that was acknowledged is stored,
 - every transaction of a user that was acknowledged is there as a whole,
 - the logs are applied up to the end of a changeset,
-- Rucio's rows are exactly what the catalogue shows.
+- Rucio's rows are exactly what the catalogue shows, except PUBLIC states that wait (R7.21).
 
 At the end a process works that is not killed. Then all instances have the same rows, and the log of
 the killed instance says nothing twice.
@@ -27,6 +27,7 @@ from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attachment, Did, Replica
 from nsync.core.namespace.ops import decode_op
 from nsync.rucio_access.tables.rows import matches
+from nsync.rucio_bridge import waiting_states
 from tests.support.databases.instances import cycle, settle
 from tests.support.databases.killed_processes import DatabaseCopier, KillableInstance, started
 from tests.support.fixed_keys import AUTHOR
@@ -88,6 +89,8 @@ def check(instance: KillableInstance, journal: Path, ends: set[int]) -> None:
     )
     catalogue = {fact: entry for fact, entry in instance.catalogue().items() if scope_of(fact) == "atlas"}
     rows = instance.written(list(catalogue))
+    with instance.engine.connect() as connection:
+        rows.update(waiting_states.as_if_written(connection, rows, catalogue))
     assert [fact for fact in catalogue if not matches(catalogue[fact], rows.get(fact))] == [], (
         "Rucio's rows are what the catalogue shows"
     )
