@@ -4,8 +4,8 @@
     daemon.run(once=False, sleep_time=10)    # blocks; SIGTERM, SIGINT or daemon.stop() ends it
 
 All other settings are read from the [nsync] section of rucio.cfg. After SIGHUP the node reads
-these options, its key and its TLS files again. If one of them cannot be read, nothing changes, and
-the log and `nsync status` say why. The caller sets up the logging.
+these options, its key and its TLS files again. If the node cannot start with them, it continues
+with the old ones, and the log and `nsync status` say why. The caller sets up the logging.
 
 Rucio reads its configuration when it is imported. So Rucio and the database are imported only when
 the node runs.
@@ -25,7 +25,7 @@ from dataclasses import replace
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 from nsync.clocks import wall_ms
 from nsync.errors import CharterChanged, ConfigError, NsyncError
@@ -136,6 +136,13 @@ def _restoring_signal_handlers() -> Iterator[None]:
                     signal.signal(number, handler)
 
 
+class _Before(NamedTuple):
+    """What a node ran with before a reload."""
+
+    settings: Settings
+    restore_options: Callable[[], None]
+
+
 class _Daemon:
     """Runs a node, and starts a new one whenever the configuration or the charter has changed."""
 
@@ -148,6 +155,8 @@ class _Daemon:
         self._engine: Optional[Engine] = None
         """That of the running node."""
         self._reloads: set[asyncio.Task[None]] = set()
+        self._before_reload: Optional[_Before] = None
+        """Set by a reload, for the next node."""
 
     def stop(self) -> None:
         """Stops the node. Can be called from any thread."""
@@ -189,9 +198,7 @@ class _Daemon:
             while not self._is_over:
                 self._stop_node.clear()
                 try:
-                    node = _node(self.settings)
-                    self._engine = node.bridge.engine
-                    await node.run(self._stop_node)
+                    await self._run_node()
                 except CharterChanged as error:
                     await self._use_new_charter(error)
         finally:
@@ -199,6 +206,24 @@ class _Daemon:
             if self._engine is not None:  # only now, or each restart would look like an outage
                 await asyncio.get_running_loop().run_in_executor(None, _record_end, self._engine)
         return []
+
+    async def _run_node(self) -> None:
+        """Runs one node until it is stopped. Some settings can be found wrong only by starting with
+        them, such as a port that is taken. After a reload, that must not end the daemon."""
+        before, self._before_reload = self._before_reload, None
+        node: Optional[Node] = None
+        try:
+            node = _node(self.settings)
+            self._engine = node.bridge.engine
+            await node.run(self._stop_node)
+        except ConfigError as error:
+            if before is None or (node is not None and node.has_started):
+                raise
+            await asyncio.gather(*self._reloads)  # or one could still record that the settings are taken
+            with _READING:
+                before.restore_options()
+                self.settings = before.settings
+            await self._refuse(error)
 
     async def _watch_key(self) -> None:
         """Reads the settings again whenever the key file has been replaced."""
@@ -243,23 +268,28 @@ class _Daemon:
     def _read_again(self) -> None:
         from nsync.instance import options
 
-        with _READING, options.read_again():
+        with _READING, options.read_again() as restore_options:
+            before = _Before(self.settings, restore_options)
             self.settings = settings(**self.given)
+            self._before_reload = self._before_reload or before  # of two reloads, only the first replaces what ran
 
     async def _reload(self) -> None:
         try:
             await asyncio.get_running_loop().run_in_executor(None, self._read_again)
         except Exception as error:
-            LOG.error(
-                "the new settings cannot be read, so the node continues with the old ones: %s",
-                error,
-                exc_info=not isinstance(error, (NsyncError, configparser.Error)),
-            )
-            await self._tell_status(str(error))
+            await self._refuse(error)
             return
         LOG.info("the node restarts with new settings")
         self._stop_node.set()
         await self._tell_status(None)
+
+    async def _refuse(self, error: Exception) -> None:
+        LOG.error(
+            "the new settings cannot be used, so the node continues with the old ones: %s",
+            error,
+            exc_info=None if isinstance(error, (NsyncError, configparser.Error)) else error,
+        )
+        await self._tell_status(str(error))
 
     async def _tell_status(self, refusal: Optional[str]) -> None:
         """Records why the new settings are refused; None if they are taken."""

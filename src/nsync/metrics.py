@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, Optional
+from wsgiref.simple_server import WSGIServer
 
 from prometheus_client import REGISTRY, Counter, Gauge, start_http_server
 from prometheus_client.core import GaugeMetricFamily
@@ -94,22 +95,31 @@ def _gauge(name: str, what: str, labels: list[str], values: Mapping[Any, int]) -
 FOUND = FoundByChecks()
 REGISTRY.register(FOUND)
 
-_SERVED: set[tuple[str, int]] = set()
+_SERVERS: dict[tuple[str, int], list[WSGIServer]] = {}
+"""The servers of the one address that is open. They outlast a restart of the node."""
 
 
-def serve(host: str, port: int) -> None:
-    """Serves GET /metrics in a thread of its own, until the process ends. Raises ConfigError if the
-    address is taken."""
-    if (host, port) in _SERVED:
-        return
+def serve(address: Optional[tuple[str, int]]) -> None:
+    """Serves GET /metrics at this host and port, in a thread of its own, and no longer at an
+    earlier address. Raises ConfigError if the address is taken."""
+    for earlier in _SERVERS.keys() - {address}:
+        for server in _SERVERS.pop(earlier):
+            server.shutdown()
+            server.server_close()
+    if address is not None and address not in _SERVERS:
+        _SERVERS[address] = _start(*address)
+
+
+def _start(host: str, port: int) -> list[WSGIServer]:
     # Where IPv6 exists, its wildcard usually takes IPv4 too. So one of the two may fail.
     addresses = [WILDCARDS[socket.AF_INET6], WILDCARDS[socket.AF_INET]] if host in WILDCARDS.values() else [host]
-    errors = []
+    servers, errors = [], []
     for address in addresses:
         try:
-            start_http_server(port, addr=address)
+            server, _thread = start_http_server(port, addr=address)
+            servers.append(server)
         except OSError as error:
             errors.append(error)
-    if len(errors) == len(addresses):
+    if not servers:
         raise ConfigError(f"[nsync] metrics = {host}:{port}: {errors[-1].strerror}; choose another address")
-    _SERVED.add((host, port))
+    return servers

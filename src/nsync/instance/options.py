@@ -5,9 +5,10 @@ Each function raises a ConfigError that names the option, its value, and what it
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from configparser import ConfigParser
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Optional
 
@@ -114,16 +115,16 @@ def _assert_listed(name: str) -> None:
 
 
 @contextmanager
-def read_again() -> Iterator[None]:
+def read_again() -> Iterator[Callable[[], None]]:
     """Takes [nsync] and [opendata] from the file as it is now. Rucio keeps what it has read first.
-    If the block fails, the options stay as they were."""
+    If the block fails, the options stay as they were. It yields a function that restores them."""
     cached, fresh = get_config(), Config().parser
-    before = _sections(cached)
+    restore = partial(_replace, cached, _sections(cached))
     try:
         _replace(cached, _sections(fresh))
-        yield
+        yield restore
     except BaseException:
-        _replace(cached, before)
+        restore()
         raise
 
 

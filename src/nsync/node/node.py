@@ -61,6 +61,8 @@ class Node:
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
+        self.has_started = False
+        """Whether the database and the ports have accepted the settings."""
         self._clone_check = clone_check_of(settings)
         self.bridge = bridge_of(settings, self._clone_check)
         engine = self.bridge.engine
@@ -188,8 +190,12 @@ class Node:
         except OSError as error:
             where = f"{settings.host}:{settings.port}"
             raise ConfigError(f"[nsync] listen = {where}: {error.strerror}; is a node running here already?") from error
-        if settings.metrics is not None:
-            metrics.serve(*settings.metrics)
+        try:
+            metrics.serve(settings.metrics)
+        except ConfigError:
+            await listener.stop()
+            raise
+        self.has_started = True
         LOG.info("%s listens on %s:%d for the federation %r", me.name, settings.host, port, settings.charter.name)
         return listener
 

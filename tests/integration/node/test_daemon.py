@@ -185,6 +185,39 @@ def test_what_the_bridge_does_is_counted_as_rucio_counts(bed: Federation) -> Non
     assert "nsync.applied_changesets.atlas:1|c" in sent and "nsync.write_lock_seconds:" in sent and "|ms" in sent
 
 
+def test_a_reload_with_which_the_node_cannot_start_leaves_it_running(bed: Federation) -> None:
+    atlas = bed.site("atlas", ["atlas"])
+    atlas.add_scope("atlas")
+    atlas.publish_dataset("atlas", "d1")
+    first, second = free_ports(2)
+    atlas.options["metrics"] = f"{LOOPBACK}:{first}"
+    node, working = atlas.serve(), dict(atlas.options)
+
+    def reload(**changed: str) -> None:
+        starts = node.said().count(messages.LISTENS_ON)
+        atlas.options = {**working, **changed}
+        atlas.environment()
+        node.send(signal.SIGHUP)
+        wait_until(lambda: node.said().count(messages.LISTENS_ON) > starts or not node.running(), node.said)
+        assert node.running(), node.said()
+
+    def refusals() -> list[str]:
+        problems = json.loads(nsync(atlas, "status", "--json").stdout)["problems"]
+        return [problem["text"] for problem in problems if problem["code"] == "wrong-option"]
+
+    with socket.create_server((LOOPBACK, 0)) as taken:
+        address = f"{LOOPBACK}:{taken.getsockname()[1]}"
+        for option in ("listen", "metrics"):
+            reload(**{option: address})
+            assert f"{option} = {address}" in refusals()[0] and "nsync_" in metrics_at(first)
+
+    reload(metrics=f"{LOOPBACK}:{second}")
+    wait_until(lambda: not refusals(), refusals)
+    assert "nsync_" in metrics_at(second)
+    with pytest.raises(OSError, match="refused"):
+        metrics_at(first)
+
+
 def metrics_at(port: int) -> str:
     with urllib.request.urlopen(f"http://{LOOPBACK}:{port}/metrics", timeout=10) as answer:
         return str(answer.read().decode())

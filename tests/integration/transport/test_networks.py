@@ -89,20 +89,16 @@ async def test_a_host_without_ipv6_listens_on_ipv4(monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.usefixtures("ipv6")
 @pytest.mark.parametrize("wildcard", WILDCARDS)
-def test_the_metrics_at_a_wildcard_answer_on_both_families(wildcard: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    start, started = metrics.start_http_server, []
-    monkeypatch.setattr(metrics, "start_http_server", lambda port, addr: started.append(start(port, addr=addr)[0]))
+def test_the_metrics_at_a_wildcard_answer_on_both_families(wildcard: str) -> None:
     (port,) = free_ports(1)
-    metrics.serve(wildcard, port)
+    metrics.serve((wildcard, port))
     try:
         for host in (LOOPBACK, "[::1]"):
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
             with opener.open(f"http://{host}:{port}/metrics") as answer:
                 assert b"nsync_" in answer.read()
     finally:
-        for server in started:
-            server.shutdown()
-            server.server_close()
+        metrics.serve(None)
 
 
 # ---- proxies
