@@ -17,7 +17,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.peer_record import PeerRecord
 from nsync.preservation import unconfirmed
 from nsync.preservation.copies import checks, count
-from nsync.preservation.releasing import marks
+from nsync.preservation.releasing import guard, marks
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.operations import withdrawing
@@ -280,6 +280,26 @@ def test_of_two_that_let_go_at_once_one_keeps_its_copy(federation, is_suspended)
     with watched(let_belle2_go), pytest.raises(ConfigError, match=messages.HOLDER_IS_ENDING.format("BELLE2_DISK")):
         mirrors.remove(cms, second_too=True, outside=InProcess(cms, [belle2], down=["atlas"]))
     assert (reap(cms), reap(belle2)) == (0, 3)
+
+
+def test_files_that_arrive_while_the_other_copies_are_read_are_guarded_too(federation, monkeypatch):
+    monkeypatch.setattr(guard, "FRESH_S_MAX", 0)
+    atlas, cms, belle2 = federation
+    mirrored(federation, belle2)
+    grant(atlas, cms)
+    settle_and_compare(federation)
+    mirrors.add(cms, scope="atlas")
+    mirrors.copy_all(cms, federation)
+
+    def copy_more(point):
+        if point == "release-announced":
+            atlas.publish_dataset("atlas", "later", files=2)
+            mirrors.run_node(cms, federation)
+            mirrors.copy_all(cms, [cms])
+
+    with watched(copy_more), pytest.raises(ConfigError, match="--second-copies") as refusal:
+        mirrors.remove(cms, outside=InProcess(cms, [atlas, belle2]))
+    assert "atlas:later.f" in str(refusal.value) and reap(cms) == 0
 
 
 def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either):

@@ -61,7 +61,7 @@ def remove_mirror(
 
     guard = CopyGuard(database, dialogue, AllowedLoss(second_too, last_too), "nothing is removed", outside)
     guarded_rules = _rules_to_end(database, name)
-    loss = guard.prepare(map(LockChoice, guarded_rules.values()), confirm)
+    loss = guard.prepare(lambda: map(LockChoice, _rules_to_end(database, name).values()), confirm)
     # The guard takes long. It has not seen the locks of a rule that has replaced another meanwhile.
     for did, rule_id in _rules_to_end(database, name).items():
         if did in guarded_rules and guarded_rules[did] != rule_id:
@@ -110,7 +110,7 @@ def release_kept(
     with database.reading() as tx:
         database.require_known(tx, refusal)
         choices = keeping.locks_of(tx.session, dids)
-    loss = guard.prepare(choices)
+    loss = guard.prepare(lambda: choices)
     try:
         return Released(release(), loss.last)
     except Exception:

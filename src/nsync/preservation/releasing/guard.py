@@ -38,6 +38,9 @@ follows."""
 PROGRESS_S = 15.0
 """The time between two messages about the progress."""
 
+Choices = Callable[[], Iterable[LockChoice]]
+"""Returns the locks that a command would end now."""
+
 
 class AllowedLoss(NamedTuple):
     """Says what the operator has allowed."""
@@ -62,32 +65,34 @@ class CopyGuard:
         self._outside = outside or Outside(database)
         self.marks = ReleaseMarks(database)
 
-    def prepare(self, choices: Iterable[LockChoice], confirm: Callable[[CopyLoss], None] = lambda _: None) -> CopyLoss:
+    def prepare(self, choices: Choices, confirm: Callable[[CopyLoss], None] = lambda _: None) -> CopyLoss:
         """Makes sure that these locks may be ended, and returns what is lost by that. The caller
         must then end the locks, or cancel `marks`.
 
+        `choices` is asked again after each long step, since files go on arriving for a rule.
         `confirm` is called with the result of the first look, and may raise to stop the release.
         """
         try:
-            self.marks.add(choices)
+            self.marks.add(choices())
             # Nothing is announced until a first look allows the release, and the operator agrees.
             remaining = self._look()
             confirm(remaining.loss)
-            self.marks.renew()  # the operator may have taken long
+            if self.marks.add(choices()):  # the operator may have taken long
+                remaining = self._look()
             announced_ms = wall_ms()
             self.marks.announce()
             failpoint("release-announced")
             # The look that decides follows the announcement, or two holders could each rely on the
             # copy that the other is releasing.
             if remaining.files_seen and not self._allowed.last_copies:
-                remaining = self._look_again(remaining, announced_ms)
+                remaining = self._look_again(remaining, announced_ms, choices)
             self.marks.renew(ENDED_LEASE_MS)
         except BaseException:
             self.marks.cancel()
             raise
         return remaining.loss
 
-    def _look_again(self, first_look: RemainingCopies, announced_ms: int) -> RemainingCopies:
+    def _look_again(self, first_look: RemainingCopies, announced_ms: int, choices: Choices) -> RemainingCopies:
         """Exchanges logs with the other holders, and then reads another copy of each file. Only
         the copies of holders that took part in the exchange count."""
         heard: set[str] = set()
@@ -103,7 +108,9 @@ class CopyGuard:
         began_s = time.monotonic()
         remaining = self._look(must_read=True, heard=heard)
         if time.monotonic() - began_s < FRESH_S_MAX:
-            return remaining
+            return remaining  # a file that has arrived so recently was just read by its transfer
+        if self.marks.add(choices()):
+            self.marks.announce()
         return self._look(heard=heard)
 
     def _look(self, must_read: bool = False, heard: Optional[Collection[str]] = None) -> RemainingCopies:

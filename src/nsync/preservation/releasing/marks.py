@@ -77,17 +77,19 @@ class ReleaseMarks:
         self._id = secrets.token_hex(8)
         self._renewed_s: Optional[float] = None
 
-    def add(self, choices: Iterable[LockChoice]) -> None:
-        """Marks locks."""
+    def add(self, choices: Iterable[LockChoice]) -> int:
+        """Marks locks, and renews the lease. Returns how many of them had no mark."""
         self.renew()
+        added = 0
         for some in chunks(list(choices), RULES_AT_ONCE):
-            self._add(some)
+            added += self._add(some)
             self.keep_alive()
+        return added
 
     @retried
-    def _add(self, choices: Iterable[LockChoice]) -> None:
+    def _add(self, choices: Iterable[LockChoice]) -> int:
         with self._database.writing() as tx:
-            self.add_within(tx.connection, choices)
+            return self.add_within(tx.connection, choices)
 
     def add_within(self, connection: Connection, choices: Iterable[LockChoice]) -> int:
         """Marks locks in a transaction. Returns how many of them had no mark."""
