@@ -12,7 +12,7 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from typing import Optional
 
-from sqlalchemy import Engine, func, select
+from sqlalchemy import Engine
 
 from nsync.core.charter.charter import Charter, Instance, Verify
 from nsync.core.charter.known_documents import KnownDocuments
@@ -41,7 +41,7 @@ from nsync.rucio_bridge.storage import dataset_replicas, released_rows
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkReport, count_ops
-from nsync.store import documents, schema
+from nsync.store import documents
 from nsync.store.peer_log import PeerLog
 from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import retried
@@ -246,9 +246,9 @@ class Bridge:
     # ---- what is parked
 
     def count_parked(self) -> int:
-        """Returns how many facts are parked."""
+        """Returns how many facts are parked because they do not fit."""
         with single_statements.connect(self.engine) as connection:
-            return connection.execute(select(func.count()).select_from(schema.parked)).scalar_one()
+            return parked.count_misfits(connection)
 
     def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
         """Tries to write the parked batches again, and the record ids that local DIDs had, and

@@ -263,9 +263,10 @@ def dids_with_rows(session: Session) -> Iterator[list[Did]]:
         after = rows[-1].key
 
 
-def count_leftovers(connection: Connection) -> int:
-    """Returns how many facts left the namespace and stay in this Rucio."""
-    return connection.execute(select(func.count()).where(_IS_LEFTOVER)).scalar_one()
+def count_misfits(connection: Connection) -> int:
+    """Returns how many facts do not fit into this Rucio. Hidden ones and leftovers are no fault."""
+    is_misfit = _PARKED.kind.not_in([BatchKind.HIDDEN.value, BatchKind.LEFTOVER.value])
+    return connection.execute(select(func.count()).where(is_misfit)).scalar_one()
 
 
 def newest_cause(connection: Connection, instance: Optional[str] = None) -> Optional[ParkedFact]:

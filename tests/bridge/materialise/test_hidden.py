@@ -32,6 +32,7 @@ def test_a_hidden_did_stays_hidden_until_it_is_shown_again(pair: list[Instance])
     cms.bridge.hide(D1, cms.now_ms)
     assert "d1" not in cms.names("atlas") and "d2" in cms.names("atlas")
     assert cms.query("SELECT count(*) FROM dids_opendata WHERE name = 'd1'") == [(0,)]
+    assert cms.parked() and cms.bridge.count_parked() == 0, "or the alert for parked data would never end"
 
     atlas.edit("UPDATE dids SET project = 'p' WHERE scope = 'atlas'")
     with cms.engine.begin() as connection:

@@ -38,8 +38,7 @@ def who_can_unpark(code: ReasonCode, instance: str, author: str) -> tuple[str, .
 
 def parked_facts(subject: Subject) -> Iterator[Fault]:
     """Counts the facts that do not fit into this Rucio, and gives the newest reason."""
-    total = subject.report.counts.parked
-    if total and (count := total - parked.count_leftovers(subject.connection)) > 0:
+    if subject.report.counts.parked and (count := parked.count_misfits(subject.connection)):
         cause = parked.newest_cause(subject.connection)
         why = "" if cause is None else f". Last parked: {cause.changeset}: {cause.reason}"
         yield Fault(f"this Rucio cannot store {count} of the shared facts{why}", things=count)
