@@ -136,6 +136,7 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
             "Stop capturing, and drop all nsync tables, with the logs of this instance and of others? Afterwards only"
             " peers have these logs."
         )
+    settings = config.read() if data else None  # before any change, since it can fail
     if data:
         _require_no_node(engine)
         question += " The DIDs and replicas of other organisations are removed from this Rucio."
@@ -143,7 +144,7 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
         _warn_of_public_data(engine, dialogue)
     dialogue.confirm(question)
     dropped = triggers.remove_live(engine)  # first, so that the deletions below are not captured
-    removed = BroughtData(bridge_of(config.read()).database).remove() if data else None
+    removed = BroughtData(bridge_of(settings).database).remove() if settings else None
     if data:
         _warn_of_public_data(engine, dialogue)
         dialogue.note("The scopes of other organisations stay, since Rucio cannot delete a scope.")
