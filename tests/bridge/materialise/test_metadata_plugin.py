@@ -84,7 +84,8 @@ from rucio.core import did
 from rucio.db.sqla.session import get_session
 from sqlalchemy import text
 
-loaded = sorted(name for name in sys.modules if name.startswith("nsync"))
+dialect = "nsync.rucio_bridge.host"  # Rucio's own engine loads it for SQLite
+loaded = sorted(name for name in sys.modules if name.startswith("nsync") and not name.startswith(dialect))
 session = get_session()()
 
 def ask():
