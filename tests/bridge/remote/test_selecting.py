@@ -131,6 +131,61 @@ def test_a_rule_selects_and_only_a_whole_answer_ends_that(site: RemoteSite) -> N
     assert site.at_peer() == {"block3", "block3.f0"}
 
 
+def test_a_container_stays_as_it_is_while_a_new_dataset_in_it_has_no_rule(site: RemoteSite) -> None:
+    for name in ("old", "new"):
+        site.dataset(name, 1, None)
+    site.container("inner", "old", state=None)
+    site.container("outer", "inner", state=None)
+    site.add_rule("outer")
+    site.add_rule("inner")
+    options = ("--select", "rse", "--publish", "--max-removals", "100")
+    site.run(*options)
+    site.source.set_open(site.scope, "inner", True)
+    site.source.attach(site.scope, "inner", [(site.scope, "new")])  # its locks wait for the judge
+    assert site.results(*options) == {"inner": "skipped", "outer": "skipped"}
+    assert site.at_peer() == {"outer", "inner", "old", "old.f0"}
+
+    site.source.add_open_data(site.scope, "outer")
+    assert site.results(*options) == {"inner": "skipped", "outer": "removed"}
+    site.add_rule("new")
+    assert site.results(*options) == {"inner": "changed", "new": "created", "outer": "skipped"}
+    assert site.at_peer() == {"inner", "old", "old.f0", "new", "new.f0"}
+
+
+def test_a_public_container_keeps_its_datasets_until_one_of_them_loses_its_rule(site: RemoteSite) -> None:
+    for name in ("old", "other", "new"):
+        site.dataset(name, 1, None)
+    site.container("c", "old", "other")
+    on_container = site.add_rule("c")
+    site.add_rule("other")
+    options = ("--select", "rse", "--max-removals", "100")
+    site.run(*options)
+    site.source.set_open(site.scope, "c", True)
+    site.source.attach(site.scope, "c", [(site.scope, "new")])
+    assert site.run(*options)["removed"] == 0
+    assert site.at_peer() == {"c", "old", "old.f0", "other", "other.f0"}
+
+    with site.source.session() as session:
+        rule.delete_rule(on_container, session=session)
+    assert site.run(*options)["removed"] == 3
+
+
+def test_a_container_goes_with_a_dataset_that_became_a_draft_and_not_for_a_new_draft(site: RemoteSite) -> None:
+    site.dataset("old", 1, None)
+    site.container("c", "old", state=None)
+    options = (*BY_SCOPE, "--publish", "--max-removals", "100")
+    site.run(*options)
+    site.dataset("new", 1, "DRAFT")
+    site.source.set_open(site.scope, "c", True)
+    site.source.attach(site.scope, "c", [(site.scope, "new")])
+    assert site.results(*options) == {"c": "skipped", "new": "skipped"}
+    assert site.at_peer() == {"c", "old", "old.f0"}
+
+    site.source.add_open_data(site.scope, "old")
+    assert site.results(*options) == {"c": "removed", "old": "removed", "new": "skipped"}
+    assert site.at_peer() == set()
+
+
 def test_a_scope_of_another_name_is_refused_until_it_gets_one(site: RemoteSite) -> None:
     other = site.scope.removeprefix("atlas.") + "x"
     site.source.add_scope(other)

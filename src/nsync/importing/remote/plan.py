@@ -85,6 +85,9 @@ class Planner:
         self._children: dict[Did, tuple[Did, ...]] = {}
         self._unproven: set[Did] = set()
         self._failures = 0
+        self._candidates: set[Did] = set()
+        self._blocked: set[Did] = set()
+        """The containers that are skipped because of something in them."""
 
     def suspended(self) -> list[Did]:
         """Reads the list of open data, and returns the imported DIDs that are newly SUSPENDED."""
@@ -96,7 +99,7 @@ class Planner:
     def selected(self, rses: Collection[str]) -> dict[Did, PlannedDid]:
         """Returns what is selected, each container after its content. Call `suspended` before,
         which reads the list of open data."""
-        candidates = self._marked(rses)
+        candidates = self._candidates = self._marked(rses)
         if self._choice.select == OPEN_DATA:
             open_data, marked = self._select_open_data(), set[Did]()
         else:
@@ -129,7 +132,7 @@ class Planner:
 
     def gone(self, selected: Collection[Did]) -> set[Did]:
         """Returns the imported DIDs that are not selected any more. What could not be read is not
-        gone, and neither is anything that it contained."""
+        gone, and neither is anything that it contained, or what stays `unchanged`."""
         uncertain: set[Did] = set()
         waiting = list(self.failed)
         while waiting:
@@ -138,7 +141,29 @@ class Planner:
                 uncertain.add(did)
                 if did in self._imported:
                     waiting += self._imported[did].children
-        return self._imported.keys() - set(selected) - uncertain
+        return self._imported.keys() - set(selected) - uncertain - self.unchanged(selected)
+
+    def unchanged(self, selected: Collection[Did]) -> set[Did]:
+        """Returns the imported DIDs that are skipped only because a container has gained something
+        that cannot be imported. The source has taken nothing back, so they stay as they are."""
+        staying = {*selected, *self.failed}
+        for container in self._below(self._blocked):  # the inner containers first
+            state = self._states.get(container)
+            if container not in self._blocked or container not in self._imported or state == DRAFT:
+                continue
+            # The content of a container without a state is selected by itself, or it is gone.
+            parts = {container} if state is None else self._below([container]).keys() & self._imported.keys()
+            added = parts - staying
+            staying |= added
+            if not all(self._is_as_imported(did, staying) for did in added):
+                staying -= added
+        return staying.difference(selected, self.failed)
+
+    def _is_as_imported(self, did: Did, staying: set[Did]) -> bool:
+        """Tells whether a DID still has its mark and its state, and none of its children goes."""
+        stored = self._imported[did]
+        is_marked = did in self._candidates and did in self._rows
+        return is_marked and self._states.get(did) == stored.state and staying.issuperset(stored.children)
 
     # ---- what marks data
 
@@ -203,6 +228,7 @@ class Planner:
             for child in self._below([did]):
                 if self._type(child) == DATASET and child not in marked:
                     self.skipped[did] = f"it holds {child}, which has no rule at the chosen RSEs"
+                    self._blocked.add(did)
                     break
         return marked - self.skipped.keys()
 
@@ -237,6 +263,7 @@ class Planner:
             for child in self._below([did]):
                 if child in hidden:
                     self.skipped[did] = f"it holds {child}, which is {self._states[child]} at the source"
+                    self._blocked.add(did)
                     break
 
     @property

@@ -166,7 +166,11 @@ class ImportRound:
                 planner = Planner(self._calls, asking, self._terms.choice, self._scopes, imported, self._terms.now_ms)
                 planner.suspended()
                 selected = planner.selected(storage.names)
-        for result, reasons in ((FAILED, planner.failed), (SKIPPED, planner.skipped)):
+        unchanged, now_ms = planner.unchanged(selected), self._terms.now_ms
+        skipped = planner.skipped | {did: f"{planner.skipped[did]}; it stays here as it was" for did in unchanged}
+        # These were looked at, so the source is not stale. With a problem, each round asks again.
+        self._store([self._rows[imported[did].did]._replace(read_ms=now_ms, problem=skipped[did]) for did in unchanged])
+        for result, reasons in ((FAILED, planner.failed), (SKIPPED, skipped)):
             for did, reason in sorted(reasons.items()):
                 self._report.add(ImportOutcome(self._local(did), result, notes=((result, reason),)))
 
