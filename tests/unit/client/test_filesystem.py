@@ -49,6 +49,15 @@ def read(url: str, **options: Any) -> bytes:
         return file.read()
 
 
+@pytest.mark.parametrize("pfn", ["srm://example.org/f", "file:///data/f"])
+def test_a_protocol_that_is_not_read_names_the_command_that_reads_it(bed: MadeUpFederation, pfn: str) -> None:
+    for replica in bed.publish("atlas.open:d2", {"f": b"1"})["f"]["replicas"]:
+        replica["pfn"] = pfn
+    with pytest.raises(OSError, match="nsync download") as raised:
+        read("nsync://atlas.open:d2/f")
+    assert messages.NEEDS_AN_ACCOUNT not in str(raised.value), "an account does not let nsync:// read it"
+
+
 @pytest.mark.parametrize(
     "path", [D1, f"nsync://{D1}/", "10.5072/open/d1", "nsync://https://doi.org/10.5072/OPEN/D1", "7"]
 )

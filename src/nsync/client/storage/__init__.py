@@ -48,7 +48,9 @@ def why_unreadable(pfn: str) -> Optional[str]:
     scheme = scheme_of(pfn)
     if scheme in xrootd.SCHEMES:
         return None if xrootd.is_installed() else xrootd.MISSING
-    return None if scheme in https.SCHEMES else f"its protocol is {scheme or 'unknown'}, which needs an account"
+    if scheme in https.SCHEMES:
+        return None
+    return f"its protocol is {scheme or 'unknown'}; fetch it with 'nsync download' as a user with an account"
 
 
 def can_read(pfn: str) -> bool:
