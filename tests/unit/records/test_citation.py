@@ -34,6 +34,12 @@ def test_the_text_has_what_the_record_says_and_no_more(document: Any, text: str,
     assert (as_text(citation), citation.missing) == (text, missing)
 
 
+def test_a_key_of_the_portal_wins_over_the_plain_one() -> None:
+    """Beside `date_published`, a `year` may well be that in which the data were taken."""
+    citation = Citation.of(record({"date_published": "2014", "year": 2010, "title_additional": "A", "subtitle": "B"}))
+    assert (citation.year, citation.subtitle) == ("2014", "A")
+
+
 def test_a_doi_that_only_the_document_claims_is_not_cited() -> None:
     citation = Citation.of(record({**DOCUMENT, "doi": DOI}, doi=None))
     assert as_text(citation).endswith(". Rucio DID cms.open:muons") and citation.missing == ("doi",)
