@@ -23,7 +23,6 @@ from nsync.importing.records.mapping import MappedRecord
 from nsync.importing.records.target import ImportTarget, RecordOptions
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import REFUSED, ImportedDid, ImportedFile, ImportOutcome
-from nsync.importing.writer.refusals import RENAME
 from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
 from nsync.records.file_lists import has_indexes, is_expanded, shortfall
@@ -262,7 +261,7 @@ class RecordImport:
     def _write(self, batch: Sequence[_Prepared]) -> Iterator[RecordOutcome]:
         """Writes a batch in one transaction, without the records that would lose published data.
         Yields the outcome of each record."""
-        items = [prepared.item for prepared in batch]
+        items = [prepared.item._replace(how_to_rename=_CORRECT) for prepared in batch]
         outcomes = {} if self._options.allows_removals else self._refuse_losses(items)
         rest = [item for item in items if item.did not in outcomes]
         outcomes.update((outcome.did, outcome) for outcome in self._importer.write(rest, self._target.rses_for(rest)))
@@ -338,8 +337,8 @@ def _needs_consent(read: _Input) -> bool:
 
 
 def _with_advice(code: str, text: str) -> str:
-    """Adapts the advice in a note of the writer to records, whose file names cannot be chosen."""
-    return f"{text}; {_CORRECT}" if code == "checksum" else text.replace(RENAME, _CORRECT)
+    """Adds advice to a note of the writer, since the file names of records cannot be chosen."""
+    return f"{text}; {_CORRECT}" if code == "checksum" else text
 
 
 def _is_new(seen: dict[str, tuple[Path, bytes]], recid: str, record: Any, path: Path) -> bool:

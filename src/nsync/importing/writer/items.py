@@ -74,6 +74,8 @@ class ImportedDid(NamedTuple):
     opendata: Optional[OpenDataValues] = None
     replaced: frozenset[Did] = frozenset()
     """The files that it may have had at the addresses of new ones. Readers lose nothing by them."""
+    how_to_rename: str = "give it a new name"
+    """The advice if one of its files was shared with other content."""
 
 
 class ImportOutcome(NamedTuple):

@@ -23,9 +23,6 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
-RENAME = "give it a new name"
-"""Ends the refusal of a shared file with other content."""
-
 _CHILD = ("c.child_scope", "c.child_name")
 _SHOWN = (fields.PUBLIC, fields.SUSPENDED)
 
@@ -35,6 +32,7 @@ class Refusals:
 
     def __init__(self, tx: RucioTransaction, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> None:
         self._tx, self._reports = tx, reports
+        self._how_to_rename = {item.did: item.how_to_rename for item in items}
         self._collections = {item.did for item in items if item.did_type != fields.FILE}
         self.corrected: dict[Did, Identity] = {}
         """The files whose rows get another size or checksum."""
@@ -81,7 +79,8 @@ class Refusals:
             raise ItemRefused("lost", f"{did} is LOST in this Rucio; restore it there, or take it out at the source")
         if shared is not None and not shared.agrees(identity):
             why = f"{did} is a {identity} at the source, and was shared as a {shared}"
-            raise ItemRefused("content", f"{why}; the content of a shared name can never change, so {RENAME}")
+            advice = self._how_to_rename[report.did]
+            raise ItemRefused("content", f"{why}; the content of a shared name can never change, so {advice}")
         if case.row is not None and did not in self.corrected:
             _check_content(case, report, case.row.identity, identity)
 
