@@ -12,6 +12,7 @@ from rucio.db.sqla.constants import DIDType
 from werkzeug.wrappers import Request, Response
 
 from nsync.importing.remote import reading
+from nsync.instance import config
 from tests.support import cli, messages
 from tests.support.bridge.remote import RemoteSite, cut, protocol
 from tests.support.databases.instances import everything
@@ -100,6 +101,14 @@ def test_a_scope_publishes_no_dataset_at_private_storage_and_a_wrong_one_is_name
     assert messages.SKIPPED_WITHOUT_STATE.format("private") in done.stdout
     assert messages.NOTHING_SELECTED_IN.format("atlas.opne") in done.stderr
     assert site.at_peer() == {"open", "open.f0"}
+
+
+def test_an_rse_that_is_not_shared_here_is_named(site: RemoteSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.dataset("d", 1)
+    monkeypatch.setattr(config, "rse_expression", lambda: "tier=7")
+    for options in (["--dry-run"], []):
+        (warning,) = site.run(*options)["warnings"]
+        assert messages.RSE_MISSES_READERS.format(site.rse) in warning
 
 
 def test_an_option_that_matches_nothing_is_named(site: RemoteSite) -> None:

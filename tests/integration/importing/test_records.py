@@ -196,6 +196,19 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
     assert "2 changed" in imported(atlas, records, "--republish") and states() == {"PUBLIC"}
 
 
+def test_an_rse_that_the_expression_does_not_select_is_not_called_shared(sites, monkeypatch):
+    atlas, _ = sites
+    records, name = [record(80, {**file("x"), "uri": "https://other.example.org/x"})], "HTTPS_OTHER-EXAMPLE-ORG"
+    warning, advised = messages.RSE_MISSES_READERS.format(name), f"(tier=7)|{name}"
+    assert warning not in imported(atlas, records, "--dry-run")
+    monkeypatch.setitem(atlas.options, "rse_expression", "tier=7")
+    for options in (["--dry-run"], ["--publish"], []):
+        said = imported(atlas, records, *options)
+        assert warning in said and advised in said and "and shared" not in said
+    monkeypatch.setitem(atlas.options, "rse_expression", advised)
+    assert warning not in imported(atlas, records)
+
+
 def test_a_refused_record_leaves_no_rse_behind(sites):
     atlas, _ = sites
     kept = record(72, file("r/72"))

@@ -265,7 +265,7 @@ class RecordImport:
         outcomes = {} if self._options.allows_removals else self._refuse_losses(items)
         rest = [item for item in items if item.did not in outcomes]
         outcomes.update((outcome.did, outcome) for outcome in self._importer.write(rest, self._target.rses_for(rest)))
-        self._target.note_written([item for item in items if outcomes[item.did].result != REFUSED])
+        self._target.note_written([item for item in items if outcomes[item.did].result != REFUSED], self._importer)
         for path, recid, item, applied, notes in batch:
             outcome = outcomes[item.did]
             advised = tuple((code, _with_advice(code, text)) for code, text in outcome.notes)

@@ -14,7 +14,7 @@ from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
 from nsync.importing.records import locations
 from nsync.importing.records.locations import Locations
-from nsync.importing.writer.importer import used_by
+from nsync.importing.writer.importer import Importer, used_by
 from nsync.importing.writer.items import ImportedDid, ImportedRse
 from nsync.importing.writer.rses import SOURCE
 from nsync.instance import names
@@ -23,7 +23,7 @@ from nsync.records import addresses
 from nsync.records.pfn import WEB_SCHEMES
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
-from nsync.rucio_access.tables.rse_rows import LocalRse, protocol_of, protocol_rows
+from nsync.rucio_access.tables.rse_rows import protocol_of, protocol_rows
 from nsync.wording import choices, hint, slip_of
 
 
@@ -51,7 +51,7 @@ class ImportTarget:
     def __init__(self, database: RucioDatabase, options: RecordOptions, dialogue: Dialogue) -> None:
         self._database, self._options, self._dialogue = database, options, dialogue
         self._advised: set[str] = set()
-        """The RSEs whose protocols have been looked at."""
+        """The RSEs whose sharing and protocols have been looked at."""
         self._check_scope()
         self._read_local_rses()
         self.locations = self._chosen_locations()
@@ -69,19 +69,18 @@ class ImportTarget:
                 )
         return needed
 
-    def note_written(self, items: Sequence[ImportedDid]) -> None:
+    def note_written(self, items: Sequence[ImportedDid], importer: Importer) -> None:
         """Tells the operator of the RSEs of these items, once for each."""
         used = {replica.rse for item in items for file in item.files for replica in file.replicas}
         for rse in [rse for rse in self.locations.added if rse.name in used]:
             self.locations.added.remove(rse)
             if rse.name not in self._protocols:
                 made = "would be made" if self._options.dry_run else "is made"
-                self._dialogue.note(f"The RSE {rse.name} {made} for {_addresses(rse.protocols)}, read-only and shared.")
-        for name in sorted(used & self._unshared):
-            self._unshared.remove(name)
-            self._dialogue.warn(f"the RSE {name} is not shared, so others cannot read its files; see rse_expression")
+                self._dialogue.note(f"The RSE {rse.name} {made} for {_addresses(rse.protocols)}, read-only.")
         for name in sorted(used - self._advised):
             self._advised.add(name)
+            for warning in importer.sharing_warnings([name]):
+                self._dialogue.warn(warning)
             self._note_missing_https(name)
 
     def _note_missing_https(self, name: str) -> None:
@@ -132,7 +131,6 @@ class ImportTarget:
             own = [rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted]
             usable = [rse for rse in own if not rse.deterministic]  # only these store the path of a file
             rows = protocol_rows(tx.session, [rse.id for rse in usable])
-            self._unshared = {rse.name for rse in usable if rse.id not in tx.rows.shared_rse_ids() and _is_private(rse)}
         self._deterministic = [rse.name for rse in own if rse.deterministic]
         self._imported = {rse.name for rse in usable if rse.attributes.get(SOURCE) == "import records"}
         self._protocols = {rse.name: list(map(protocol_of, rows[rse.id])) for rse in usable}
@@ -158,11 +156,6 @@ class ImportTarget:
                 f"there is no RSE {name!r}; to make it, add --storage. There are: {choices(name, usable)}"
             )
         return Locations(usable if name is None else {name: usable[name]}, may_add=name is None)
-
-
-def _is_private(rse: LocalRse) -> bool:
-    """Tells whether an RSE lacks the mark of open data. The node may not have seen it yet."""
-    return rse.attributes.get("OpenData") is not True
 
 
 def _addresses(protocols: Sequence[StorageProtocol]) -> str:

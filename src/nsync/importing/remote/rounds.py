@@ -158,6 +158,7 @@ class ImportRound:
         storage = SourceStorage(self._calls, self._terms.choice)
         self._report.warnings += storage.left_out + storage.unused_options
         self._importer.storage(list(storage.rses.values()))
+        self._report.warnings += self._importer.sharing_warnings([rse.name for rse in storage.rses.values()])
 
         selected = planner.selected(storage.names)
         for _ in range(PLANS_MAX - 1):

@@ -42,7 +42,7 @@ from nsync.importing.writer.items import (
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
-from nsync.importing.writer.rses import RseWriter
+from nsync.importing.writer.rses import RseWriter, sharing_warnings
 from nsync.importing.writer.writing import ImportWriter
 from nsync.instance import config
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
@@ -80,11 +80,24 @@ class Importer:
         self._dry_run_memory = DryRunMemory() if dry_run else None
 
     def storage(self, rses: Sequence[ImportedRse]) -> None:
-        """Makes or changes these RSEs as read-only, non-deterministic and shared. Raises
-        ConfigError if a name is somebody else's."""
+        """Makes or changes these RSEs as read-only and non-deterministic, with `OpenData=True`.
+        Raises ConfigError if a name is somebody else's."""
         self._run(lambda steps: steps.storage(rses))
         if self._dry_run_memory is not None:
             self._dry_run_memory.rses.update((rse.name, rse) for rse in rses)
+
+    def sharing_warnings(self, rses: Sequence[str]) -> list[str]:
+        """Returns a warning for each of these RSEs that is not shared. It is a step of the import,
+        so that a dry run sees the RSEs that it would have made."""
+        expression = config.rse_expression()
+        warnings: list[str] = []
+
+        def inspect(steps: _Import) -> list[ImportOutcome]:
+            warnings[:] = steps.sharing_warnings(rses, expression)
+            return []
+
+        self._run(inspect)
+        return warnings
 
     def write(self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse] = ()) -> list[ImportOutcome]:
         """Writes each item whole, or refuses it. Returns their outcomes, in their order. Of `rses`,
@@ -219,6 +232,9 @@ class _Import:
     def storage(self, rses: Sequence[ImportedRse]) -> list[ImportOutcome]:
         self.rses.write(rses)
         return []
+
+    def sharing_warnings(self, rses: Sequence[str], expression: str) -> list[str]:
+        return list(sharing_warnings(self._tx, rses, expression))
 
     def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
         """Writes RSEs, and then items. Raises _StorageUnused if no accepted item uses one of the

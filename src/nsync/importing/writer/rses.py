@@ -5,7 +5,7 @@ changed or deleted it by hand."""
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Optional
 
 from rucio.core.rse import add_rse, add_rse_attribute
@@ -22,7 +22,8 @@ from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.rucio_access.tables import rse_rows
 from nsync.rucio_access.tables.rows import RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
-from nsync.rucio_bridge.storage import foreign_rses
+from nsync.rucio_bridge.capture import shared_rses
+from nsync.rucio_bridge.storage import foreign_rses, offers
 from nsync.store.sql import named_values
 
 SOURCE = "nsync_source"
@@ -61,6 +62,25 @@ class RseWriter:
         of release 0.4.0 or older waits for this transaction."""
         if self._stated != self._stored:
             named_values.write(self._tx.connection, _STATED, json.dumps(self._stated).encode())
+
+
+def sharing_warnings(tx: RucioTransaction, names: Collection[str], expression: str) -> Iterator[str]:
+    """Yields a warning for each of these RSEs that is not shared. It decides as the node does, which
+    may not have seen them yet. `expression` is `[nsync] rse_expression`."""
+    try:
+        selected = {name: rse_id for rse_id, name in shared_rses.selected(tx.session, expression).items()}
+    except ConfigError as error:
+        yield str(error)
+        return
+    rse_ids = [selected[name] for name in names if name in selected]
+    offer_of = offers.inspect(tx.rows, rse_ids, offers.stored(tx.connection))
+    for name in sorted(names):
+        if name in selected:
+            why = offer_of[selected[name]].reason
+        else:
+            why = f"to share it, set 'rse_expression = ({expression})|{name}' in [nsync], and restart the node"
+        if why is not None:
+            yield f"the RSE {name} is not shared, so others cannot read its files; {why}"
 
 
 def _changed_by_hand(stated: Mapping[str, str], current: Mapping[str, str]) -> dict[str, Optional[str]]:
