@@ -3,6 +3,7 @@
 node        puts the parts together, and lists the background jobs
 working     publishes and applies changesets
 pace        decides when it may publish again
+follow_up   renews sums, comparisons and counts after a change
 comparing   compares public collections, and tells peers the result
 observing   shows others how the node is doing
 attempts    remembers which kinds of writes fail

@@ -5,7 +5,8 @@
     a signed URL, or `[download] preferred_impl`    Rucio's protocol    `StorageClient`
     any other                                       Rucio's protocol    `StorageClient`, for root://
 
-Both get the same credentials (client.credentials).
+With NSYNC_STORAGE_CA, only `StorageClient` reads HTTP and WebDAV, since Rucio's protocols verify no
+certificate. Both get the same credentials (client.credentials).
 """
 
 from __future__ import annotations

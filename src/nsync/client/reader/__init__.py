@@ -7,6 +7,10 @@ public      asks the public routes; `members` chooses whom to ask, and `requesti
 account     asks the user's own Rucio server
 backlog     tells whether a server may lack changes, so that its answer is not final
 shapes      checks what servers answer
+addresses   reads the address of a member, and caches those of the others
+searching   writes the parameters of a search; `pages` follows the pages of a listing
+suspensions keeps readers from suspended or withdrawn data
+errors      defines what a reader raises
 """
 
 from nsync.client.reader.errors import DataNotFound, DataSuspended, WrongRequest

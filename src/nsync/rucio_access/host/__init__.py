@@ -1,2 +1,2 @@
-"""Deals with the Rucio beside which nsync runs: its engine, schema version, naming rules,
-heartbeats and metrics."""
+"""Deals with the Rucio beside which nsync runs: its process, rucio.cfg, engine, release, schema
+version, naming rules and metrics, and whether it is a sidecar."""

@@ -1,4 +1,4 @@
-"""Reads Rucio's tables as catalogue entries."""
+"""Reads Rucio's rows as catalogue entries, helps to write them, and decides who may see them."""
 
 from nsync.rucio_access.host import release
 

@@ -5,8 +5,9 @@ Only the names of rows are captured. The drain reads the rows again, so the orde
 not matter, and a change that is undone before the drain has no effect.
 
 Rows are captured if they may be shared: those in shared scopes, and those of DIDs that the
-catalogue shows. Open-data rows are all captured, since PUBLIC shares what was private. An update is
-captured only if a shared column has changed. In the end the drain decides what is shared.
+catalogue shows. Open-data rows are all captured, since PUBLIC shares what was private. So are all
+RSEs. An update is captured only if it changes a listed column, or whether a replica is protected.
+In the end the drain decides what is shared.
 """
 
 from __future__ import annotations

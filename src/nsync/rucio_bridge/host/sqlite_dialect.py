@@ -9,8 +9,7 @@ The stock dialect loses calls beside a second writer. `sqlite3` opens a *deferre
 the first write. Rucio's core fills temporary tables: its transactions begin with `DELETE FROM
 <temporary table>`, then read the real tables, and write them last. At that write SQLite must turn a
 read lock into a write lock. If another process has written in between, waiting cannot help, so
-SQLite fails at once and ignores the busy timeout. Neither a longer timeout nor WAL helps.
-ADR 3 has the measurements.
+SQLite fails at once and ignores the busy timeout. Neither a longer timeout nor WAL helps (ADR 3).
 
 It uses four settings:
 

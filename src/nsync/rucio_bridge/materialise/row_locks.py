@@ -4,7 +4,7 @@ A transaction without a snapshot sees what Rucio commits meanwhile. With these l
 it was read until it is written, and nothing new can refer to a row that is about to go.
 
 Rucio's transactions lock several rows too, in any order, so to wait for one row while holding
-another risks a deadlock (ADR 34). This step never does: it passes over a row that is locked, and
+another risks a deadlock (ADR 49). This step never does: it passes over a row that is locked, and
 looks once more. Then it releases all, waits for that row alone, and begins again, which repeats no
 other work. If the transaction holds rows from before, all of it gives way (`lock_waits`).
 

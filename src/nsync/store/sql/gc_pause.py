@@ -1,8 +1,7 @@
 """Pauses Python's search for cyclic garbage while a batch is processed.
 
 A batch creates many tuples, which live until it is written, and no cycles. To search them again and
-again would take a third of the time. Measured with 40 000 file DIDs: 38 500 a second into the state
-instead of 31 800, and 8 800 into the catalogue instead of 6 000.
+again would take much of the time.
 """
 
 from __future__ import annotations

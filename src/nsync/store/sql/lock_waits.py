@@ -1,4 +1,4 @@
-"""Keeps a transaction of nsync from waiting for a lock while it holds what Rucio may need (ADR 34).
+"""Keeps a transaction of nsync from waiting for a lock while it holds what Rucio may need (ADR 49).
 
 PostgreSQL looks for a deadlock once, when a session has waited for `deadlock_timeout`, and ends the
 session that finds one. That may well be a user's. So nsync does not stay in a cycle of waits:

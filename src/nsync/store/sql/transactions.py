@@ -7,9 +7,10 @@ depends on (R7.3).
 - SQLite: BEGIN IMMEDIATE. A transaction that begins with a read could not wait for another writer,
   whatever the time-out (docs/developer/adr/0003).
 - PostgreSQL: a transaction-level lock on the table `nsync_kept`, in a mode that no reading or
-  writing of rows takes. Before this table exists, an advisory lock of the transaction, one for each
-  schema. That alone would not do, since asking for it takes the snapshot. Session-level locks do
-  not fit a connection pooler, which gives the session to others after each transaction.
+  writing of rows takes. Then an advisory lock of the transaction, one for each schema, which also
+  works before this table exists. That alone would not do, since asking for it takes the snapshot.
+  Session-level locks do not fit a connection pooler, which gives the session to others after each
+  transaction.
 
 On PostgreSQL the isolation level must be READ COMMITTED. This is enough, because writers run one
 after the other: each statement sees all that the previous writer committed, since PostgreSQL makes

@@ -1,1 +1,1 @@
-"""The programs that the supervisor starts beside Rucio and nsync, each as `python -m`."""
+"""Contains the programs that the supervisor runs beside Rucio and nsync, and their parts."""

@@ -2,6 +2,7 @@
 
     GET  /ping                 anybody    {"version": …}, and the answer to a challenge
     POST /nsync/v1/hello       members    whether both have the same heads; if not, the heads here
+    POST /nsync/v1/tell        members    whether this node will pull what the caller announces
     POST /nsync/v1/pull        members    the segments that follow what the caller has, as a stream
     POST /nsync/v1/push        members    the receipt for the segments that the caller sent
     POST /nsync/v1/documents   anybody    the documents of the federation, each with its signatures

@@ -114,7 +114,7 @@ def _exchanged(own_token: str, instance: str, account: str, answer: flask.Respon
 # ---- Chooses the form in which a user gets her token for another instance (R9.1).
 #
 # Rucio's clients hand a token to every storage if it looks like a JWT. So users get the opaque form
-# (web.tokens). But a server of release 0.2.0 reads only JWTs. So the other server is asked at each
+# (`tokens`). But a server of release 0.2.0 reads only JWTs. So the other server is asked at each
 # login. Its last answer is stored in the database, and is used while it does not answer. Otherwise
 # a login that the client repeats by itself could get a JWT, and nobody would be warned.
 
