@@ -540,11 +540,11 @@ class Namespace:
             theirs = progress.believed_heads(peer_table.load(tx.connection), self.log.charter)
             return progress.progress(tx.connection, theirs)
 
-    def applied_ops(self) -> int:
-        """Returns `progress().applied`, without counting the rest. It falls if the database is
-        restored, so a program that remembers it can tell that the namespace has gone back."""
+    def applied_ops(self) -> dict[str, int]:
+        """Returns how many ops of each log are applied, by the log's id. A number falls only if the
+        database is restored, so a program that remembers them can tell that it shows the past."""
         with self._database.reading() as tx:
-            return sum(backlog.applied_seqs(tx.catalogue.branches).values())
+            return {author.hex(): seq for author, seq in backlog.applied_seqs(tx.catalogue.branches).items()}
 
     def is_catching_up(self) -> bool:
         """Tells whether the node is working through a backlog. The namespace may then show data

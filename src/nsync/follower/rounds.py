@@ -78,7 +78,7 @@ class Follower:
             if retry:
                 state.position.retry_at_s = 0
             if accept_restore:
-                state.position.applied_ops = 0
+                state.position.applied_ops = {}
             dids_compared, relisted = 0, set[Did]()
             # The snapshot comes after the lock, so it is never older than what is written already.
             with self.namespace.snapshot() as namespace:
@@ -105,8 +105,10 @@ def is_behind(position: Position, namespace: Namespace) -> bool:
 
 def has_gone_back(position: Position, namespace: Namespace) -> bool:
     """Tells whether the sidecar was restored, and has not yet got from its peers what it had. It
-    may show data again that are suspended or withdrawn."""
-    return namespace.applied_ops() < position.applied_ops
+    may show data again that are suspended or withdrawn. New ops of one log do not make up for the
+    missing ones of another."""
+    applied = namespace.applied_ops()
+    return any(applied.get(log, 0) < ops for log, ops in position.applied_ops.items())
 
 
 def must_wait(position: Position, namespace: Namespace) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import sha256
 from typing import NamedTuple, Optional
@@ -59,8 +59,9 @@ class Position:
     """All changes up to this cursor are written."""
     suspensions_cursor: Optional[str] = None
     """The suspensions up to this cursor are written. It runs ahead of `cursor`."""
-    applied_ops: int = 0
-    """How far the sidecar has been. One that has less was restored, and shows the past."""
+    applied_ops: dict[str, int] = field(default_factory=dict)
+    """How far the sidecar has been in each log. One that has less was restored, and shows the
+    past. Each log has a row of its own, since a value of `configs` could not take them all."""
     task: Optional[Task] = None
     must_compare: bool = True
     has_unlisted: bool = False
@@ -124,6 +125,7 @@ class State:
         self._session = session
         self._section = f"nsync-follow.{vo}"
         self._misfit_section = f"nsync-follow.{vo}.misfits"
+        self._log_section = f"nsync-follow.{vo}.logs"
         query = select(Config.value).where(Config.section == self._section, Config.opt == "position")
         self._stored_position = session.execute(query.with_for_update() if lock else query).scalar()
         self.position = Position() if self._stored_position is None else _read_position(self._stored_position)
@@ -132,8 +134,9 @@ class State:
             self._stored_position = _written_position(self.position)
             session.add(Config(section=self._section, opt="position", value=self._stored_position))
             session.flush()
-        rows = session.execute(select(Config.opt, Config.value).where(Config.section == self._misfit_section))
-        self._stored_misfits = {row.opt: _read_misfit(row.value) for row in rows}
+        self._stored_logs = self._rows(self._log_section)
+        self.position.applied_ops = {log: int(ops) for log, ops in self._stored_logs.items()}
+        self._stored_misfits = {key: _read_misfit(text) for key, text in self._rows(self._misfit_section).items()}
         self._misfits = dict(self._stored_misfits)
 
     def misfits(self, *kinds: Kind) -> list[Misfit]:
@@ -168,13 +171,23 @@ class State:
         if position != self._stored_position:
             row = update(Config).where(Config.section == self._section, Config.opt == "position")
             self._session.execute(row.values(value=position))
-        for key, misfit in self._stored_misfits.items():
-            if self._misfits.get(key) != misfit:
-                self._session.execute(delete(Config).where(Config.section == self._misfit_section, Config.opt == key))
-        for key, misfit in self._misfits.items():
-            if self._stored_misfits.get(key) != misfit:
-                values = {"section": self._misfit_section, "opt": key, "value": json.dumps(misfit._asdict())}
-                self._session.execute(insert(Config).values(values))
+        logs = {log: str(ops) for log, ops in self.position.applied_ops.items()}
+        self._replace_rows(self._log_section, self._stored_logs, logs)
+        self._replace_rows(
+            self._misfit_section, _written_misfits(self._stored_misfits), _written_misfits(self._misfits)
+        )
+
+    def _rows(self, section: str) -> dict[str, str]:
+        rows = self._session.execute(select(Config.opt, Config.value).where(Config.section == section))
+        return {row.opt: row.value for row in rows}
+
+    def _replace_rows(self, section: str, stored: dict[str, str], wanted: dict[str, str]) -> None:
+        for key, value in stored.items():
+            if wanted.get(key) != value:
+                self._session.execute(delete(Config).where(Config.section == section, Config.opt == key))
+        for key, value in wanted.items():
+            if stored.get(key) != value:
+                self._session.execute(insert(Config).values(section=section, opt=key, value=value))
 
 
 def _key(kind: Kind, scope: str, name: str) -> str:
@@ -194,8 +207,13 @@ def _read_misfit(text: str) -> Misfit:
     return misfit._replace(kind=Kind(misfit.kind), code=Code(misfit.code))
 
 
+def _written_misfits(misfits: dict[str, Misfit]) -> dict[str, str]:
+    return {key: json.dumps(misfit._asdict()) for key, misfit in misfits.items()}
+
+
 def _written_position(position: Position) -> str:
     values = dict(vars(position))
+    del values["applied_ops"]
     if (task := position.task) is not None:
         values["task"] = {**vars(task), "after": task.after and [task.after.scope, task.after.name]}
     return json.dumps(values)

@@ -217,6 +217,8 @@ def test_a_restored_sidecar_brings_nothing_back(site):
         restored.pull(site.sidecar)
         site.follow(withdrawal("a"), nsync.opendata("atlas.open:b", "SUSPENDED"))
         before, site.sidecar = site.rows(), restored
+        restored.publish(nsync.dataset(f"ska.open:d{number}") for number in range(40))
+        assert restored.progress().applied > site.atlas.progress().applied, "as after an import"
         site.follow(retry=True)
         assert site.report.waits_for_sidecar and site.rows() == before
         site.follow(public("c"))
