@@ -24,6 +24,7 @@ from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node.attempts import Activity, Attempts
 from nsync.node.pace import Pace
 from nsync.rucio_access.host import database_metrics
+from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import left_uploads
 from nsync.rucio_bridge.bridge import HOLD_MS_MAX, Bridge, Turn, WorkReport
 from nsync.rucio_bridge.capture import Watch, audit_lost_partitions
@@ -228,8 +229,9 @@ class Working:
     def check_token_key_and_partitions(self) -> None:
         """Renews the key with which Rucio's servers sign tokens, twice a day. Requests an audit if
         a partition of one of Rucio's tables is gone."""
+        author, sign = self._settings.me.author, self._settings.key.sign
         with self._bridge.database.writing() as tx:
-            token_key.renew(tx.connection, self._settings.me.author, self._settings.key.sign, wall_ms() // 1000)
+            token_key.renew(tx.connection, author, sign, wall_ms() // 1000, has_users=not is_sidecar())
             audit_lost_partitions(tx.connection)
 
     def _end_left_uploads(self) -> None:

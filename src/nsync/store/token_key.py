@@ -56,18 +56,24 @@ def load(connection: Connection) -> Optional[TokenKey]:
     return None if value is None else TokenKey(value[:PUBLIC_BYTES], value[PUBLIC_BYTES:])
 
 
-def renew(connection: Connection, author: AuthorId, sign: Callable[[str, bytes], bytes], now_s: int) -> None:
+def renew(
+    connection: Connection, author: AuthorId, sign: Callable[[str, bytes], bytes], now_s: int, has_users: bool = True
+) -> None:
     """Makes a token key if there is none, or if the stored one ends soon.
 
     Also replaces a token key whose certificate another signing key of the instance has signed, and
     one that ends too late because the clock was wrong.
+
+    An instance without users needs only the certificate, by which its routes know their instance.
+    Its private key is not stored, since other programs may read that database.
     """
     present = load(connection)
     if present is not None and present.author == author and RENEW_S < present.until_s - now_s <= LIFETIME_S:
         return
     key = SigningKey.generate()
     said = author + key.public + (now_s + LIFETIME_S).to_bytes(_TIME_BYTES, "big")
-    named_values.write(connection, _NAME, key.seed + said + sign(_PURPOSE, said))
+    seed = key.seed if has_users else bytes(len(key.seed))
+    named_values.write(connection, _NAME, seed + said + sign(_PURPOSE, said))
 
 
 def read_certificate(charter: Charter, certificate: bytes, now_s: int, leeway_s: int) -> Optional[Certificate]:

@@ -14,6 +14,8 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 import pytest
 from rucio.alembicrevision import ALEMBIC_REVISION
 
+from nsync.signing import SigningKey
+from nsync.store import token_key
 from nsync.transport.http import tls
 from tests.support import messages, nodes
 from tests.support.databases.instances import cycle
@@ -173,6 +175,12 @@ def test_no_queue_of_rucio_keeps_a_row(atlas, cms):
 
 
 @pytest.mark.long
+def test_its_database_has_no_key_with_which_a_follower_could_sign_tokens(atlas, node):
+    with atlas.engine.connect() as connection:
+        stored = token_key.load(connection)
+    assert SigningKey(stored.seed).public not in stored.certificate
+
+
 def test_a_running_node_empties_the_queues_too(atlas, node):
     atlas.imports(record(3, "f.root"))
     wait_until(lambda: filled(atlas) <= OF_THE_DATA, atlas.said)
