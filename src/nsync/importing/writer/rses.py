@@ -65,8 +65,8 @@ class RseWriter:
 
 
 def sharing_warnings(tx: RucioTransaction, names: Collection[str], expression: str) -> Iterator[str]:
-    """Yields a warning for each of these RSEs that is not shared. It decides as the node does, which
-    may not have seen them yet. `expression` is `[nsync] rse_expression`."""
+    """Yields a warning for each of these RSEs that is not shared. It decides as the node does,
+    which may not have seen them yet. `expression` is `[nsync] rse_expression`."""
     try:
         selected = {name: rse_id for rse_id, name in shared_rses.selected(tx.session, expression).items()}
     except ConfigError as error:
