@@ -191,7 +191,7 @@ class _Report:
             details = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
             cells = [result.did, *details, "SUSPENDED" if result.suspended else "", result.reason]
             print(printable("  ".join(filter(None, cells))), flush=True)  # the progress bar takes over sys.stdout
-        if results.ABSENT_HOLDERS in (result.reason or ""):
+        if result.may_be_lost:
             self._counts[_MAY_BE_LOST] += 1
         else:
             self._counts[_COUNTED[result.state]] += 1

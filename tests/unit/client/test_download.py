@@ -211,6 +211,8 @@ def test_a_preview_promises_no_file_whose_holders_have_all_left(world: MadeUpFed
     for replica in (*files["stranded"]["replicas"], files["mirrored"]["replicas"][0]):
         replica["not_counted"] = "left"
     assert messages.MAY_BE_LOST.format(1, 1) in cli.run("download", "s:d", "--dry-run").stderr
+    results = json.loads(cli.run("download", "s:d", "--dry-run", "--json").stdout)
+    assert [result["did"] for result in results if result["may_be_lost"]] == ["s:stranded"]
 
 
 def test_files_and_download_select_alike(world: MadeUpFederation) -> None:

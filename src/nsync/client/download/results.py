@@ -35,6 +35,9 @@ class FileResult(NamedTuple):
     """A code for why the file is missing; None if it is not."""
     reason: Optional[str] = None
     """A sentence about the problem, or about anything else that the user should know."""
+    may_be_lost: bool = False
+    """Whether a preview has found it only at holders that have left the federation or are
+    silent."""
 
 
 class FilesMissing(NsyncError):

@@ -58,6 +58,7 @@ class FileTransfer:
         self._replicas: Sequence[Json] = file.listed["replicas"]
         self._used: Optional[Json] = None
         self._notes: list[str] = []
+        self._may_be_lost = False
         self._furthest = 0
 
     def fetch(self) -> FileResult:
@@ -94,10 +95,8 @@ class FileTransfer:
                 ) from error
             state, problem, self._notes = results.FAILED, "local", [f"{self._paths[0]}: {error.strerror or error}"]
         rses, reason = tuple(replica["rse"] for replica in self._replicas), printable("; ".join(self._notes)) or None
-        listed = self._listed
-        return FileResult(
-            did_of(listed), state, listed["bytes"], rses, self._paths, self._file.suspended, problem, reason
-        )
+        did, size = did_of(self._listed), self._listed["bytes"]
+        return FileResult(did, state, size, rses, self._paths, self._file.suspended, problem, reason, self._may_be_lost)
 
     def _verify(self) -> str:
         for path in self._paths:
@@ -116,6 +115,7 @@ class FileTransfer:
                 raise
             return results.ALREADY_DONE
         if all(replica.get("not_counted") in ("left", "silent") for replica in replicas):
+            self._may_be_lost = True
             self._notes.append(results.ABSENT_HOLDERS)
         return results.AVAILABLE
 
