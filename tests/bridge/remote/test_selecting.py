@@ -230,6 +230,14 @@ def test_storage_that_others_cannot_read_is_named_and_left_out(site: RemoteSite)
     assert (found["replicas"], [text.split()[2] for text in found["warnings"]]) == (1, [inside, signed])
 
 
+def test_public_storage_that_nsync_cannot_use_makes_the_import_incomplete(site: RemoteSite) -> None:
+    odd = f"{site.rse}_ODD"
+    site.add_rse(odd, protocol("rclone", "rclone", "/open/", 1))
+    site.dataset("d", 1)
+    assert site.results("--rse", f"{site.rse}|{odd}", code=4) == {"d": "created"}
+    assert site.results("--rse", f"{site.rse}|{odd}", "--scheme", "root") == {}
+
+
 @pytest.mark.long
 def test_a_path_that_differs_by_protocol_needs_a_choice(site: RemoteSite) -> None:
     def other_path(_: Request, answer: Response) -> Optional[Response]:

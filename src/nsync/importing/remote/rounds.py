@@ -157,6 +157,7 @@ class ImportRound:
         self._suspend([imported[did] for did in planner.suspended()])
         storage = SourceStorage(self._calls, self._terms.choice)
         self._report.warnings += storage.left_out + storage.unused_options
+        self._report.lacking += len(storage.unsupported)
         self._importer.storage(list(storage.rses.values()))
         self._report.warnings += self._importer.sharing_warnings([rse.name for rse in storage.rses.values()])
 

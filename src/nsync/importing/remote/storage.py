@@ -35,6 +35,8 @@ class SourceStorage:
         self.names = calls.rses(choice.rse)
         self.left_out: list[str] = []
         """Which RSEs and protocols are not taken, and why."""
+        self.unsupported: list[str] = []
+        """The RSEs that are left out although the source offers them to readers."""
         self.rses = self._usable_rses(calls, choice)
         """The RSEs with their names here, by their names at the source."""
         if not self.rses:
@@ -119,11 +121,12 @@ class SourceStorage:
         if attributes.get("sign_url"):
             self.left_out.append(f"the RSE {name} is left out: only the source can sign its URLs")
             return None
-        protocols = []
+        protocols, is_offered = [], False
         for protocol in storage.from_outside(_protocol(protocol, version) for protocol in source_protocols):
             problem = protocol_problem(protocol) or ("uses rclone" if ".rclone." in protocol.impl else None)
             if schemes and protocol.scheme not in schemes:
                 continue
+            is_offered = is_offered or protocol.wan is not None
             if problem is None:
                 protocols.append(protocol._replace(lan=None))
             else:
@@ -131,6 +134,8 @@ class SourceStorage:
         if all(protocol.wan is None for protocol in protocols):
             kind = " or ".join(schemes) or "usable"
             self.left_out.append(f"the RSE {name} is left out: it has no {kind} protocol for reading over the WAN")
+            if is_offered:
+                self.unsupported.append(name)
             return None
         shared = {key: attributes.get(key) for key in rse_rows.SHARED_ATTRIBUTES}
         shared |= {key: columns.get(key) for key, _ in rse_rows.SHARED_COLUMNS}
