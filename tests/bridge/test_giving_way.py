@@ -1,4 +1,4 @@
-"""Tests that no writer of nsync keeps a row of Rucio while it waits for a lock (R7.3, ADR 34).
+"""Tests that no writer of nsync keeps a row of Rucio while it waits for a lock (R7.3, ADR 49).
 
 In each case a transaction of Rucio holds something that nsync needs. Once nsync has met that, the
 transaction asks for all other rows, and must get them although nsync has not ended.

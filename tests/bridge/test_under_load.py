@@ -1,4 +1,4 @@
-"""Tests that Rucio loses no deadlock to nsync, and that nsync does not starve (R7.3, ADR 34).
+"""Tests that Rucio loses no deadlock to nsync, and that nsync does not starve (R7.3, ADR 49).
 
 Rucio's own bulk functions and daemons work on shared rows, in random order and without a pause.
 Meanwhile changesets arrive for the same rows. PostgreSQL's log is the judge.

@@ -1,4 +1,4 @@
-"""Tests that each transaction which gives way to Rucio is repeated (ADR 34)."""
+"""Tests that each transaction which gives way to Rucio is repeated (ADR 49)."""
 
 import ast
 import re

@@ -17,6 +17,7 @@ from rucio.db.sqla.constants import AccountStatus, AccountType
 from sqlalchemy import Row, bindparam, select
 from sqlalchemy.orm import Session
 
+from nsync.core.charter.charter import Charter
 from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.store.sql.watch import BY_KEY
 
@@ -31,6 +32,12 @@ _READ = (
 def account_of(instance: str) -> str:
     """Returns the name of the account that owns here what `instance` shares."""
     return f"nsync-{instance}"
+
+
+def proxy_accounts(charter: Charter) -> set[str]:
+    """Returns the names of all accounts that own rows which nsync has written. A scope belongs to
+    that of its organisation, and a DID to that of the instance which made it."""
+    return {account_of(member.name) for members in (charter.organisations, charter.instances) for member in members}
 
 
 def ensure_account(session: Session, instance: str) -> InternalAccount:

@@ -115,11 +115,7 @@ class Watch:
                 await self._watch(wake, changed, gathers_replicas)
             except Exception as error:  # the node's poll goes on and finds the changes
                 if not self._failing:
-                    LOG.warning(
-                        "the node is not notified of changes in Rucio, and polls for them until notifications work"
-                        " again: %s",
-                        error,
-                    )
+                    LOG.warning("the node cannot watch Rucio's tables, so it finds changes later: %s", error)
                 self._failing = True
                 changed()
             await asyncio.sleep(self._retry_s)
@@ -165,7 +161,7 @@ class Watch:
 
     def _works(self) -> None:
         if self._failing:
-            LOG.info("the node is notified of changes in Rucio again")
+            LOG.info("the node watches Rucio's tables again")
         self._failing = False
 
     async def _in_thread(self, job: Callable[[], T]) -> T:

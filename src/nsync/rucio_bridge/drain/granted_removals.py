@@ -21,7 +21,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Key, did_of
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
@@ -57,15 +57,14 @@ def made_by_users(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
 def _intact(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
     """Returns the DIDs that have no lifetime, are still in all their collections, and were not
     deleted and made again by a local account."""
-    proxy_accounts = {account_of(organisation.name) for organisation in tx.charter.organisations}
+    proxies = proxy_accounts(tx.charter)
     entries = tx.catalogue.entries(dids)
     made_here = {did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.origin == tx.me.name}
     columns = "d.scope, d.name, d.account, d.expired_at"
     originals = set[Did]()
     for scope, name, account, expired_at in look_up(tx.session, columns, "dids d", _DID, list(map(names_of, dids))):
         did = Did(external(scope), name)
-        # nsync writes the DIDs of others under the proxy account of their organisation.
-        if expired_at is None and (account in proxy_accounts or did in made_here):
+        if expired_at is None and (account in proxies or did in made_here):
             originals.add(did)
     return originals - _missing_in_a_collection(tx, originals)
 

@@ -24,7 +24,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import FILE, Attachment, Constituent, Did, Fact, Replica, Rse, ends_of, key_bytes
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import look_up, names_of
 from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, matches
@@ -83,7 +83,7 @@ class Repair:
         self.tx, self._comparison = tx, Comparison(tx, keeps_local_keys)
         self.session = tx.session
         self.left: dict[Fact, str] = {}
-        self._proxies = {account_of(organisation.name) for organisation in tx.charter.organisations}
+        self._proxies = proxy_accounts(tx.charter)
         """The accounts that stand for the members here, and own the rows that nsync writes."""
 
     def run(self, drifted: DriftedFacts, now_ms: int) -> RepairResult:

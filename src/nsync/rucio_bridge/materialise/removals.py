@@ -27,7 +27,7 @@ from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child
 from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
-from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
 from nsync.rucio_access.tables.staging import Stage
@@ -66,9 +66,7 @@ class Removal:
         """How many rows were removed, by what they were."""
         self.suspended: set[Did] = set()
         """The DIDs that had to stay, and were suspended instead."""
-        self._nsync_accounts = frozenset(
-            InternalAccount(account_of(organisation.name)).internal for organisation in tx.charter.organisations
-        )
+        self._nsync_accounts = frozenset(InternalAccount(name).internal for name in proxy_accounts(tx.charter))
         """The accounts that own the rows which nsync has written."""
 
     def attachments(self, edges: Collection[Attachment]) -> None:
