@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
 
 from nsync.errors import ConfigError
@@ -187,6 +188,25 @@ def test_nsync_that_is_installed_anew_takes_nothing_back(either: list[Instance])
     cms.work()
     settle(either)
     assert names(either) == [{"x1", "x2"}] * 3
+    assert common_rows(*either)
+
+
+def test_nsync_that_is_installed_anew_undoes_no_suspension(either: list[Instance]) -> None:
+    cms = either[1]
+    cms.bridge.share([])  # in a shared scope, the first audit would publish the suspension
+    for name in ("x1", "x2"):
+        cms.publish_dataset("cms", name)
+    settle(either)
+    triggers.remove_live(cms.engine)
+    migrations.drop(cms.engine)
+    cms.set_open_data("cms", "x2", state=OpenDataDIDState.SUSPENDED)
+    migrations.upgrade(cms.engine)
+    triggers.install_live(cms.engine)
+    cms.bridge.share([])
+    cms.work()
+    settle(either)
+    for at in either:
+        assert at.query("SELECT name FROM dids_opendata WHERE scope = 'cms' AND state = 'P'") == [("x1",)]
     assert common_rows(*either)
 
 

@@ -82,6 +82,11 @@ class RucioTransaction(Transaction):
         return load_backlog(self.connection)
 
     @property
+    def is_applying_own_log(self) -> bool:
+        """Tells whether the present changeset is one that this instance has signed."""
+        return self.applying is not None and self.charter.name_of(self.applying) == self.me.name
+
+    @property
     def inheritance(self) -> Inheritance:
         """Returns what decides which links pass an open-data state on."""
         return Inheritance(self, self.me)

@@ -55,6 +55,8 @@ class ChangedFields:
         self._has_unwritten = not query_cache.is_known_empty(tx.connection, schema.unwritten)
         self._later: dict[Fact, set[str]] = {}
         """The changed fields among _LATER, for each DID that had a row."""
+        self.unpublished_suspensions: set[Did] = set()
+        """The DIDs that stay SUSPENDED, and whose rows the next drain must read."""
 
     def targets(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, Optional[Entry]]:
         """Returns the facts whose rows must be written, each with what its row is to be."""
@@ -99,7 +101,26 @@ class ChangedFields:
         to_write = {did: changed[did] & different_fields(entry, row) for did, (entry, row) in pairs.items()}
         for key in self._protected(self._perhaps_protected(to_write, pairs), pairs):
             to_write[key.fact].remove(key.field)
+        for did in self._suspended_without_nsync(part, pairs):
+            to_write[did].discard(fields.OPENDATA)
+            self.unpublished_suspensions.add(did)
         return to_write
+
+    def _suspended_without_nsync(self, part: ChangedEntries, pairs: _EntriesWithRows) -> list[Did]:
+        """Returns the SUSPENDED rows of DIDs that come back as PUBLIC in the own log, and that
+        these tables have never shown. They were suspended while nothing was captured (R4.5)."""
+        if not self._tx.is_applying_own_log:
+            return []
+        dids = []
+        for did, (entry, row) in pairs.items():
+            if entry.opendata == fields.PUBLIC and row.opendata == fields.SUSPENDED and part.before.get(did) is None:
+                dids.append(did_of(did))
+        if not dids:
+            return []
+        # nsync itself suspends rows: those that wait, leftovers, and withdrawn ones.
+        by_nsync = {*fields_of(self._tx.connection, dids), *parked.among(self._tx.session, dids)}
+        statements = self._tx.catalogue.about(dids)
+        return [did for did in dids if did not in by_nsync and not was_stated(statements[did], did, fields.WITHDRAWN)]
 
     def _perhaps_protected(self, to_write: Mapping[Fact, set[str]], pairs: _EntriesWithRows) -> list[Attribute]:
         """Returns the fields for which `_protected` must read the statements: those that would be

@@ -41,12 +41,11 @@ def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[
     if not lagging_scopes:
         return
 
-    is_own_log = tx.applying is not None and tx.charter.name_of(tx.applying) == tx.me.name
     unwritten = []
     for did, row in becoming_public.items():
         if did.scope not in lagging_scopes:
             continue
-        meanwhile = row._replace(opendata=fields.SUSPENDED) if is_own_log else row
+        meanwhile = row._replace(opendata=fields.SUSPENDED) if tx.is_applying_own_log else row
         waiting_fields = _OF_OPEN_DATA if meanwhile.opendata is None else (fields.OPENDATA,)
         targets[did] = targets[did].with_values({field: getattr(meanwhile, field) for field in waiting_fields})
         for field in waiting_fields:

@@ -94,8 +94,8 @@ class Attempt:
         self.removal = Removal(tx, stage)
         self.keeper = Keeper(tx, stage)
         self.to_read_again: set[Fact] = set()
-        """The drafts here that others have made open data, and the own replicas that have changed
-        while their files were not shown."""
+        """The drafts here that others have made open data, the suspensions that were never
+        captured, and the own replicas that have changed while their files were not shown."""
         self._added: dict[Fact, DidEntry] = {}
         """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
@@ -200,6 +200,7 @@ class Attempt:
             new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
             LocalChanges(self.tx).require_not_new(new_but_with_rows)
             self.changed.note_written(part)
+            self.to_read_again |= self.changed.unpublished_suspensions
         _WRITERS[kind](self, desired, gone, actual)
 
     def _compare(
