@@ -11,6 +11,7 @@ from nsync import exit_codes
 from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, PeerStatusReport, heads_digest
+from nsync.errors import DamagedSegment
 from nsync.instance.config import PublicSettings
 from nsync.peer_record import PeerRecord
 from nsync.rucio_access.tables import opendata, returned
@@ -127,17 +128,21 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
         may_run_elsewhere=nodes.may_run_elsewhere,
     )
     listed_peers = [record for record in records if charter.by_name(record.name) is not None]
+    try:
+        waits, met_damage = log.waiting_reasons(now_ms), None
+    except DamagedSegment as error:  # no node has recorded it yet
+        waits, met_damage = {}, error
     return StatusReport(
         summary=summary,
         counts=counts,
         logs=logs,
-        waits=log.waiting_reasons(now_ms),
+        waits=waits,
         clock=clock_problem_from(records, now_ms),
         homes=_homes(connection, log, logs.values(), peer_heads, listed_peers),
         progress=overall,
         catching_up=CatchUpStatus(seconds_left, waiting_states.count(connection)),
         audits=audits,
-        damaged=list_damage(connection, charter),
+        damaged=list_damage(connection, charter, met_damage),
         branched=progress.branched_logs(connection, charter),
         returned=returned.listing(connection) if knows_rucio else (),
         unsigned=_missing_signatures(connection, settings.me.organisation),

@@ -149,3 +149,16 @@ def test_an_own_did_that_was_never_shared_says_its_state(sites: list[Site]) -> N
     atlas.work()
     assert messages.IS_DRAFT in nsync(atlas, "did", "status", "atlas.private:draft").stderr
     assert messages.SUSPENDED_IN_THIS_RUCIO in nsync(atlas, "did", "status", "atlas.private:suspended").stderr
+
+
+def test_the_status_names_a_missing_segment_that_the_node_has_not_met_yet(sites: list[Site]) -> None:
+    atlas, cms = sites
+    for name in ("d2", "d3"):
+        atlas.publish_dataset("atlas", name)
+        atlas.work()
+    cms.fetch(atlas)
+    cms.edit(
+        "DELETE FROM nsync_segment WHERE (branch, first) IN (SELECT id, applied + 1 FROM nsync_branch)", unheard=True
+    )
+    assert "damaged-segment" in [problem["code"] for problem in said(cms, "status", code=4)["problems"]]
+    assert any("damaged-segment" in check["codes"] for check in said(cms, "doctor", code=4))

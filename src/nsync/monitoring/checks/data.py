@@ -106,8 +106,12 @@ def retried_changesets(subject: Subject) -> Iterator[Fault]:
 
 def damaged_segments(subject: Subject) -> Iterator[Fault]:
     """Finds the segments that are known to differ from what their author signed."""
-    charter = subject.settings.charter if subject.has(Needs.SETTINGS) else documents.in_effect(subject.connection)
-    for damage in () if charter is None else list_damage(subject.connection, charter):
+    if subject.has(Needs.SETTINGS):
+        damages = subject.report.damaged
+    else:
+        charter = documents.in_effect(subject.connection)
+        damages = () if charter is None else list_damage(subject.connection, charter)
+    for damage in damages:
         yield Fault(str(damage))
 
 

@@ -65,12 +65,14 @@ class Damage(NamedTuple):
         return f"{self.log} {self.first}-{self.last}: {self.reason}; {then}"
 
 
-def list_damage(connection: Connection, charter: Charter) -> list[Damage]:
-    """Returns all recorded damage."""
+def list_damage(connection: Connection, charter: Charter, met: Optional[DamagedSegment] = None) -> list[Damage]:
+    """Returns all recorded damage, and that which the caller has `met` and cannot record."""
     query = select(_BRANCH.author, _DAMAGED.first, _DAMAGED.last, _DAMAGED.reason).join(
         schema.branch, _BRANCH.id == _DAMAGED.branch
     )
-    rows = connection.execute(query.order_by(_BRANCH.author, _DAMAGED.first)).all()
+    rows = list(map(tuple, connection.execute(query.order_by(_BRANCH.author, _DAMAGED.first))))
+    if met is not None:
+        rows.append((met.author, met.first, met.last, met.reason))
     records = peer_table.load(connection) if rows else []
     damages = []
     for author, first, last, reason in rows:
