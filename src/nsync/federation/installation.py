@@ -130,17 +130,18 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
     """Drops the triggers. With `data` it also removes the rows of other organisations, and with
     `tables` nsync's tables. Asks first."""
     engine = any_engine()
-    question = "Stop capturing changes of this Rucio? The namespace keeps what was published."
+    question = f"Stop capturing changes in {engine.url}? The namespace keeps what was published."
     if tables:
         question = (
-            "Stop capturing, and drop all nsync tables, with the logs of this instance and of others? Afterwards only"
-            " peers have these logs."
+            f"Stop capturing, and drop all nsync tables in {engine.url}? Afterwards only peers have the logs, and"
+            " mirrors, bans of guests and hidden DIDs are forgotten."
         )
     settings = config.read() if data else None  # before any change, since it can fail
     if data:
         _require_no_node(engine)
         question += " The DIDs and replicas of other organisations are removed from this Rucio."
     elif tables:
+        _require_no_working_node(engine)
         _warn_of_public_data(engine, dialogue)
     dialogue.confirm(question)
     dropped = triggers.remove_live(engine)  # first, so that the deletions below are not captured
@@ -187,6 +188,18 @@ def _dba_comment(connection: Connection) -> str:
         "SELECT current_database(), current_user, quote_ident(current_schema())"
     ).one()
     return _FOR_A_DBA.format(database=database, role=role, schema=schema) + f"SET search_path = {schema};"
+
+
+def _require_no_working_node(engine: Engine) -> None:
+    """Raises ConfigError if a node has just written to this database. Then it is not the copy for
+    which the operator may take it. Tables of another release can always be dropped."""
+    with engine.connect() as connection:
+        is_current = migrations.current(connection) == migrations.newest()
+        if is_current and running_nodes.any_works(connection, wall_ms()):
+            raise ConfigError(
+                f"a node runs on {engine.url}, so its tables are not dropped; stop it first. If this is a new copy of"
+                " that node's database, try again in a minute"
+            )
 
 
 def _require_no_node(engine: Engine) -> None:

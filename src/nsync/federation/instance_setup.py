@@ -166,6 +166,12 @@ class InstanceSetup:
             yield f"no peer will call this node: {reason}"
         if self.does_tls and self.desired.certificate and not self._certificate.exists():
             yield "--certificate is that of a proxy, and the node has none of its own; add --proxy, or leave it out"
+        is_new_instance = not self.files.key.exists()  # a host without a node needs no TLS key
+        if self.does_tls and is_new_instance and self._certificate.exists() and not self._tls_key.exists():
+            yield (
+                f"{self._certificate} is there without its key {self._tls_key}, so the node cannot start here; if it is"
+                " a leftover, delete it and run this again"
+            )
         if self.does_tls and listen.rpartition(":")[2] != str(port_of(url)):
             yield f"peers call port {port_of(url)}, and the node listens on {listen}; forward it, or use the same port"
 

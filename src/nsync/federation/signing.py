@@ -53,9 +53,18 @@ class Signing(NamedTuple):
 
     def public_keys(self) -> list[bytes]:
         """Returns the public keys of all `roots`. Raises ConfigError."""
-        return [
-            bytes.fromhex(root) if is_public_key(root) else SigningKey.load(Path(root)).public for root in self.roots
-        ]
+        return list(map(_public_key, self.roots))
+
+
+def _public_key(root: str) -> bytes:
+    if is_public_key(root):
+        return bytes.fromhex(root)
+    if not Path(root).exists():
+        raise ConfigError(
+            f"the root key {root} does not exist here. If it is offline, give its public key as --root, and add"
+            " --export FILE; 'nsync charter keygen FILE' makes a new one"
+        )
+    return SigningKey.load(Path(root)).public
 
 
 def is_public_key(text: str) -> bool:
@@ -159,7 +168,15 @@ def _by_present_roots(known: KnownDocuments, signed: list[Document]) -> list[Doc
 def sign_file(path: Path, roots: Iterable[Path], dialogue: Dialogue) -> None:
     """Signs what was exported to `path` with the root keys in the files `roots`."""
     known, made = read_export(path)
-    write_export(path, known, _sign_here(known, made, [SigningKey.load(path) for path in roots], dialogue))
+    charters = [charter_body(document) for document in (*known, *made) if document.kind == CHARTER]
+    listed_roots = roots_of([organisation for charter in charters for organisation in charter.organisations])
+    keys = {root: SigningKey.load(root) for root in roots}
+    for root, key in keys.items():
+        if key.public not in listed_roots:
+            raise ConfigError(
+                f"nothing is signed: no charter in {path} lists {root} as a root key; name another --root"
+            )
+    write_export(path, known, _sign_here(known, made, list(keys.values()), dialogue))
 
 
 def _sign_here(

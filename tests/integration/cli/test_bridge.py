@@ -18,9 +18,12 @@ import psycopg
 import pytest
 from sqlalchemy import make_url
 
+from nsync.clocks import wall_ms
 from nsync.rucio_access.host import engine
 from nsync.rucio_access.host.engine import engine_problem
 from nsync.rucio_bridge.capture import triggers
+from nsync.store.peers import running_nodes
+from nsync.store.peers.running_nodes import NodeRecord
 from tests.support import messages
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import single_instance
@@ -177,6 +180,9 @@ def test_rucio_goes_on_without_triggers_and_without_tables(desk: Desk) -> None:
     assert removed["triggers"] > 30 and {f"nsync_{table}" for table in ("outbox", "audit", "entry")} < desk.objects()
     desk.rucio_writes()
     assert desk.problems() and desk.run("install").code == 0
+    running_nodes.write(desk.instance.engine, NodeRecord(running_nodes.this_process(), wall_ms()))
+    assert desk.run("remove", "--tables", "--yes").code == 1 and desk.problems() == {}, "it may be production"
+    running_nodes.note_end(desk.instance.engine, wall_ms())
     assert desk.run("remove", "--tables", "--yes").code == 0
     assert desk.objects() == set()
     desk.rucio_writes()

@@ -37,6 +37,9 @@ def test_what_is_signed_is_shown_whole_however_it_was_saved(encoding: str, tmp_p
         (root, root.read_text()),
     ):
         path.write_bytes(text.replace("\n", "\r\n").encode(encoding))
+    ROOTS["cms"].save(other := tmp_path / "other.key")
+    unsigned = file.read_bytes()
+    assert cli.run("charter", "sign", file, "--root", other, "--yes").returncode == 1 and file.read_bytes() == unsigned
     done = cli.run("charter", "sign", str(file), "--root", str(root), "--yes")
     assert done.returncode == 0, done.stderr
     assert f'+    "{public}"' in done.stderr and '+    "ska."' in done.stderr

@@ -50,7 +50,10 @@ from nsync.core.charter.lines import Anchor, CharterLines
 from nsync.core.charter.quorum import Proposal, Quorum, has_signed, roots_of
 from nsync.errors import ConfigError
 
-NO_CHARTER = "this database belongs to no federation yet; found one with 'nsync init', or join one with 'nsync join'"
+NO_CHARTER = (
+    "this database belongs to no federation yet; found one with 'nsync init', or join one with 'nsync join'. A join"
+    " that was interrupted goes on when you run it again"
+)
 
 PROPOSALS_MAX = 16
 """How many documents without enough signatures are stored for one root key."""
