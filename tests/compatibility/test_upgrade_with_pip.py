@@ -269,6 +269,8 @@ def test_a_federation_that_also_has_an_heir_stays_whole(archive, tmp_path):
 
             rucio(cms, "opendata", "did", "update", faulty.did, "--state", "suspended")
             world.wait_for_content(faulty, is_public=False)
+            rucio(cms, "opendata", "did", "update", faulty.did, "--state", "public")
+            world.wait_for_content(faulty)
             world.mirror(world.atlas, "legacy", legacy.did)
             world.wait_for_copies(legacy, world.atlas, cms)
             holdings.assert_whole(tmp_path)

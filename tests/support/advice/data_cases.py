@@ -203,7 +203,7 @@ def detached_file_that_the_home_still_offers(bed):
     advice.paste("nsync did release")
 
 
-@cures("last-copy", is_slow=True)
+@cures("last-copy", is_slow=True, is_alone=True)  # its row stays for good
 def detached_file_that_nobody_offers(bed):
     data = bed.mirrored()
     file = take_out(bed, data)

@@ -6,6 +6,7 @@ import shlex
 
 from rucio.db.sqla.constants import OpenDataDIDState
 
+from nsync.clocks import wall_ms
 from nsync.core.charter import amendments
 from nsync.core.charter.charter import Place
 from nsync.core.charter.documents import key_entry
@@ -15,6 +16,8 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract, encode_op
 from nsync.crdt.clock import next_stamp
 from nsync.peer_record import PeerRecord
+from nsync.preservation.releasing.outside import Outside
+from nsync.rucio_access.database import RucioDatabase
 from nsync.signing import SigningKey, verify
 from nsync.store.logs.append import tip_at
 from nsync.store.logs.branches import Branches
@@ -176,6 +179,10 @@ def changeset_before_what_it_depends_on(bed):
     advice = bed.advice(bed.atlas, "refused-log")
     bed.publish()
     advice.paste("nsync key rotate")
+    bed.wait_until_idle()
+    charter = bed.cms.known().charter()
+    at_cms = Outside(RucioDatabase(bed.cms.engine, charter, charter.by_name("cms")))
+    assert at_cms.exchange(["atlas"], wall_ms()) == {"atlas"}, "or cms could never release a copy again"
 
 
 # ---- the keys of instances
