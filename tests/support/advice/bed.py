@@ -127,6 +127,7 @@ class Bed:
         self.cms.says("mirror", "add", data.did, "--rse", "SE", "--name", data.name, "--yes")
         self.cms.storage.fetch()
         self.wait_for_copies(data, 2)
+        daemons.allow_transfers(self.atlas)  # in a new federation, it has got the RSE of cms only now
         return data
 
     def wait_for_copies(self, data, copies):
