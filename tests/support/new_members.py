@@ -67,7 +67,7 @@ class NewMember(Instance):
     @property
     def described(self) -> list[str]:
         """Returns the options that describe it to `nsync init` and `nsync join`."""
-        return ["--url", self.url, "--scope", f"{self.name}.", "--yes"]
+        return ["--url", self.url, "--listen", f"{LOOPBACK}:{self.port}", "--scope", f"{self.name}.", "--yes"]
 
     @property
     def public_key(self) -> str:

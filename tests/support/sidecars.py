@@ -39,7 +39,7 @@ class Sidecar(NewMember):
 
     @property
     def described(self) -> list[str]:
-        return ["--sidecar", self.database, "--listen", f"{LOOPBACK}:{self.port}", *super().described]
+        return ["--sidecar", self.database, *super().described]
 
     @property
     def as_heir(self) -> list[str]:

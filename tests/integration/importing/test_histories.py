@@ -35,7 +35,7 @@ PLANTED = {
     "not whole": ("reading._is_sealed = lambda *_: True", ("/bulkfiles", Mishap("short-at-line", 0.9))),
     "not kept": ("calls.RucioCalls.is_gone = lambda *_: True", ("/bulkmeta", Mishap("empty"))),
     "not true": ("calls.RucioCalls.json_keys = lambda *_: {'title': 'made up'}", None),
-    "not equal": ("plan.Planner._has_scope = lambda self, did: did in self._known", None),
+    "not equal": ("plan.Planner._has_scope = lambda self, did: did in self._imported", None),
 }
 """Holds for each promise a fault of the import, and a mishap with which it breaks the promise."""
 

@@ -54,6 +54,14 @@ CREATE TRIGGER keep AFTER INSERT ON nsync_node FOR EACH ROW EXECUTE FUNCTION kee
 """
 """Lets one table have no room, and keeps each record that the node writes."""
 
+HANGING = """
+CREATE TABLE hangs AS SELECT 1 AS yes;
+CREATE FUNCTION hang() RETURNS trigger LANGUAGE plpgsql
+    AS $$ BEGIN WHILE EXISTS (SELECT FROM hangs) LOOP PERFORM pg_sleep(0.1); END LOOP; RETURN NEW; END $$;
+CREATE TRIGGER hang BEFORE INSERT ON nsync_node FOR EACH ROW EXECUTE FUNCTION hang()
+"""
+"""Lets the node's record wait while `hangs` has a row. A lock would end with an error."""
+
 
 @pytest.fixture
 def bed(template_database, tmp_path):
@@ -115,10 +123,12 @@ def test_a_failure_lasts_until_the_same_kind_of_write_has_worked(bed, cms, table
 def test_a_write_that_hangs_without_an_error_is_reported(cms):
     node = serve_hastily(cms)
     with cms.engine.begin() as connection:
-        connection.exec_driver_sql("LOCK TABLE nsync_node IN EXCLUSIVE MODE")
-        wait_until(lambda: messages.NO_WRITE_HAS_ENDED in node.said(), node.said)
-        wait_until(lambda: "database" in health(cms, "ready")[1]["reasons"], node.said)
-        wait_until(lambda: 'nsync_problems{code="stalled"} 1' in metrics(cms), node.said)
+        connection.exec_driver_sql(HANGING)
+    wait_until(lambda: messages.NO_WRITE_HAS_ENDED in node.said(), node.said)
+    wait_until(lambda: "database" in health(cms, "ready")[1]["reasons"], node.said)
+    wait_until(lambda: 'nsync_problems{code="stalled"} 1' in metrics(cms), node.said)
+    with cms.engine.begin() as connection:
+        connection.exec_driver_sql("DELETE FROM hangs")
     wait_until(lambda: health(cms, "ready")[0] == 200 and messages.ANSWERS_AGAIN in node.said(), node.said)
 
 

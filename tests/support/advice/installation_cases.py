@@ -188,7 +188,7 @@ def node_on_another_port(bed):
     assert "[address]" in bed.advice(bed.atlas, "unreached").paste("nsync doctor", codes=(4,))
     advice = bed.advice(bed.atlas, "address")
     assert "nsync serve" not in advice
-    bed.atlas.url = f"https://{LOOPBACK}:{port}"
+    bed.atlas.port, bed.atlas.url = port, f"https://{LOOPBACK}:{port}"
     advice.paste("nsync init --url", URL=bed.atlas.url)
 
 

@@ -157,7 +157,8 @@ def old_keys(subject: Subject) -> Iterator[Fault]:
 def old_roots(subject: Subject) -> Iterator[Fault]:
     """Finds the members whose new root keys have not signed a manifest yet."""
     known_documents, own_organisation = documents.known(subject.connection), subject.settings.me.organisation
-    for member in subject.settings.charter.organisations:
+    # The newest charter has the new keys. It may not be in effect here yet.
+    for member in known_documents.charter().organisations if len(known_documents) else ():
         if not needs_manifest(known_documents, member.name):
             continue
         text = f"the replaced root keys of {member.name} can list keys for it until a new one signs a manifest"
