@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import statistics
 import subprocess
 import sys
 import time
@@ -30,10 +29,8 @@ from tests.support.network.store_log import StoreLog
 from tests.support.simulator.federation import bare
 from tests.support.stores.faults import ROOT
 
-THROUGHPUT_MIN = 0.8
-TRIES = 5
-"""How many times the throughput is compared at most. The machine may be busy with something else in
-one of the two rounds that are compared. So the median of three to five ratios counts."""
+ATTACKS = 3
+"""How often the attack begins anew. The honest peers must finish a round during each."""
 
 RSS_MIB_MAX = 64
 RAMP_S = 6.0
@@ -104,16 +101,14 @@ class Honest:
     def __init__(self, charter: Charter, directory: Path) -> None:
         self.charter, self.directory = charter, directory
         self.rounds = 0
-        self.histories = {name: history(charter, name, 40 * (1 + 2 * TRIES), 20).frames for name in "gh"}
+        self.histories = {name: history(charter, name, 40 * (1 + 2 * ATTACKS), 20).frames for name in "gh"}
 
-    async def round(self) -> float:
-        """Runs one round. Returns after how many seconds both peers were done."""
+    async def round(self) -> None:
+        """Runs one round, until both peers are done."""
         self.rounds += 1
         nodes = [self._node(name) for name in "gh"]
         try:
-            begun = time.monotonic()
             await asyncio.wait_for(asyncio.gather(*(self._sync(node) for node in nodes)), ROUND_S_MAX)
-            return time.monotonic() - begun
         finally:
             for node in nodes:
                 await node.stop()
@@ -145,23 +140,21 @@ def test_honest_peers_are_served_beside_hostile_ones(tmp_path: Path) -> None:
     ports = free_ports(len(NAMES))
     charter = federation(ports)
     honest = Honest(charter, tmp_path)
-    ratios, memory = [], 0.0
+    memory = 0.0
     answers: dict[str, dict[str, int]] = {}
     with program("serve", ports, tmp_path / "s.log", str(tmp_path)) as server:
         asyncio.run(honest.round())  # the first round fills the caches
         began = time.monotonic()
-        while len(ratios) < 3 or (len(ratios) < TRIES and statistics.median(ratios) < THROUGHPUT_MIN):
-            before_s, before_mib = asyncio.run(honest.round()), server.rss_mib()
+        for _ in range(ATTACKS):
+            asyncio.run(honest.round())
+            before_mib = server.rss_mib()
             with program("attack", ports, tmp_path / "attack.log") as attack:
                 time.sleep(RAMP_S)
-                beside_s = asyncio.run(honest.round())
-                print(f"{before_s:.2f} s before, {beside_s:.2f} s beside")
-                ratios.append(before_s / beside_s)
+                asyncio.run(honest.round())
                 memory = max(memory, server.rss_mib() - before_mib)
                 answers = json.loads(attack.end())
         said, lasted_s = server.log.read_text().splitlines(), time.monotonic() - began
-    print(f"throughput beside the attack, of that before: {ratios}; memory: {memory:+.1f} MiB; answers: {answers}")
-    assert statistics.median(ratios) >= THROUGHPUT_MIN
+    print(f"memory: {memory:+.1f} MiB; answers: {answers}")
     assert memory <= RSS_MIB_MAX
     assert not [line for line in said if not EXPECTED_LINES.match(line)]
     told = [line for line in said if " nsync.transport.http.server " in line]

@@ -343,7 +343,10 @@ def test_her_stock_client_moves_many_files_within_the_limits(alice: Guest, tmp_p
     """The upload needs some 400 requests, which is far above her burst. The download has as many
     threads as guests may use at once: with more, Rucio's client can give up a file."""
     files, dataset = [alice.file(f"many.{number}") for number in range(60)], f"{alice.scope}:many"
-    alice.says("upload", "--rse", lent_rse(alice.host), "--scope", alice.scope, dataset, *files)
+    rse = lent_rse(alice.host)
+    operate(alice.host, "grant", "add", alice.home.name, alice.scope, "write")
+    rucio(alice.host, "account", "limit", "set", f"guest-{alice.home.name}", "--rse", rse, "--bytes", "1000000")
+    alice.says("upload", "--rse", rse, "--scope", alice.scope, dataset, *files)
     alice.says("download", dataset, "--dir", str(tmp_path), "--ndownloader", "2")
     assert len(list(tmp_path.rglob("many.*"))) == len(files)
 
