@@ -34,6 +34,17 @@ _NOT_ROOT = ("--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+da
 """Apache and PgBouncer refuse to work as root. So root starts them as nobody, who keeps the right
 to use the files of the tests and of this Python."""
 
+_RUCIO_WSGI = """
+from rucio.db.sqla.session import get_engine
+from rucio.web.rest.flaskapi.v1.main import application
+from sqlalchemy import event
+
+event.listen(get_engine(), "connect", lambda driver, _: setattr(driver, "prepare_threshold", None))
+get_engine().dispose()
+"""
+"""Serves Rucio without prepared statements on its own engine. That stands in for
+`max_prepared_statements`, which Debian 12's PgBouncer lacks. nsync's engines are left alone."""
+
 
 class Certificates(NamedTuple):
     """Names the certificate of an authority, and one that it has signed for this host."""
@@ -90,10 +101,11 @@ def apache(
           SSLVerifyClient optional_no_ca
           SSLOptions +StdEnvVars
           AllowEncodedSlashes {slashes}
-          WSGIScriptAlias / {packages}/rucio/web/rest/flaskapi/v1/main.py process-group=rucio application-group=rucio
+          WSGIScriptAlias / {home}/etc/rucio.wsgi process-group=rucio application-group=rucio
         </VirtualHost>
         """
     (home / "etc/httpd.conf").write_text(config)
+    (home / "etc/rucio.wsgi").write_text(_RUCIO_WSGI)
     flag = {"RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE": "True"} if slashes == "NoDecode" else {}
     command = ["setsid", program, "-f", home / "etc/httpd.conf", "-DFOREGROUND"]  # it ends its whole process group
     return _serving(command, port, home / "log/apache.log", {**environment, **flag})
