@@ -58,12 +58,12 @@ async def _broken(atlas: Instance, caplog: pytest.LogCaptureFixture) -> None:
     async with watched(atlas.engine) as news:
         assert not await wait_for_event(news, LONG_S)
         await in_thread(lambda: rename(atlas.engine, "nsync_outbox", "away"))
-        await until(lambda: messages.POLLS_FOR_CHANGES in caplog.text, "the watch has failed")
+        await until(lambda: messages.FINDS_CHANGES_LATER in caplog.text, "the watch has failed")
         assert not await news.comes()
         await in_thread(lambda: rename(atlas.engine, "away", "nsync_outbox"))
         await in_thread(lambda: atlas.add_did("atlas", "d1"))
         assert await news.comes(), "the watch works again"
-        assert messages.NOTICES_CHANGES_AGAIN in caplog.text and caplog.text.count(messages.POLLS_FOR_CHANGES) == 1
+        assert messages.NOTICES_CHANGES_AGAIN in caplog.text and caplog.text.count(messages.FINDS_CHANGES_LATER) == 1
 
 
 def test_it_looks_more_often_only_for_a_while_after_a_change() -> None:

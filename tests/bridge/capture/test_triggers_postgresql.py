@@ -311,7 +311,7 @@ def test_a_watch_whose_connection_was_ended_looks_again(
 ) -> None:
     caplog.set_level("INFO", "nsync.rucio_bridge.capture.outbox_watch")
     asyncio.run(_killed(atlas))
-    assert caplog.text.count(messages.POLLS_FOR_CHANGES) == 1 and messages.NOTICES_CHANGES_AGAIN in caplog.text
+    assert caplog.text.count(messages.FINDS_CHANGES_LATER) == 1 and messages.NOTICES_CHANGES_AGAIN in caplog.text
 
 
 async def _killed(atlas: PostgresInstance) -> None:
