@@ -37,9 +37,9 @@ def site(template_database: Path, tmp_path: Path) -> Iterator[Site]:
 
 
 @pytest.fixture
-def following_site(postgres_server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[FollowingSite]:
+def following_site(postgres_server: Server, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FollowingSite]:
     """Provides what the follower's tests call `site`."""
-    with postgresql_engine(postgres_server) as engine, following(engine, monkeypatch) as made:
+    with postgresql_engine(postgres_server) as engine, following(engine, monkeypatch, tmp_path) as made:
         yield made
 
 

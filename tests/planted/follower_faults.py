@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nsync.follower import links, rounds
+from nsync.follower import links, opendata, rounds
 from nsync.follower.collections import Finisher
 from nsync.follower.site import Site
 from tests.planted.faults import Fault, function, method
@@ -28,7 +28,7 @@ FOLLOWER_FAULTS = [
     ),
     Fault(
         "a suspension waits behind the follower's other work",
-        method(rounds._Round, "_suspend", lambda _: None),
+        function(opendata.suspend, lambda *_: None),
         f"{ROUNDS}test_a_suspension_overtakes_a_long_task",
     ),
     Fault(

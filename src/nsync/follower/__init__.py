@@ -5,12 +5,14 @@ site's Rucio. It is also the model of a daemon that imports nsync. Read it in th
 
     daemon.py    the loop, with Rucio's heartbeats and metrics
     rounds.py    what one round does, and in which order
+    suspensions.py  suspends what is no longer PUBLIC, ahead of all else
     changes.py   which DIDs have changed
     state.py     the cursor and the misfits, in Rucio's table `configs`
     site.py      the transaction of a round, and which rows are the follower's
     scopes.py, rses.py, dids.py, links.py, replicas.py, opendata.py
                  each compares one kind of row with the namespace, and writes the differences
     collections.py  closes collections and makes them PUBLIC, once they are whole
+    content.py   checks whether a collection is whole
 
 Three rules hold everywhere:
 

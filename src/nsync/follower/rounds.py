@@ -8,7 +8,9 @@
 
 A task is a stretch of the feed of changes, or a comparison of everything. It passes over its DIDs
 in the order of their names, once for each phase. So the position is just a phase and a name, and a
-kill loses at most one round.
+kill loses at most one round, or the check of the collections that are being finished.
+
+Steps 2, 4 and 5 each end the round if they have read or written their share, and go on in the next.
 """
 
 from __future__ import annotations
@@ -16,23 +18,24 @@ from __future__ import annotations
 import time
 from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice
-from typing import Any, NamedTuple, Optional
+from typing import NamedTuple, Optional
 
 from rucio.common.types import InternalScope
 from rucio.db.sqla.constants import DatabaseOperationType
-from rucio.db.sqla.models import DataIdentifier, DataIdentifierAssociation, OpenDataDid
+from rucio.db.sqla.models import DataIdentifier, DataIdentifierAssociation
 from rucio.db.sqla.session import db_session
-from sqlalchemy import Select, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from nsync import ConfigError, Did, DidEntry, Namespace, foreign
-from nsync.follower import changes, dids, links, opendata
+from nsync import ConfigError, Did, Namespace, foreign
+from nsync.follower import changes, dids, links, opendata, suspensions
 from nsync.follower.changes import ChangedDids
-from nsync.follower.collections import Finisher
+from nsync.follower.collections import Finisher, RoundIsFull
 from nsync.follower.rses import RseWriter, StorageOptions
 from nsync.follower.scopes import commit_scopes
-from nsync.follower.site import PAGE_DIDS, Site, child_of, did_of, pages
+from nsync.follower.site import PAGE_DIDS, READS_PER_WRITE, Site, child_of, pages
 from nsync.follower.state import CUT, MISFITS_MAX, Kind, Misfit, Phase, Position, State, Task, is_storable
 
 BULK_DIDS = 5000
@@ -52,11 +55,8 @@ class Report(NamedTuple):
     new_misfits: list[Misfit]
     resolved_misfits: list[Misfit]
     waits_for_sidecar: bool
-
-    @property
-    def has_more(self) -> bool:
-        """Tells whether another round would have work at once."""
-        return self.position.behind_since_s is not None and not self.waits_for_sidecar
+    has_more: bool
+    """Whether another round would have work at once."""
 
 
 class Follower:
@@ -68,10 +68,18 @@ class Follower:
         self.namespace, self.vo, self.bulk = namespace, vo, bulk
         self.storage = storage or StorageOptions()
         self.changed: Optional[ChangedDids] = None
+        self.finisher = Finisher(namespace)
 
     def round(self, retry: bool = False, compare: bool = False, accept_restore: bool = False) -> Report:
         """Does one round. `retry` tries the misfits now, and `compare` starts a comparison of
         everything. `accept_restore` follows a sidecar even if it has less than it had before."""
+        try:
+            return self._round(retry, compare, accept_restore)
+        except BaseException:
+            self.finisher = Finisher(self.namespace)  # it may have seen rows that are rolled back
+            raise
+
+    def _round(self, retry: bool, compare: bool, accept_restore: bool) -> Report:
         with db_session(DatabaseOperationType.WRITE) as session:
             state = State(session, self.vo)
             state.position.must_compare |= compare
@@ -83,19 +91,19 @@ class Follower:
             # The snapshot comes after the lock, so it is never older than what is written already.
             with self.namespace.snapshot() as namespace:
                 waits = must_wait(state.position, namespace)
-                if _has_work(state.position, namespace) and not has_gone_back(state.position, namespace):
+                if _can_work(state.position, namespace):
                     state.position.applied_ops = namespace.applied_ops()
                     this_round = _Round(self, session, namespace, state)
                     this_round.run()
                     dids_compared, relisted = this_round.dids_compared, this_round.listings()
                 _note_lag(state.position, _has_work(state.position, namespace))
+                has_more = _can_work(state.position, namespace)
             state.save()
         # Only after the commit, or a reader could fill the cache with the old rows again.
         for did in relisted:
             foreign.forget_listing(did)
-        return Report(
-            state.position, dids_compared, state.misfits(), state.new_misfits(), state.resolved_misfits(), waits
-        )
+        new, resolved = state.new_misfits(), state.resolved_misfits()
+        return Report(state.position, dids_compared, state.misfits(), new, resolved, waits, has_more)
 
 
 def is_behind(position: Position, namespace: Namespace) -> bool:
@@ -120,6 +128,14 @@ def _has_work(position: Position, namespace: Namespace) -> bool:
     return is_behind(position, namespace) or time.time() >= position.retry_at_s
 
 
+def _can_work(position: Position, namespace: Namespace) -> bool:
+    if has_gone_back(position, namespace):
+        return False
+    if namespace.is_catching_up():
+        return not suspensions.are_written(position, namespace)
+    return _has_work(position, namespace)
+
+
 def _note_lag(position: Position, has_work: bool) -> None:
     if not has_work:
         position.behind_since_s = None
@@ -139,23 +155,26 @@ class _Round:
         self._own_instances = {instance.name for instance in instances if instance.organisation == me.organisation}
         scopes, misfits = commit_scopes(namespace, follower.vo, me.organisation)
         self._replace_all(Kind.SCOPE, misfits)
-        self._site = Site(session, follower.vo, namespace, scopes)
-        self._finisher = Finisher(self._site)
+        self._site = Site(session, follower.vo, namespace, scopes, max(follower.bulk * READS_PER_WRITE, PAGE_DIDS))
         self.dids_compared = 0
 
     def run(self) -> None:
         """Does steps 2 to 5."""
-        self._suspend()
+        suspensions.write(self._site, self._position)
+        if not suspensions.are_written(self._position, self._namespace):
+            return
         # Meanwhile the namespace shows a moment of the past, perhaps with data that are withdrawn.
         if self._namespace.is_catching_up():
             return
         self._replace_all(Kind.RSE, RseWriter(self._site, self._own_instances, self._follower.storage).write())
-        if time.time() >= self._position.retry_at_s:
-            self._retry()
-        while self._dids_left() > 0 and is_behind(self._position, self._namespace):
-            if self._position.must_compare or self._position.task is None:
-                self._position.task = self._next_task()
-            self._step(self._position.task)
+        # The position has not moved past what is interrupted, so the next round comes to it again.
+        with suppress(RoundIsFull):
+            if time.time() >= self._position.retry_at_s:
+                self._retry()
+            while self._dids_left() > 0 and is_behind(self._position, self._namespace):
+                if self._position.must_compare or self._position.task is None:
+                    self._position.task = self._next_task()
+                self._step(self._position.task)
         links.recount(self._site)
 
     def listings(self) -> set[Did]:
@@ -163,29 +182,7 @@ class _Round:
         return set(opendata.states(self._site, self._site.with_ancestors(self._site.relisted | self._site.resized)))
 
     def _dids_left(self) -> int:
-        # To read a child costs about a tenth of writing it.
-        return self._follower.bulk - self.dids_compared - self._finisher.dids_read // 10
-
-    # ---- suspensions
-
-    def _suspend(self) -> None:
-        for change in self._namespace.changes(since=self._position.suspensions_cursor):
-            candidates = self._public_here() if change.read_all else change.dids("all")
-            # Most changed DIDs are files without a state. They need no query.
-            ended = (did for did, entry in candidates if entry is None or entry.opendata == "SUSPENDED")
-            for page in pages(ended):
-                opendata.suspend(self._site, set(page))
-            self._position.suspensions_cursor = change.cursor
-
-    def _public_here(self) -> Iterator[tuple[Did, Optional[DidEntry]]]:
-        """Yields the foreign DIDs that are PUBLIC here. One that the namespace does not show as
-        PUBLIC comes with None."""
-        query = select(OpenDataDid.scope, OpenDataDid.name).where(OpenDataDid.state == opendata.PUBLIC)
-        for page in pages(self._rows_after(query, OpenDataDid, None)):
-            details = self._namespace.details(page)
-            for did in page:
-                is_public = did in details and details[did].entry.opendata == "PUBLIC"
-                yield did, details[did].entry if is_public else None
+        return self._follower.bulk - self.dids_compared - self._site.children_read // READS_PER_WRITE
 
     # ---- misfits
 
@@ -253,6 +250,7 @@ class _Round:
 
     def _end_phase(self, task: Task) -> None:
         position, task.after = self._position, None
+        self._follower.finisher = Finisher(self._follower.namespace)  # what it has left is outdated
         if task.phase == Phase.ROWS and task.is_comparison:
             task.phase = Phase.LEFTOVERS
         elif task.phase != Phase.COLLECTIONS:
@@ -273,25 +271,9 @@ class _Round:
 
     def _remaining_in_comparison(self, task: Task) -> Iterator[Did]:
         if task.phase == Phase.LEFTOVERS:
-            return self._rows_after(select(DataIdentifier.scope, DataIdentifier.name), DataIdentifier, task.after)
+            return self._site.dids_after(select(DataIdentifier.scope, DataIdentifier.name), DataIdentifier, task.after)
         did_type = "all" if task.phase == Phase.ROWS else "collection"
         return (did for did, _ in self._namespace.dids(did_type=did_type, after=task.after))
-
-    def _rows_after(self, query: Select[Any], model: Any, after: Optional[Did]) -> Iterator[Did]:
-        """Yields the DIDs of the rows in the follower's scopes. Within a scope they come in the
-        order of the database."""
-        for scope in sorted(self._site.scopes.owners):
-            if after is not None and scope < after.scope:
-                continue
-            in_scope = query.where(model.scope == InternalScope(scope, vo=self._site.vo)).order_by(model.name)
-            last = after.name if after is not None and scope == after.scope else None
-            while True:
-                later = in_scope if last is None else in_scope.where(model.name > last)
-                rows = self._site.session.execute(later.limit(PAGE_DIDS + 1)).all()
-                yield from map(did_of, rows)
-                if len(rows) <= PAGE_DIDS:
-                    break
-                last = rows[-1].name
 
     # ---- the work of the phases
 
@@ -316,5 +298,6 @@ class _Round:
 
     def _finish(self, changed: list[Did]) -> None:
         """A container may have waited only for these, so it is tried with them."""
-        for page in pages(sorted(self._site.with_ancestors(changed))):
-            self._state.replace(Kind.COLLECTION, [(did.scope, did.name) for did in page], self._finisher.finish(page))
+        tried = self._site.with_ancestors(changed)
+        misfits = self._follower.finisher.finish(self._site, tried)
+        self._state.replace(Kind.COLLECTION, [(did.scope, did.name) for did in tried], misfits)

@@ -21,6 +21,8 @@ from nsync.follower.state import Code
 
 PAGE_DIDS = 500
 """How many DIDs one query names. Oracle takes at most 1000 values in a list."""
+READS_PER_WRITE = 10
+"""To read a DID costs about a tenth of writing it."""
 
 T = TypeVar("T")
 Followed = dict[Did, Optional[DidDetails]]
@@ -49,6 +51,10 @@ class Site:
     vo: str
     namespace: Namespace
     scopes: Scopes
+    reads_max: int
+    """How many DIDs this round may read for suspensions, and again to check collections."""
+    children_read: int = 0
+    """How many it has read to check collections."""
     rse_ids: dict[Rse, str] = field(default_factory=dict)
     """The foreign RSEs that exist here."""
     created: set[Did] = field(default_factory=set)
@@ -88,6 +94,22 @@ class Site:
             for names in pages(all_names):
                 rows += self.session.execute(in_scope.where(name_column.in_(names)))
         return rows
+
+    def dids_after(self, query: Select[Any], model: Any, after: Optional[Did]) -> Iterator[Did]:
+        """Yields the DIDs of the rows in the follower's scopes. Within a scope they come in the
+        order of the database."""
+        for scope in sorted(self.scopes.owners):
+            if after is not None and scope < after.scope:
+                continue
+            in_scope = query.where(model.scope == InternalScope(scope, vo=self.vo)).order_by(model.name)
+            last = after.name if after is not None and scope == after.scope else None
+            while True:
+                later = in_scope if last is None else in_scope.where(model.name > last)
+                rows = self.session.execute(later.limit(PAGE_DIDS + 1)).all()
+                yield from map(did_of, rows)
+                if len(rows) <= PAGE_DIDS:
+                    break
+                last = rows[-1].name
 
     def with_old_rows(self, dids: Iterable[Did]) -> list[Did]:
         """Leaves out the DIDs that were just added, about which no query could find anything."""

@@ -59,6 +59,9 @@ class Position:
     """All changes up to this cursor are written."""
     suspensions_cursor: Optional[str] = None
     """The suspensions up to this cursor are written. It runs ahead of `cursor`."""
+    must_review: bool = False
+    """Whether that holds only once all that is PUBLIC here has been compared."""
+    reviewed_until: Optional[Did] = None
     applied_ops: dict[str, int] = field(default_factory=dict)
     """How far the sidecar has been in each log. One that has less was restored, and shows the
     past. Each log has a row of its own, since a value of `configs` could not take them all."""
@@ -214,14 +217,23 @@ def _written_misfits(misfits: dict[str, Misfit]) -> dict[str, str]:
 def _written_position(position: Position) -> str:
     values = dict(vars(position))
     del values["applied_ops"]
+    values["reviewed_until"] = _written_did(position.reviewed_until)
     if (task := position.task) is not None:
-        values["task"] = {**vars(task), "after": task.after and [task.after.scope, task.after.name]}
+        values["task"] = {**vars(task), "after": _written_did(task.after)}
     return json.dumps(values)
 
 
 def _read_position(text: str) -> Position:
     values = json.loads(text)
     if (task := values["task"]) is not None:
-        after = task["after"] and Did(*task["after"])
-        values["task"] = Task(task["until"], task["is_comparison"], Phase(task["phase"]), after)
+        values["task"] = Task(task["until"], task["is_comparison"], Phase(task["phase"]), _read_did(task["after"]))
+    values["reviewed_until"] = _read_did(values.get("reviewed_until"))
     return Position(**values)
+
+
+def _written_did(did: Optional[Did]) -> Optional[list[str]]:
+    return None if did is None else [did.scope, did.name]
+
+
+def _read_did(parts: Optional[list[str]]) -> Optional[Did]:
+    return None if parts is None else Did(*parts)

@@ -37,6 +37,6 @@ def engine(request):
 
 
 @pytest.fixture
-def site(engine, monkeypatch):
-    with following(engine, monkeypatch) as made:
+def site(engine, monkeypatch, tmp_path):
+    with following(engine, monkeypatch, tmp_path) as made:
         yield made

@@ -5,15 +5,17 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from rucio.common.types import InternalAccount
 from rucio.core import did, replica
 from rucio.db.sqla import models
 from sqlalchemy import delete, select, update
 
 import nsync
 from nsync import Namespace
-from nsync.follower import changes, rounds, state
+from nsync.follower import changes, content, rounds, state
+from nsync.follower import site as follower_site
 from nsync.store import feed
-from tests.support.follower.site import VO, files, public, withdrawal
+from tests.support.follower.site import VO, files, public, sidecar_in, withdrawal
 
 GUID = "0123456789abcdef0123456789abcdef"
 
@@ -93,6 +95,97 @@ def test_a_large_collection_is_public_only_when_it_is_whole(site, is_first):
         assert sizes[-1] == 11 or (site.metadata("a")["is_open"] and "PUBLIC" not in (site.state("a"), site.state("0")))
     assert sizes[:3] == [2, 6, 10]
     assert (site.state("a"), site.state("0"), site.metadata("0")["length"]) == ("PUBLIC", "PUBLIC", 11)
+
+
+@pytest.fixture
+def children_read(monkeypatch):
+    """Counts the children that are read from any namespace. Pages have 5 DIDs."""
+    read, whole_content = [], Namespace.content
+
+    def counted_content(namespace, collection):
+        for child in whole_content(namespace, collection):
+            read.append(child)
+            yield child
+
+    monkeypatch.setattr(Namespace, "content", counted_content)
+    for module in (content, follower_site, rounds):
+        monkeypatch.setattr(module, "PAGE_DIDS", 5)
+    return read
+
+
+def follow_until_checked(site, follower, children_read):
+    """Does rounds until the check of a collection has begun."""
+    while not children_read:
+        assert follower.round().has_more
+
+
+@pytest.mark.parametrize("accident", [None, "restart", "retries"])
+def test_the_check_of_a_large_collection_takes_several_rounds(site, children_read, accident):
+    site.publish(public("a", 70), nsync.container("atlas.open:0"), nsync.attach("atlas.open:0", "atlas.open:a"))
+    site.publish(nsync.opendata("atlas.open:0", "PUBLIC"))
+    follower = rounds.Follower(site.sidecar, VO, bulk=2)
+    follow_until_checked(site, follower, children_read)
+    assert (site.state("0"), site.metadata("0")["is_open"]) == ("DRAFT", True)
+    if accident == "restart":
+        follower = rounds.Follower(site.sidecar, VO, bulk=2)
+    for _ in range(20):
+        assert len(children_read) <= 25
+        children_read.clear()
+        report = follower.round(retry=accident == "retries")
+    assert (site.state("0"), site.state("a"), report.has_more, report.misfits) == ("PUBLIC", "PUBLIC", False, [])
+
+
+def test_large_collections_that_are_not_whole_hold_nothing_up(site, children_read):
+    """Each lacks only its last file, so both checks take several rounds, also in a retry."""
+    site.follow(files("first", 0))
+    with site.session() as session:
+        root = InternalAccount("root", vo=VO)
+        did.add_dids([{**site.key(name), "type": "DATASET"} for name in ("a.049", "b.049")], root, session=session)
+    site.publish(public("a", 50), public("b", 50), public("c"))
+    follower = rounds.Follower(site.sidecar, VO, bulk=2)
+    for _ in range(100):
+        report = follower.round()
+        assert len(children_read) <= 25
+        children_read.clear()
+    assert [site.state(name) for name in "abc"] == ["DRAFT", "DRAFT", "PUBLIC"] and not report.has_more
+    assert [misfit.name for misfit in report.misfits if misfit.code == state.Code.NOT_WHOLE] == ["a", "b"]
+
+
+@pytest.mark.parametrize("later", ["SUSPENDED", "withdrawn", "PUBLIC"])
+def test_a_change_during_the_check_of_a_collection_counts(site, children_read, later):
+    site.follow()
+    site.publish(files("a", 50), nsync.opendata("atlas.open:a", doi="10.5072/A"), nsync.close("atlas.open:a"))
+    if later != "PUBLIC":
+        site.publish(nsync.opendata("atlas.open:a", "PUBLIC"))
+    follower = rounds.Follower(site.sidecar, VO, bulk=2)
+    follow_until_checked(site, follower, children_read)
+    if later == "PUBLIC":
+        site.publish(nsync.reopen("atlas.open:a"))
+        site.publish(files("a", 53)[151:])
+    site.publish(withdrawal("a") if later == "withdrawn" else nsync.opendata("atlas.open:a", later))
+    while follower.round().has_more:
+        assert site.state("a") != "PUBLIC" or len(site.content("a")) == 53
+    assert (site.state("a") == "PUBLIC") == (later == "PUBLIC")
+
+
+@pytest.mark.parametrize("changes_count", [1, 50])
+@pytest.mark.parametrize("is_catching_up", [False, True])
+def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, changes_count, is_catching_up):
+    names = [f"d{number:02}" for number in range(50)]
+    site.follow([public(name, 1) for name in names])
+    monkeypatch.setattr(rounds, "PAGE_DIDS", 5)
+    monkeypatch.setattr(Namespace, "is_catching_up", lambda _: is_catching_up)
+    site.options["bulk"] = 2
+    site.publish(public("a"))
+    for start in range(changes_count):
+        site.publish(nsync.opendata(f"atlas.open:{name}", "SUSPENDED") for name in names[start::changes_count])
+    left = 50
+    while left:
+        assert site.state("a") is None
+        report = site.round()
+        left, before = [site.state(name) for name in names].count("PUBLIC"), left
+        assert 0 < before - left <= 20 and (report.has_more or not left)
+    assert (site.follow(), site.state("a")) == ({}, None if is_catching_up else "PUBLIC")
 
 
 def test_content_that_comes_during_a_task_is_waited_for(site):
@@ -211,9 +304,9 @@ def test_two_followers_take_turns(site, tmp_path):
     assert (site.state("a"), len(site.urls("a"))) == ("PUBLIC", 40)
 
 
-def test_a_restored_sidecar_brings_nothing_back(site):
+def test_a_restored_sidecar_brings_nothing_back(site, tmp_path):
     site.follow(public("a"), public("b"))
-    with Namespace.open("sqlite://", site.sidecar.log.charter, site.sidecar._database.key) as restored:
+    with sidecar_in(tmp_path / "restored", site.sidecar.log.charter, site.sidecar._database.key) as restored:
         restored.pull(site.sidecar)
         site.follow(withdrawal("a"), nsync.opendata("atlas.open:b", "SUSPENDED"))
         before, site.sidecar = site.rows(), restored
@@ -225,9 +318,9 @@ def test_a_restored_sidecar_brings_nothing_back(site):
         assert [site.state(name) for name in "abc"] == ["SUSPENDED", "SUSPENDED", "PUBLIC"]
 
 
-def test_the_operator_can_accept_a_sidecar_that_has_lost_changes(site):
+def test_the_operator_can_accept_a_sidecar_that_has_lost_changes(site, tmp_path):
     site.follow(public("a"))
-    with Namespace.open("sqlite://", site.sidecar.log.charter, site.sidecar._database.key) as restored:
+    with sidecar_in(tmp_path / "restored", site.sidecar.log.charter, site.sidecar._database.key) as restored:
         restored.pull(site.sidecar)
         site.follow(public("b"))
         site.sidecar = restored

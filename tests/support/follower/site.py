@@ -8,6 +8,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -199,8 +200,14 @@ class FollowingSite:
             rule.delete_rule(rule_id, session=session)
 
 
+def sidecar_in(directory: Path, charter: nsync.Charter, key: SigningKey) -> Namespace:
+    """Opens a sidecar in a file. One in memory could not be read beside its snapshot."""
+    directory.mkdir(exist_ok=True)
+    return Namespace.open(f"sqlite:///{directory}/followed.db", charter, key)
+
+
 @contextmanager
-def following(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> Iterator[FollowingSite]:
+def following(engine: Engine, monkeypatch: pytest.MonkeyPatch, directory: Path) -> Iterator[FollowingSite]:
     """Yields a site on the emptied Rucio of `engine`. Atlas has shared its RSE."""
     empty(engine)
     monkeypatch.setattr(rucio_session, "_ENGINE", engine)
@@ -208,7 +215,7 @@ def following(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> Iterator[Follo
     keys = {"atlas": SigningKey(bytes([1]) * 32), "ska": SigningKey(bytes([2]) * 32)}
     charter = nsync.trial_charter(keys)
     with ExitStack() as stack:
-        atlas, sidecar = (stack.enter_context(Namespace.open("sqlite://", charter, key)) for key in keys.values())
-        site = FollowingSite(engine, atlas, sidecar)
+        atlas = stack.enter_context(Namespace.open("sqlite://", charter, keys["atlas"]))
+        site = FollowingSite(engine, atlas, stack.enter_context(sidecar_in(directory, charter, keys["ska"])))
         site.publish(nsync.rse("DISK", "root://atlas.example.org:1094//open/"))
         yield site
