@@ -1,7 +1,8 @@
 """Measures `rucio-nsync-follow` beside Rucio's own bulk functions, which write the same rows.
 
-One dataset of files, each with a replica, goes into a Rucio with several VOs on PostgreSQL. All
-times are CPU seconds of Python and of the database server, which also has the sidecar.
+One dataset of files, each with a replica, goes into a Rucio with several VOs on PostgreSQL, which
+has files of its own and statistics about them. All times are CPU seconds of Python and of the
+database server, which also has the sidecar.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+
+from sqlalchemy import create_engine
 
 import nsync
 from benchmarks import memory
@@ -32,7 +35,8 @@ KEYS = {"atlas": nsync.SigningKey(bytes([1]) * 32), "ska": nsync.SigningKey(byte
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     n = max(1000, min(entries // 10, FILES_MAX))
-    large, small, core = _run(directory, "follow", n), _run(directory, "follow", n // 10), _run(directory, "core", n)
+    large, small = _run(directory, "follow", n, own_files=n), _run(directory, "follow", n // 10, own_files=n)
+    core = _run(directory, "core", n, own_files=n)
     us, small_us, core_us = large["cpu_s"] / n * 1e6, small["cpu_s"] / (n // 10) * 1e6, core["cpu_s"] / n * 1e6
     what = f"times the CPU of Rucio's bulk functions for {n:,} files: {us:.0f} and {core_us:.0f} µs a file"
     yield Row(NAMES[0], us / core_us, what, {"files": n, "us": us, "core_us": core_us})
@@ -49,7 +53,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     )
 
 
-def _run(directory: Path, way: str, n: int) -> Any:
+def _run(directory: Path, way: str, n: int, own_files: int) -> Any:
     """Writes `n` files into a new Rucio, in a process that does nothing else."""
     from tests.support.follower.plain_rucio import VO, PlainRucio
     from tests.support.programs import postgres
@@ -59,12 +63,32 @@ def _run(directory: Path, way: str, n: int) -> Any:
         site = PlainRucio(home, rucio_url, VO)
         with site.running():
             site.ask("build", VO)
+        _add_own_files(rucio_url, own_files)
         if way == "follow":
             with _atlas(home) as atlas, _sidecar(sidecar_url) as sidecar:
                 atlas.publish(nsync.rse("DISK", PREFIX), _dataset("small", SMALL_FILES), _dataset("large", n))
                 sidecar.pull(atlas)
         arguments = (way, n, home, sidecar_url, server.plan.directory)
         return memory.in_own_process(__name__, *arguments, environment=site.environment)
+
+
+def _add_own_files(rucio_url: str, count: int) -> None:
+    """Gives the site a dataset with replicas. Without statistics, PostgreSQL 15 reads a whole scope
+    to find a list of names in it."""
+    engine = create_engine(rucio_url)
+    with engine.begin() as connection:
+        for statement in (
+            "INSERT INTO dids (scope, name, account, did_type, created_at, updated_at)"
+            " SELECT s.scope, 'own.' || i, s.account, CAST(CASE i WHEN 0 THEN 'D' ELSE 'F' END AS \"DIDS_TYPE_CHK\"),"
+            f" now(), now() FROM (SELECT * FROM scopes LIMIT 1) s, generate_series(0, {count}) i",
+            "INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, created_at, updated_at)"
+            " SELECT scope, 'own.0', scope, name, 'D', 'F', now(), now() FROM dids WHERE did_type = 'F'",
+            "INSERT INTO replicas (scope, name, rse_id, state, created_at, updated_at)"
+            " SELECT scope, name, (SELECT id FROM rses LIMIT 1), 'A', now(), now() FROM dids WHERE did_type = 'F'",
+            "ANALYZE dids, contents, replicas",
+        ):
+            connection.exec_driver_sql(statement)
+    engine.dispose()
 
 
 def _atlas(home: Path) -> nsync.Namespace:
