@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import pytest
 from rucio.common.utils import construct_non_deterministic_pfn
+from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import update
 
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did, Rse
@@ -66,6 +68,23 @@ def test_no_file_is_declared_while_one_that_was_right_is_missing_too(pair):
     assert messages.STORAGE_MAY_BE_DOWN in atlas.verify("atlas:d").bad[0].why
     atlas.shelf.files["SE", other] = content(other)
     assert found(atlas.verify("atlas:d")) == [(file, "missing", True)]
+
+
+def test_a_file_whose_row_is_only_touched_still_speaks_for_the_storage(pair, monkeypatch):
+    atlas, cms = pair
+    (other,), (file,) = atlas.publish("other", 1), mirrored(atlas, cms, count=1)
+    atlas.verify()
+    atlas.lose(file, other)
+    real_repair = repair.Repairer.repair
+
+    def repair_after_a_lock(repairer, rse, files):
+        with atlas.instance.engine.begin() as connection:
+            replicas = models.RSEFileAssociation
+            connection.execute(update(replicas).where(replicas.name == other).values(lock_cnt=7))
+        real_repair(repairer, rse, files)
+
+    monkeypatch.setattr(repair.Repairer, "repair", repair_after_a_lock)
+    assert found(atlas.verify("atlas:d")) == [(file, "missing", False)]
 
 
 def test_a_file_that_rucio_is_replacing_says_nothing_about_the_storage(pair, monkeypatch):

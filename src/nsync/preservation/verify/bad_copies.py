@@ -46,7 +46,7 @@ class BadCopy(NamedTuple):
     """Since when each check has found it bad."""
     state: str = FOUND
     why: str = "the verification has not repaired it yet; run 'nsync verify'"
-    """From where it is repaired, or why it is not and what to do."""
+    """From where it is repaired, or why it is not and which command to run."""
     also_bad: tuple[tuple[str, str], ...] = ()
     """The instance and RSE of the replicas of others that were found bad too."""
 

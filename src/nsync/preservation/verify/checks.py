@@ -55,7 +55,7 @@ def unrepaired(subject: Subject) -> Iterator[Fault]:
     for bad, row in _read(subject, DECLARED).replicas:
         if row.state == UNAVAILABLE:
             bad_replicas.append(bad._replace(why=stuck))
-    return _faults(subject, bad_replicas, undeclared.is_cut, "are bad")
+    return _faults(subject, bad_replicas, undeclared.is_cut, "are bad", names_fix=True)
 
 
 def being_repaired(subject: Subject) -> Iterator[Fault]:
@@ -65,7 +65,7 @@ def being_repaired(subject: Subject) -> Iterator[Fault]:
     for bad, row in _read(subject, FOUND, UNREPAIRED).replicas:
         if row.is_being_repaired:
             bad_replicas.append(bad._replace(why="declared bad by somebody else"))
-    return _faults(subject, bad_replicas, declared.is_cut, "were declared bad")
+    return _faults(subject, bad_replicas, declared.is_cut, "were declared bad", names_fix=False)
 
 
 def reported(subject: Subject) -> Iterator[Fault]:
@@ -120,12 +120,14 @@ def _read(subject: Subject, *states: str) -> _Listing:
     return _Listing(replicas, is_cut=len(findings) == READ_MAX)
 
 
-def _faults(subject: Subject, bad_replicas: Sequence[BadCopy], is_cut: bool, predicate: str) -> Iterator[Fault]:
+def _faults(
+    subject: Subject, bad_replicas: Sequence[BadCopy], is_cut: bool, predicate: str, names_fix: bool
+) -> Iterator[Fault]:
     """Names the first bad replicas, and counts the rest in a sentence: "5 more files
-    `predicate`"."""
+    `predicate`". `names_fix` tells whether their reasons say what to run."""
     named = bad_replicas[:NAMED_MAX]
     if named:
-        yield from _named_faults(subject, named)
+        yield from _named_faults(subject, named, names_fix)
     more = len(bad_replicas) - len(named)
     if more:
         amount = f"at least {more} more" if is_cut else f"{more} more"
@@ -137,7 +139,7 @@ def _faults(subject: Subject, bad_replicas: Sequence[BadCopy], is_cut: bool, pre
     yield Fault(text, things=more or 1, is_rest=True, names_fix=True)
 
 
-def _named_faults(subject: Subject, bad_replicas: Sequence[BadCopy]) -> Iterator[Fault]:
+def _named_faults(subject: Subject, bad_replicas: Sequence[BadCopy], names_fix: bool) -> Iterator[Fault]:
     """Yields a fault for each bad replica, with the datasets of its file."""
     with scope_names.in_effect(subject.connection):
         tx = _transaction(subject)
@@ -146,8 +148,6 @@ def _named_faults(subject: Subject, bad_replicas: Sequence[BadCopy]) -> Iterator
     for bad in bad_replicas:
         parents = sorted(map(str, datasets_of[bad.did] - {bad.did}))
         file = f"{bad.did} of {some_of(parents)}" if parents else str(bad.did)
-        # The advice is stored as a text, and no column says whether it names the command.
-        names_fix = "nsync verify" in bad.why
         yield Fault(f"{file} is {bad.finding} at {rses[bad.rse_id].name}: {bad.why}", names_fix=names_fix)
 
 

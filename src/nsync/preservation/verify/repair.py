@@ -189,17 +189,26 @@ class Repairer:
         """Tells whether the reference files fail too. Those with a reason of their own do not
         count: a damaged one, or one that Rucio has begun to replace or delete meanwhile."""
         references = self._pool.references(rse)
+        versions_read: dict[Did, str] = {}
         while self._pool.fails_for_others(rse, own):
             tried = references.others_than(own.did)
             files = [copy.did for copy in tried]
             with self._database.reading() as tx:
                 rows_now = local_copies.of_files(tx.session, files)
                 findings = bad_copies.of(tx.connection, rse.id, files)
-            changed = {copy.did for copy in tried if not copy.is_like(rows_now.get((rse.id, copy.did)))}
-            damaged = {did for did, finding in findings.items() if finding.finding == checks.DAMAGED}
-            if not changed and not damaged:
+            useless = {did for did, finding in findings.items() if finding.finding == checks.DAMAGED}
+            must_ask_again = False
+            for copy in tried:
+                row = rows_now.get((rse.id, copy.did))
+                if row is None or not row.is_available or row.path != copy.path:
+                    useless.add(copy.did)
+                elif row.version != versions_read.get(copy.did, copy.version):
+                    # It may have been away for a moment, or only have got a lock.
+                    versions_read[copy.did] = row.version
+                    must_ask_again = True
+            if not useless and not must_ask_again:
                 return True
-            references.discard(changed | damaged)
+            references.discard(useless)
         return False
 
     @retried
@@ -257,7 +266,7 @@ class Repairer:
         if why := _why_not(tx, own, source.copy, source_now):
             return bad._replace(why=why)
         if why := why_too_much(tx.connection, self._request, own.bytes, self._now_ms()):
-            return bad._replace(why=why)
+            return bad._replace(why=f"{why}; 'nsync verify' without --continuous repairs it now")
         note_declared(tx.connection, self._request, own.bytes, self._now_ms())
         declare_bad.declare(tx, own, bad.finding)
         return bad._replace(
@@ -408,7 +417,8 @@ def _why_not(tx: RucioTransaction, own: FileCopy, intact: FileCopy, intact_now: 
     if other := local_copies.other_file_at(tx.session, own):
         return (
             f"{other} has the same address and other content, so a repair would overwrite that. If one corrects the"
-            " other, import each record that has the old one with --allow-corrections, or release the kept file"
+            " other, import each record that has the old one with --allow-corrections, or release the kept file. Then"
+            " run 'nsync verify'"
         )
     if why := declare_bad.why_distrusted(tx, own, source):
         return f"{source.name} has an intact copy, but {why}. Then run 'nsync verify'"
