@@ -24,18 +24,6 @@ _EXIT_CODES = {"stuck": exit_codes.ATTENTION, "copying": exit_codes.UNFINISHED, 
 """The states of a mirror, the worst first."""
 
 
-class _Asking(AskingOnStderr):
-    """Remembers its warnings, so that the report at the end does not repeat them."""
-
-    def __init__(self, yes: bool) -> None:
-        super().__init__(yes)
-        self.warned: set[str] = set()
-
-    def warn(self, text: str) -> None:
-        self.warned.add(text)
-        super().warn(text)
-
-
 @click.group(epilog=examples("nsync mirror add --organisation atlas --rse DISK --budget 10TB", "nsync mirror list"))
 def mirror() -> None:
     """Replicate public data to this instance with ordinary Rucio rules."""
@@ -81,9 +69,8 @@ def add(yes: bool, json_: bool, **typed: Any) -> None:
 
     Exit codes: 0 done, 1 failed, 4 the mirror is stored, but stalled.
     """
-    dialogue = _Asking(yes)
-    report, is_new, added = library.mirrors.add(
-        library.mirrors.here(), library.mirrors.MirrorRequest(**typed), dialogue
+    report, is_new, added, untold = library.mirrors.add(
+        library.mirrors.here(), library.mirrors.MirrorRequest(**typed), AskingOnStderr(yes)
     )
     name = report.mirror.name
     if json_:
@@ -92,9 +79,7 @@ def add(yes: bool, json_: bool, **typed: Any) -> None:
         datasets = counted(added, "dataset")
         outcome = f"is added with {datasets}" if is_new else f"was there, and takes {datasets} more"
         click.echo(f"mirror {name} {outcome}; 'nsync mirror list {name}' shows the progress")
-        _print_problems(
-            problem for problem in report.problems if f"{problem.text}; {problem.fix}" not in dialogue.warned
-        )
+        _print_problems(untold)
     if report.state == "stuck":
         raise SystemExit(exit_codes.ATTENTION)
 
@@ -141,7 +126,7 @@ def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: 
     Exit codes: 0 done, 1 failed, 4 the mirror is removed, but locked rules stay.
     """
     (ended, locked), loss = library.releasing.remove_mirror(
-        library.mirrors.here().database, name, _Asking(yes), second_copies, last_copies
+        library.mirrors.here().database, name, AskingOnStderr(yes), second_copies, last_copies
     )
     if json_:
         counts = {"files": loss.files, "last_copies": loss.last, "second_copies": loss.second}

@@ -25,7 +25,7 @@ _PART_KINDS = {
 }
 """By the reasons that 0.4.0 stores."""
 _LACKS_CHANGESET = _PARKED.changeset == ""
-_LACKS_KIND = (_MARK.kind == audit.MISSED) & _MARK.reason.in_(list(_PART_KINDS))
+_LACKS_KIND = (_MARK.kind == audit.AuditKind.MISSED.value) & _MARK.reason.in_(list(_PART_KINDS))
 
 
 def exist(connection: Connection) -> bool:

@@ -147,7 +147,7 @@ def test_the_audits_and_withdrawals_of_a_release_get_their_kinds(engine, upgrade
         "the name or the paths of a lent RSE have changed": audit.MOVED,
         "the grants of replica have changed": audit.GRANTED,
         "publish was granted": audit.PUBLISH_GRANTED,
-        "triggers were installed": (audit.MISSED, "triggers were installed"),
+        "triggers were installed": (audit.AuditKind.MISSED, "triggers were installed"),
     }
     parts = {
         "withdrawn content leaves": PartKind.LEAVES,

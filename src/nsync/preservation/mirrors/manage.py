@@ -104,8 +104,12 @@ def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str, checks_
     )
     if not node_runs(tx.connection):
         problems.append(NO_NODE)
-    problems = [problem._replace(fix=adapt_commands(problem.fix)) for problem in problems]
-    return MirrorReport(mirror, progress.amounts(tx, mirror), problems, progress.given_up(tx, mirror))
+    return MirrorReport(mirror, progress.amounts(tx, mirror), _adapted(problems), progress.given_up(tx, mirror))
+
+
+def _adapted(problems: list[MirrorProblem]) -> list[MirrorProblem]:
+    """Writes the commands of the fixes as this release of Rucio takes them."""
+    return [problem._replace(fix=adapt_commands(problem.fix)) for problem in problems]
 
 
 def mirror_named(connection: Connection, name: str) -> Mirror:
@@ -148,6 +152,8 @@ class AddedMirror(NamedTuple):
     is_new: bool
     added: int
     """How many datasets it has taken."""
+    untold: list[MirrorProblem]
+    """The problems of the report of which it has not warned beforehand."""
 
 
 def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMirror:
@@ -168,8 +174,7 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
         is_new = not planned.mirror.revision
         added = len(planned.added)
         is_change = added > 0 or planned.mirror != tables.mirrors(tx.connection).get(planned.mirror.name)
-        if is_change:
-            _show(tx, planned, shared_expression, dialogue)
+        told = _show(tx, planned, shared_expression, dialogue) if is_change else []
     if is_change:  # asked outside the snapshot, since the answer may take long
         dialogue.confirm(f"{'Add' if is_new else 'Change'} mirror {planned.mirror.name}?")
     while not _store(database, planned):  # somebody has stored another plan in the meantime
@@ -180,7 +185,8 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
     _make_rules(database, planned.mirror, dialogue)
     with database.reading() as tx:
         mirror = mirror_named(tx.connection, planned.mirror.name)
-        return AddedMirror(report(tx, mirror, shared_expression), is_new, added)
+        result = report(tx, mirror, shared_expression)
+    return AddedMirror(result, is_new, added, [problem for problem in result.problems if problem not in told])
 
 
 def _await_listing(database: RucioDatabase) -> None:
@@ -376,8 +382,9 @@ def _tell_of_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialo
         dialogue.warn("--with-parts matches nothing: no record that is named has further parts")
 
 
-def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dialogue: Dialogue) -> None:
-    """Tells the operator what the plan would do. Raises ConfigError if it cannot work."""
+def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dialogue: Dialogue) -> list[MirrorProblem]:
+    """Tells the operator what the plan would do. Returns the problems that a report will have too.
+    Raises ConfigError if it cannot work."""
     mirror = planned.mirror
     rses = targets.rses(tx, mirror.rse_expression)
     quota_bytes = targets.quota_left(tx, mirror, rses)
@@ -395,7 +402,7 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     refused = _refused(tx, planned)
 
     _describe_plan(planned, rses, dialogue)
-    _warn_of_data(tx, planned, refused, is_unlisted, dialogue)
+    _warn_of_data(planned, refused, is_unlisted, dialogue)
     if with_tokens := [rse.name for rse in rses if transfers.uses_tokens(rse)]:
         dialogue.warn(f"copies from other members need X.509 at {', '.join(with_tokens)} too, despite oidc_support")
     added = planned.added
@@ -403,8 +410,11 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
         dialogue.warn(
             f"the account {mirror.account} has only {size(int(quota_bytes))} of quota left there; run '{quota_command}'"
         )
-    for problem in visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms()):
+    problems = progress.short_datasets(tx, added)
+    problems += visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms())
+    for problem in problems:
         dialogue.warn(refusals.describe(problem))
+    return _adapted(problems)
 
 
 def _describe_plan(planned: MirrorPlan, rses: list[LocalRse], dialogue: Dialogue) -> None:
@@ -425,15 +435,11 @@ def _describe_plan(planned: MirrorPlan, rses: list[LocalRse], dialogue: Dialogue
         dialogue.note("  budget:   none, so all later data are copied too")
 
 
-def _warn_of_data(
-    tx: RucioTransaction, planned: MirrorPlan, refused: Counter[MirrorProblem], is_unlisted: bool, dialogue: Dialogue
-) -> None:
-    """Warns of datasets that are not listed yet, get no rule, or lack files at their home."""
+def _warn_of_data(planned: MirrorPlan, refused: Counter[MirrorProblem], is_unlisted: bool, dialogue: Dialogue) -> None:
+    """Warns of datasets that are not listed yet, or get no rule."""
     if is_unlisted:
         dialogue.warn("the node has not scanned all new containers yet, so there may be more; see 'nsync status'")
     elif not planned.after:
         dialogue.warn("no public data match now, so only later ones are copied; check it with 'nsync query'")
     for problem, count in refused.items():
         dialogue.warn(f"no rule for {counted(count, 'dataset')}: {refusals.describe(problem)}")
-    for problem in progress.short_datasets(tx, planned.added):
-        dialogue.warn(f"{problem.text}; {problem.fix}")

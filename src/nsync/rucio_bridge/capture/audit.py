@@ -33,6 +33,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Collection, Sequence
+from enum import Enum
 from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import Connection, Row, delete, insert, select, update
@@ -65,31 +66,41 @@ OWN_BRANCH_PAUSE_MS = 20_000
 with different rows would otherwise correct each other without a pause."""
 
 
-class AuditReason(NamedTuple):
-    """Says why an audit is requested."""
+class AuditKind(str, Enum):
+    """Says why an audit is requested. The values are stored."""
 
-    kind: str
-    """The code that is stored and compared."""
+    MISSED = "missed"
+    """A user's change may have been missed. It is the default of the column, so triggers and
+    administrators give only a text."""
+    OWN_BRANCH = "own-branch"
+    PERIODIC = "periodic"
+    PUBLISHED = "published"
+    OTHER_RSES = "other-rses"
+    MOVED = "moved"
+    GRANTED = "granted"
+    PUBLISH_GRANTED = "publish-granted"
+
+
+class AuditReason(NamedTuple):
+    """The kind of an audit, with what operators read."""
+
+    kind: AuditKind
     text: str
-    """What operators read."""
 
     def columns(self) -> dict[str, str]:
         """Returns the values of a mark with this reason."""
-        return {"kind": self.kind, "reason": self.text}
+        return {"kind": self.kind.value, "reason": self.text}
 
 
-MISSED = "missed"
-"""The kind of all other audits: a user's change may have been missed. It is the default of the
-column, so triggers and administrators give only a text."""
-OWN_BRANCH = AuditReason("own-branch", "another branch of the own log was applied")
-PERIODIC = AuditReason("periodic", "from time to time")
-PUBLISHED = AuditReason("published", "data became public")
-OTHER_RSES = AuditReason("other-rses", "other RSEs are shared")
-MOVED = AuditReason("moved", "the name or the paths of a shared RSE have changed")
-GRANTED = AuditReason("granted", "the grants of replica have changed")
-PUBLISH_GRANTED = AuditReason("publish-granted", "publish was granted")
-ROUTINE_KINDS = [reason.kind for reason in (PERIODIC, PUBLISHED, OTHER_RSES, MOVED, GRANTED, PUBLISH_GRANTED)]
-"""The kinds that do not mean that a user's change was missed."""
+OWN_BRANCH = AuditReason(AuditKind.OWN_BRANCH, "another branch of the own log was applied")
+PERIODIC = AuditReason(AuditKind.PERIODIC, "from time to time")
+PUBLISHED = AuditReason(AuditKind.PUBLISHED, "data became public")
+OTHER_RSES = AuditReason(AuditKind.OTHER_RSES, "other RSEs are shared")
+MOVED = AuditReason(AuditKind.MOVED, "the name or the paths of a shared RSE have changed")
+GRANTED = AuditReason(AuditKind.GRANTED, "the grants of replica have changed")
+PUBLISH_GRANTED = AuditReason(AuditKind.PUBLISH_GRANTED, "publish was granted")
+ROUTINE_KINDS = [kind.value for kind in AuditKind if kind not in (AuditKind.MISSED, AuditKind.OWN_BRANCH)]
+"""The stored kinds that do not mean that a user's change was missed."""
 
 ROOTS_MAX = 1000
 """How many DIDs one mark may name."""
@@ -120,7 +131,7 @@ def request(connection: Connection, reason: Union[AuditReason, str], scope: Opti
     """Requests an audit of all that may be shared, or of all in `scope`. A reason that is only a
     text has the kind MISSED."""
     if isinstance(reason, str):
-        reason = AuditReason(MISSED, reason)
+        reason = AuditReason(AuditKind.MISSED, reason)
     connection.execute(insert(schema.audit).values(**reason.columns(), scope=scope))
     if scope is None:
         connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _AUDITED))
@@ -130,7 +141,8 @@ def request_for_own_branch(connection: Connection) -> None:
     """Requests a full audit, unless one waits for this reason. What another database has said in
     the name of this instance may contradict the rows here (R4.5)."""
     marks = schema.audit.c
-    if connection.execute(select(marks.id).where(marks.kind == OWN_BRANCH.kind, marks.place.is_(None))).first() is None:
+    waiting = select(marks.id).where(marks.kind == AuditKind.OWN_BRANCH.value, marks.place.is_(None))
+    if connection.execute(waiting).first() is None:
         request(connection, OWN_BRANCH)
 
 
@@ -254,7 +266,7 @@ def _is_full(mark: Row[Any]) -> bool:
 
 def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
     """Tells whether this mark requests a full audit that should not begin yet."""
-    if mark.kind == OWN_BRANCH.kind and mark.place is None:
+    if mark.kind == AuditKind.OWN_BRANCH and mark.place is None:
         if backlog.load(connection).lags:  # a restored database first gets back what is known to exist
             return True
         ended = named_values.read(connection, _BRANCH_AUDITED)
@@ -265,7 +277,8 @@ def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
 
 def _can_pause(mark: Row[Any]) -> bool:
     """Tells whether PAUSE_MS applies to a mark: it requests a full audit that has not begun."""
-    return mark.place is None and _is_full(mark) and mark.kind not in (PERIODIC.kind, MOVED.kind, OWN_BRANCH.kind)
+    never_pause = (AuditKind.PERIODIC, AuditKind.MOVED, AuditKind.OWN_BRANCH)
+    return mark.place is None and _is_full(mark) and mark.kind not in never_pause
 
 
 # ---- the audit
@@ -381,7 +394,7 @@ def _end(connection: Connection, mark: Row[Any], now_ms: int) -> None:
     if _is_full(mark):
         named_values.write(connection, _AUDITED, b"%d" % now_ms)
         LOG.info("the full audit has ended")
-    if mark.kind == OWN_BRANCH.kind:
+    if mark.kind == AuditKind.OWN_BRANCH:
         named_values.write(connection, _BRANCH_AUDITED, b"%d" % now_ms)
 
 
