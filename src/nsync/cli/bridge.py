@@ -79,7 +79,7 @@ def audit(json_: bool) -> None:
 def allow(what: str, json_: bool) -> None:
     """Let a scope or a DID share more files than [nsync] publish_max.
 
-    The node then publishes what was held back. The names of these files stay in the logs of all
+    The node then publishes what was paused. The names of these files stay in the logs of all
     members for ever. The permission is remembered, and can be given beforehand. For a scope it
     concerns only [nsync] shared_scopes, and not the PUBLIC collections in it.
 
@@ -91,7 +91,7 @@ def allow(what: str, json_: bool) -> None:
     elif was_held_back:
         click.echo(f"{what} is allowed; the node shares it now, and later additions of any size too")
     else:
-        click.echo(f"{what} is not held back now, and is allowed from now on")
+        click.echo(f"{what} is not paused now, and is allowed from now on")
 
 
 @bridge.command(epilog=examples("nsync bridge rebuild"))

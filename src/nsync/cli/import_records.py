@@ -159,7 +159,7 @@ class _RecordReport:
             things = "files" if code in rules.OF_FILES else "records"
             yield f"{code}: {self._rules[code]} of the {things} {rules.RULES[code]}"
         results = ", ".join(f"{totals[result]} {result}" for result in _RESULTS if totals[result]) or "nothing is done"
-        lacking = f"; {totals['lacking']} incomplete or held back (see above)" if totals["lacking"] else ""
+        lacking = f"; {totals['lacking']} incomplete or blocked (see above)" if totals["lacking"] else ""
         files = f"{counted(totals['files'], 'file')}, {size(totals['bytes'])}"
         dry = "; a dry run, nothing is written" if totals["dry_run"] else ""
         yield f"{self._records} with {files}: {results}{lacking}{dry}"

@@ -106,7 +106,7 @@ def allow(what: str) -> bool:
         else:
             missing = names.no_scope(tx.connection, tx.charter, scope)
         if missing:
-            raise ConfigError(f"{missing}; 'nsync did withheld' lists what is held back")
+            raise ConfigError(f"{missing}; 'nsync did withheld' lists what is paused")
         return operations.allow(tx, Did(scope, name) if colon else Scope(scope))
 
 

@@ -141,7 +141,7 @@ class InstanceSetup:
         self._report_shared_data(at_once, after_approval)
 
         warnings += [f"{attribute}; run '{attribute.fix}'" for attribute in mistyped_attributes]
-        warnings += self._unreachable()
+        warnings += self._unreachable(is_new=self._listed_instance(known) is None)
         warnings += _warnings()
         for text in warnings:
             self.dialogue.warn(adapt_commands(text))
@@ -159,15 +159,15 @@ class InstanceSetup:
             )
         self.dialogue.note("What becomes public later is shared too. What was published cannot be recalled.")
 
-    def _unreachable(self) -> Iterator[str]:
+    def _unreachable(self, is_new: bool) -> Iterator[str]:
         """Says why peers may not reach the node at its URL."""
         url, listen = self.desired.url, self.desired.listen
         if (reason := tls.why_not_called(Instance(self.desired.name, url, ()))) is not None:
             yield f"no peer will call this node: {reason}"
         if self.does_tls and self.desired.certificate and not self._certificate.exists():
             yield "--certificate is that of a proxy, and the node has none of its own; add --proxy, or leave it out"
-        is_new_instance = not self.files.key.exists()  # a host without a node needs no TLS key
-        if self.does_tls and is_new_instance and self._certificate.exists() and not self._tls_key.exists():
+        # A member's other hosts run no node, and need no TLS key.
+        if self.does_tls and is_new and self._certificate.exists() and not self._tls_key.exists():
             yield (
                 f"{self._certificate} is there without its key {self._tls_key}, so the node cannot start here; if it is"
                 " a leftover, delete it and run this again"
@@ -235,7 +235,7 @@ class InstanceSetup:
         is_new = self._listed_instance(known) is None
         if is_new and self.desired.publish_max is None and configured_option("publish_max") is None:
             self.dialogue.note(
-                f"Nothing holds back a publication that is too large; to guard against one, set [nsync] publish_max ="
+                f"Nothing pauses a publication that is too large; to guard against one, set [nsync] publish_max ="
                 f" {PUBLISH_MAX} for the node."
             )
 

@@ -80,8 +80,8 @@ OPTIONS = {
         default=str(HEARD_WITHIN_S),
     ),
     "publish_max": ConfigOption(
-        "If this is 1 or more, a change that would share more new files is [held"
-        " back](shared_data.md#a-limit-on-large-publications). `nsync init` and `nsync join` write 1000000.",
+        "If this is 1 or more, a change that would share more new files is"
+        " [paused](shared_data.md#a-limit-on-large-publications). `nsync init` and `nsync join` write 1000000.",
         default="0",
     ),
     "copies_min": ConfigOption(

@@ -47,7 +47,7 @@ class CatchUpStatus(NamedTuple):
 
     def __str__(self) -> str:
         left = "" if self.seconds_left is None else f"; about {_duration(self.seconds_left)} left"
-        waiting = f"; {counted(self.waiting_records, 'record')} held back until then"
+        waiting = f"; {counted(self.waiting_records, 'record')} postponed until then"
         return left + waiting if self.waiting_records else left
 
 

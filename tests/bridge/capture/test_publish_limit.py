@@ -1,4 +1,4 @@
-"""Tests that `[nsync] publish_max` holds back a large mistake before anything of it is signed."""
+"""Tests that `[nsync] publish_max` pauses a large mistake before anything of it is signed."""
 
 from __future__ import annotations
 

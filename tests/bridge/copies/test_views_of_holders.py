@@ -164,7 +164,7 @@ def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leav
     said = [call.args[0] for call in dialogue.method_calls]
     assert f"nsync charter roots {leaving} --root KEY" in said[0]
     assert re.findall(rf"  {SCOPE}:(\w+)", "".join(said)) == expected
-    assert said[-1].startswith("cannot tell") and messages.NODE_DOWN in said[-1]
+    assert said[-1].startswith(messages.CANNOT_TELL) and messages.NODE_DOWN in said[-1]
 
     dialogue.reset_mock()
     with atlas.bridge.database.reading() as tx:

@@ -202,7 +202,7 @@ def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> Non
     assert status == 200 and state["status"] == json.loads(nsync(cms, "status", "--json").stdout)
     ops = state["status"]["homes"]["atlas"]["here"]["ops"]
     assert ops > 0 and state["homes"] == {
-        "columns": ["organisation: scopes", "cms", "atlas"],
+        "columns": [messages.SCOPES_COLUMN, "cms", "atlas"],
         "rows": [["atlas: atlas", messages.OPS_BEHIND.format(ops), messages.OPS_AHEAD.format(ops)]],
     }
     assert "default-src 'self'" in headers["Content-Security-Policy"]
@@ -275,7 +275,7 @@ def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Si
     expect(listed).to_have_count(20)
     assert rows(page, "#datasets")[:2] == [
         f"atlas:{HOSTILE} | dataset | public | atlas | parked",
-        "atlas:embargoed | dataset | SUSPENDED | atlas | not compared",
+        f"atlas:embargoed | dataset | SUSPENDED | atlas | {messages.NOT_COMPARED}",
     ]
     page.get_by_role("button", name="Next").click()
     expect(listed).to_have_count(2 + CONTAINERS - 20)

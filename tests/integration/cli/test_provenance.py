@@ -109,7 +109,7 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     assert messages.WAITS_FOR_ACKNOWLEDGEMENT.format("atlas") in waiting.stdout
 
     listed = nsync(cms, "did", "list", "--home", "atlas")
-    assert listed.stdout == "atlas:d1  dataset  public  atlas  not compared\n", listed.stderr
+    assert listed.stdout == f"atlas:d1  dataset  public  atlas  {messages.NOT_COMPARED}\n", listed.stderr
     (only,) = said(cms, "did", "list", "--scope", "cms", "--state", "public")["dids"]
     assert (only["did"], only["type"], only["opendata"], only["home"]) == ("cms:c1", "DATASET", "PUBLIC", "cms")
 

@@ -57,11 +57,20 @@ def test_each_command_can_be_killed_at_each_step_and_run_again(member: Callable[
     assert charter(alone)["organisations"][0]["has_left"]
 
 
+def test_a_certificate_without_its_key_is_named(member: Callable[[str], NewMember]) -> None:
+    ska, cms = member("ska"), member("cms")
+    cms.says("init", *cms.described, "--yes")
+    (ska.home / "nsync").mkdir()
+    (ska.home / "nsync/tls.pem").write_bytes((cms.home / "nsync/tls.pem").read_bytes())
+    assert messages.CERTIFICATE_WITHOUT_KEY in ska.says("init", *ska.described, "--yes")
+
+
 def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_path: Path) -> None:
     ska, root, file = member("ska"), tmp_path / "root.key", str(tmp_path / "to-sign.json")
     public = ska.says("charter", "keygen", str(root)).split()[0]
     command = ["init", *ska.described, "--root", public]
     assert messages.NO_ROOT_KEY in ska.says(*command, code=1)
+    assert "--export FILE" in ska.says("init", *ska.described, "--root", str(tmp_path / "offline.key"), code=1)
     ska.says(*command, "--export", file)
     assert messages.NO_SIGNED_VERSION.format(1) in ska.says(*command, "--import", file, code=1)
     ska.says("charter", "sign", file, "--root", str(root), "--yes")

@@ -204,7 +204,7 @@ def test_an_rse_that_the_expression_does_not_select_is_not_called_shared(sites, 
     monkeypatch.setitem(atlas.options, "rse_expression", "tier=7")
     for options in (["--dry-run"], ["--publish"], []):
         said = imported(atlas, records, *options)
-        assert warning in said and advised in said and "and shared" not in said
+        assert warning in said and advised in said and messages.AND_SHARED not in said
     monkeypatch.setitem(atlas.options, "rse_expression", advised)
     assert warning not in imported(atlas, records)
 

@@ -121,7 +121,7 @@ def too_many(subject: Subject) -> Iterator[Fault]:
     for row in islice(withheld.listing(subject.connection, [withheld.TOO_MANY], NAMED_MAX), NAMED_MAX):
         yield Fault.advising(str(row), "Allow it only if they are meant to be public", row.allow_command)
     if (more := count - NAMED_MAX) > 0:
-        yield Fault(f"{more} more are held back", things=more, is_rest=True)
+        yield Fault(f"{more} more are paused", things=more, is_rest=True)
 
 
 def withheld_values(subject: Subject) -> Iterator[Fault]:

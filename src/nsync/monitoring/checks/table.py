@@ -288,7 +288,7 @@ _ROWS = (
                 fix="nsync conflict list", doctor="conflicts",
                 advice="A merge rule preferred one statement to another. Run `nsync conflict list`."),
     HealthCheck("too-many", QUICK, completeness.too_many,
-                "1 large publication is held back", "{} large publications are held back",
+                "1 large publication is paused", "{} large publications are paused",
                 fix="nsync did withheld", doctor="withheld",
                 advice="A scope or a DID has more new files than"
                        " [`publish_max`](shared_data.md#a-limit-on-large-publications). If they are meant to be"

@@ -6,8 +6,7 @@ Files are counted in Rucio's tables before anything is signed, and only up to th
     a DID that is not shared yet  stays private
     a shared collection           stays shared, and shares no new content
 
-Each is a row of `store.withheld` with the code TOO_MANY. Only this module writes these rows. The
-output of `nsync bridge allow` and the log say "held back" for paused.
+Each is a row of `store.withheld` with the code TOO_MANY. Only this module writes these rows.
 """
 
 from __future__ import annotations
@@ -308,7 +307,7 @@ def _list_as_paused(connection: Connection, facts: Iterable[Fact], files_max: in
     rows = [as_paused(fact, files_max) for fact in sorted(facts)]
     withheld.add(connection, rows)
     for row in rows:
-        LOG.warning("held back: %s; %s", row, row.fix)
+        LOG.warning("paused: %s; %s", row, row.fix)
 
 
 def _resume(tx: RucioTransaction, dids: Collection[Did]) -> None:

@@ -35,7 +35,7 @@ def test_doctor_says_the_release_and_names_plugins_that_are_not_shared(tmp_path:
     (tmp_path / "site_policy" / "meta.py").write_text("class Catalogue: pass\n")
     lines = nsync(tmp_path, tmp_path, "doctor", more=f"[metadata]\nplugins = {plugins}\n").stdout.splitlines()
     assert {f"ok      rucio: release {release.installed()}", "ok      rucio packages"} <= set(lines)
-    (note,) = (line for line in lines if "metadata plugins" in line)
+    (note,) = (line for line in lines if messages.METADATA_PLUGINS in line)
     assert note.startswith("note ") and "site_policy.meta.Catalogue" in note and "JSONDidMeta" not in note
 
 
