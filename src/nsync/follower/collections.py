@@ -30,10 +30,14 @@ class Finisher:
 
     def __init__(self, namespace: Namespace) -> None:
         self._namespace = namespace
-        self._checks: dict[tuple[Did, bool], ContentCheck] = {}
-        """The checks that have begun and not ended."""
         self._results: dict[Did, Optional[Misfit]] = {}
         """What an interrupted `finish` has found so far."""
+        self._open_check: dict[tuple[Did, bool], ContentCheck] = {}
+        """The one check that it was doing."""
+
+    def forget(self) -> None:
+        """Lets an interrupted `finish` begin again."""
+        self._results, self._open_check = {}, {}
 
     def finish(self, site: Site, dids: Iterable[Did]) -> list[Misfit]:
         """Finishes the follower's collections among `dids`, and returns those that must wait.
@@ -52,7 +56,7 @@ class Finisher:
                     self._results[did] = self._finish_one(site, row, must_publish, is_open_data=did in states)
                 if (misfit := self._results[did]) is not None:
                     misfits.append(misfit)
-        self._results.clear()
+        self.forget()
         return misfits
 
     def _finish_one(self, site: Site, row: Any, must_publish: bool, is_open_data: bool) -> Optional[Misfit]:
@@ -70,12 +74,13 @@ class Finisher:
         """Says what is wrong with the content of a collection here; None if it is whole."""
         # A check that began before the home published it may not cover what is published.
         key = (collection, must_publish)
-        check = self._checks.setdefault(key, ContentCheck(self._namespace, collection))
+        check = self._open_check.pop(key, None) or ContentCheck(self._namespace, collection)
         while (page_size := check.compare_page(site)) is not None:
             site.children_read += page_size
             if site.children_read > site.reads_max:
+                self._open_check = {key: check}
                 raise RoundIsFull
-        return self._checks.pop(key).flaw
+        return check.flaw
 
 
 def _write(site: Site, did: Did, row: Any, publish: bool) -> None:

@@ -13,7 +13,7 @@ from rucio.db.sqla.models import DataIdentifierAssociation as Link
 from sqlalchemy import func, select
 
 from nsync import Did, Namespace
-from nsync.follower.site import PAGE_DIDS, Site, at, child_of, did_of, pages
+from nsync.follower.site import PAGE_DIDS, READS_PER_WRITE, Site, at, child_of, did_of, pages
 
 
 class ContentCheck:
@@ -42,7 +42,7 @@ class ContentCheck:
             count = select(func.count()).select_from(Link).where(*at(Link, self._site.key(collection)))
             if self._site.session.execute(count).scalar() != stated_count:
                 yield from self._find_withdrawn(collection)
-            yield 1
+            yield READS_PER_WRITE  # even an empty collection takes its queries
 
     def _find_missing(self, collection: Did) -> Iterator[int]:
         try:

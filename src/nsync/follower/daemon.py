@@ -140,8 +140,13 @@ class _Daemon:
             )
         if report.resolved_misfits:
             logger(logging.INFO, "%d misfits are resolved", len(report.resolved_misfits))
-        if report.waits_for_sidecar:
+        if report.waits_for_sidecar and not report.has_more:
             logger(logging.WARNING, "waiting until the sidecar has caught up with its peers; its node must run")
+        elif report.has_more and not report.dids_compared:
+            work = (
+                "looking for suspensions" if report.has_suspensions_left else "checking whether collections are whole"
+            )
+            logger(logging.INFO, "%s; lag %d s", work, lag_s)
         elif report.dids_compared:
             task = position.task
             progress = "all changes are written" if task is None else f"next: {task.phase.value} after {task.after}"

@@ -7,6 +7,7 @@ rule_enable` is set, and refuses to suspend what was never PUBLIC here.
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Any, Optional
@@ -18,7 +19,7 @@ from rucio.db.sqla.models import OpenDataDid, OpenDataMeta
 from sqlalchemy import delete, insert, select, update
 
 from nsync import Did, DidEntry
-from nsync.follower.site import Followed, Note, Site, at, did_of, refusal_of
+from nsync.follower.site import Followed, Note, Site, at, did_of, pages, refusal_of
 from nsync.follower.state import Code
 
 PUBLIC, SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED
@@ -39,9 +40,15 @@ def set_state(site: Site, did: Did, state: OpenDataDIDState) -> None:
 def suspend(site: Site, dids: Collection[Did]) -> None:
     """Suspends those of `dids` that are PUBLIC here, and are the follower's."""
     public = [did for did, state in states(site, dids).items() if state == PUBLIC and did in dids]
+    names_by_scope = defaultdict(list)
     for did, row in site.did_rows(public).items():
         if site.is_followed(row):
-            set_state(site, did, SUSPENDED)
+            names_by_scope[row.scope].append(row.name)
+            site.relisted.add(did)
+    for scope, all_names in names_by_scope.items():
+        for names in pages(all_names):
+            rows = update(OpenDataDid).where(OpenDataDid.scope == scope, OpenDataDid.name.in_(names))
+            site.session.execute(rows.values(state=SUSPENDED))
 
 
 def write(site: Site, followed: Followed, note: Note) -> None:

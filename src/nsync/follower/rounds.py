@@ -57,6 +57,7 @@ class Report(NamedTuple):
     waits_for_sidecar: bool
     has_more: bool
     """Whether another round would have work at once."""
+    has_suspensions_left: bool
 
 
 class Follower:
@@ -68,7 +69,13 @@ class Follower:
         self.namespace, self.vo, self.bulk = namespace, vo, bulk
         self.storage = storage or StorageOptions()
         self.changed: Optional[ChangedDids] = None
-        self.finisher = Finisher(namespace)
+        # A retry comes between the rounds of a task, and must not disturb its check.
+        self.task_finisher, self.retry_finisher = Finisher(namespace), Finisher(namespace)
+
+    def forget_checks(self) -> None:
+        """Lets the checks of collections that span rounds begin again."""
+        self.task_finisher.forget()
+        self.retry_finisher.forget()
 
     def round(self, retry: bool = False, compare: bool = False, accept_restore: bool = False) -> Report:
         """Does one round. `retry` tries the misfits now, and `compare` starts a comparison of
@@ -76,7 +83,7 @@ class Follower:
         try:
             return self._round(retry, compare, accept_restore)
         except BaseException:
-            self.finisher = Finisher(self.namespace)  # it may have seen rows that are rolled back
+            self.forget_checks()  # they may have seen rows that are rolled back
             raise
 
     def _round(self, retry: bool, compare: bool, accept_restore: bool) -> Report:
@@ -98,12 +105,13 @@ class Follower:
                     dids_compared, relisted = this_round.dids_compared, this_round.listings()
                 _note_lag(state.position, _has_work(state.position, namespace))
                 has_more = _can_work(state.position, namespace)
+                is_suspending = not suspensions.are_written(state.position, namespace)
             state.save()
         # Only after the commit, or a reader could fill the cache with the old rows again.
         for did in relisted:
             foreign.forget_listing(did)
         new, resolved = state.new_misfits(), state.resolved_misfits()
-        return Report(state.position, dids_compared, state.misfits(), new, resolved, waits, has_more)
+        return Report(state.position, dids_compared, state.misfits(), new, resolved, waits, has_more, is_suspending)
 
 
 def is_behind(position: Position, namespace: Namespace) -> bool:
@@ -161,10 +169,13 @@ class _Round:
     def run(self) -> None:
         """Does steps 2 to 5."""
         suspensions.write(self._site, self._position)
+        if self._site.has_met_withdrawal:
+            self._follower.forget_checks()  # they may have passed the withdrawn DID
         if not suspensions.are_written(self._position, self._namespace):
             return
         # Meanwhile the namespace shows a moment of the past, perhaps with data that are withdrawn.
         if self._namespace.is_catching_up():
+            self._follower.forget_checks()
             return
         self._replace_all(Kind.RSE, RseWriter(self._site, self._own_instances, self._follower.storage).write())
         # The position has not moved past what is interrupted, so the next round comes to it again.
@@ -197,9 +208,10 @@ class _Round:
     def _retry(self) -> None:
         position, before = self._position, self._state.misfits(Kind.DID, Kind.COLLECTION)
         listed = sorted({Did(misfit.scope, misfit.name) for misfit in before if not misfit.name.endswith(CUT)})
-        for page in pages(listed):
-            self._write(page)
-        self._finish(listed)
+        misfits = [misfit for page in pages(listed) for misfit in dids.write_page(self._site, page)]
+        # The list changes only afterwards. If this is interrupted, the next round needs all of it.
+        self._finish(listed, self._follower.retry_finisher)
+        self._state.replace(Kind.DID, [(did.scope, did.name) for did in listed], misfits)
         still_listed = len(self._state.misfits(Kind.DID, Kind.COLLECTION))
         # What fits now may have been the cause of others, so these get another try at once.
         position.retry_at_s = 0 if 0 < still_listed < len(before) else time.time() + RETRY_S
@@ -241,7 +253,7 @@ class _Round:
         elif task.phase == Phase.LEFTOVERS:
             self._write_leftovers(page)
         else:
-            self._finish(page)
+            self._finish(page, self._follower.task_finisher)
         self.dids_compared += len(page)
         if next(remaining, None) is not None:
             task.after = page[-1]
@@ -250,7 +262,7 @@ class _Round:
 
     def _end_phase(self, task: Task) -> None:
         position, task.after = self._position, None
-        self._follower.finisher = Finisher(self._follower.namespace)  # what it has left is outdated
+        self._follower.task_finisher.forget()  # a comparison may have replaced its task
         if task.phase == Phase.ROWS and task.is_comparison:
             task.phase = Phase.LEFTOVERS
         elif task.phase != Phase.COLLECTIONS:
@@ -296,8 +308,8 @@ class _Round:
             shown = self._namespace.details(candidates)
             self._write([did for did in candidates if did not in shown])
 
-    def _finish(self, changed: list[Did]) -> None:
+    def _finish(self, changed: list[Did], finisher: Finisher) -> None:
         """A container may have waited only for these, so it is tried with them."""
         tried = self._site.with_ancestors(changed)
-        misfits = self._follower.finisher.finish(self._site, tried)
+        misfits = finisher.finish(self._site, tried)
         self._state.replace(Kind.COLLECTION, [(did.scope, did.name) for did in tried], misfits)

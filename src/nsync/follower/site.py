@@ -55,6 +55,8 @@ class Site:
     """How many DIDs this round may read for suspensions, and again to check collections."""
     children_read: int = 0
     """How many it has read to check collections."""
+    has_met_withdrawal: bool = False
+    """Whether the changes that it has read for suspensions may have a withdrawal."""
     rse_ids: dict[Rse, str] = field(default_factory=dict)
     """The foreign RSEs that exist here."""
     created: set[Did] = field(default_factory=set)

@@ -34,15 +34,18 @@ def _read_feed(site: Site, position: Position, reads_max: int) -> None:
     """Reads changes until the round is full, or one of them needs a review."""
     reads = 0
     for change in site.namespace.changes(since=position.suspensions_cursor):
-        position.suspensions_cursor = change.cursor
         changed = [] if change.read_all else list(islice(change.dids("all"), reads_max + 1))
+        if change.read_all or site.namespace.withdrawn(did for did, entry in changed if entry is None):
+            site.has_met_withdrawal = True
         if change.read_all or len(changed) > reads_max:
-            position.must_review = True
+            # The review sees the present state, so it stands for all later changes too.
+            position.must_review, position.suspensions_cursor = True, site.namespace.cursor()
             return
         # Most changed DIDs are files without a state. They need no query.
         ended = [did for did, entry in changed if entry is None or entry.opendata == "SUSPENDED"]
         for page in pages(ended):
             opendata.suspend(site, set(page))
+        position.suspensions_cursor = change.cursor
         reads += max(len(changed), READS_PER_WRITE)  # a small change still takes its queries
         if reads >= reads_max:
             return

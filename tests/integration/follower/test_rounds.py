@@ -151,6 +151,45 @@ def test_large_collections_that_are_not_whole_hold_nothing_up(site, children_rea
     assert [misfit.name for misfit in report.misfits if misfit.code == state.Code.NOT_WHOLE] == ["a", "b"]
 
 
+def test_retries_do_not_restart_the_checks_of_a_task(site, children_read):
+    site.follow(files("first", 0))
+    with site.session() as session:
+        root = InternalAccount("root", vo=VO)
+        did.add_dids([{**site.key(f"{name}.029"), "type": "DATASET"} for name in "abc"], root, session=session)
+    site.publish([public(name, 30) for name in "abc"])
+    follower = rounds.Follower(site.sidecar, VO, bulk=3)
+    follow_until_checked(site, follower, children_read)
+    while (report := follower.round(retry=True)).position.task is not None:
+        assert len(children_read) < 1000
+    assert [misfit.name for misfit in report.misfits if misfit.code == state.Code.NOT_WHOLE] == ["a", "b", "c"]
+
+
+def test_a_large_collection_that_fits_at_a_retry_becomes_public(site, children_read):
+    site.follow(files("first", 0))
+    with site.session() as session:
+        did.add_dids([{**site.key("0"), "type": "DATASET"}], InternalAccount("root", vo=VO), session=session)
+    site.publish(files("a", 50), nsync.container("atlas.open:0"), nsync.attach("atlas.open:0", "atlas.open:a"))
+    assert site.follow(nsync.opendata("atlas.open:0", "PUBLIC"))["atlas.open:0"] == "local-name"
+    with site.session() as session:
+        session.execute(delete(models.DataIdentifier).where(models.DataIdentifier.name == "0"))
+    follower = rounds.Follower(site.sidecar, VO, bulk=2)
+    report = follower.round(retry=True)
+    while report.has_more:
+        report = follower.round()
+    assert (site.state("0"), report.misfits) == ("PUBLIC", [])
+
+
+def test_a_file_that_is_withdrawn_during_the_check_is_never_public(site, children_read):
+    site.publish(public("a", 50))
+    follower = rounds.Follower(site.sidecar, VO, bulk=2)
+    follow_until_checked(site, follower, children_read)
+    name = children_read[0][0].name
+    site.publish(withdrawal(name))
+    while follower.round().has_more:
+        assert site.state("a") != "PUBLIC" or name not in site.content("a")
+    assert (site.state("a"), len(site.content("a"))) == ("PUBLIC", 49)
+
+
 @pytest.mark.parametrize("later", ["SUSPENDED", "withdrawn", "PUBLIC"])
 def test_a_change_during_the_check_of_a_collection_counts(site, children_read, later):
     site.follow()

@@ -189,7 +189,7 @@ class Repairer:
         """Tells whether the reference files fail too. Those with a reason of their own do not
         count: a damaged one, or one that Rucio has begun to replace or delete meanwhile."""
         references = self._pool.references(rse)
-        versions_read: dict[Did, str] = {}
+        has_asked_again = False
         while self._pool.fails_for_others(rse, own):
             tried = references.others_than(own.did)
             files = [copy.did for copy in tried]
@@ -197,17 +197,18 @@ class Repairer:
                 rows_now = local_copies.of_files(tx.session, files)
                 findings = bad_copies.of(tx.connection, rse.id, files)
             useless = {did for did, finding in findings.items() if finding.finding == checks.DAMAGED}
-            must_ask_again = False
+            is_touched = False
             for copy in tried:
                 row = rows_now.get((rse.id, copy.did))
                 if row is None or not row.is_available or row.path != copy.path:
                     useless.add(copy.did)
-                elif row.version != versions_read.get(copy.did, copy.version):
-                    # It may have been away for a moment, or only have got a lock.
-                    versions_read[copy.did] = row.version
-                    must_ask_again = True
-            if not useless and not must_ask_again:
-                return True
+                elif row.version != copy.version:
+                    is_touched = True
+            if not useless:
+                # A touched file may have been away for a moment, or only have got a lock.
+                if has_asked_again or not is_touched:
+                    return True
+                has_asked_again = True
             references.discard(useless)
         return False
 
