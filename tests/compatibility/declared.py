@@ -24,7 +24,7 @@ NAMED = ("nsync.rucio_bridge.plugin.NsyncDidMeta", "nsync.cli.main.main", "nsync
 """Names what is public beside the `__all__` of MODULES, the errors, and the documents' imports."""
 OPAQUE = ("Deferred",)
 """Types that programs only pass back to nsync, so that their content is not public."""
-MADE_BY_NSYNC = ("Change", "Delta", "Gossiping")
+MADE_BY_NSYNC = ("Change", "ChangeStream", "Delta", "Gossiping")
 """Types whose constructors are not public."""
 
 _IMPORT = re.compile(r"^\s*from (nsync[\w.]*) import ([\w, ]+)$", re.MULTILINE)
@@ -217,6 +217,14 @@ def commands() -> Iterator[tuple[str, click.Command]]:
             due += [(f"{name} {one}", command.get_command(context, one)) for one in command.list_commands(context)]
 
 
+def program_lines() -> list[str]:
+    """Returns the lines about all commands, and about the follower in a release that has it."""
+    programs = list(commands())
+    if importlib.util.find_spec("nsync.cli.follow") is not None:
+        programs.append(("rucio-nsync-follow", pkgutil.resolve_name("nsync.cli.follow.follow")))
+    return [line for name, command in programs for line in command_lines(name, command)]
+
+
 def command_lines(name: str, command: click.Command) -> Iterator[str]:
     """Yields the lines about one command: what it needs, each argument, option and choice, and its
     exit codes."""
@@ -238,7 +246,7 @@ def command_lines(name: str, command: click.Command) -> Iterator[str]:
 def exit_codes(command: click.Command) -> list[int]:
     """Returns the exit codes that the help of a command names."""
     text = (command.help or "").partition("Exit codes")[2]
-    return [int(code) for code in re.findall(r"[:,;]\s+(\d+)\s", text)]
+    return [int(code) for code in re.findall(r"(?:[:,;]|also)\s+(\d+)\s", text)]
 
 
 def command_holds(line: str, present: set[str]) -> bool:

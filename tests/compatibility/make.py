@@ -52,7 +52,6 @@ def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres:
     commit = os.environ["NSYNC_COMMIT"]
     release = f"{nsync.__version__}-{commit}" if ".dev" in nsync.__version__ else nsync.__version__
     (HERE / "surfaces" / f"{release}.txt").unlink(missing_ok=True)  # the copy of an earlier attempt
-    commands = [line for one in declared.commands() for line in declared.command_lines(*one)]
     (directory := tmp_path / "curators").mkdir()
     with postgres_server.database(template=rucio_on_postgres) as url:
         curators = curating.curators(template_database, url, directory)
@@ -60,7 +59,7 @@ def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres:
         f"# What nsync {release} offers beyond the other lists (docs/compatibility.md). Do not edit it.\n",
         f"# Written by: python -m tests.compatibility.make {commit}\n",
         section("python", declared.python_lines(root)),
-        section("commands", [*commands, *entry_points(root)]),
+        section("commands", [*declared.program_lines(), *entry_points(root)]),
         section("operators", observed.operators(template_database, tmp_path)),
         section("users", observed.users(tmp_path)),
         section("curators", curators),

@@ -42,7 +42,7 @@ def test_python_names_and_signatures_hold() -> None:
 
 
 def test_commands_and_their_options_hold() -> None:
-    present = {line for one in declared.commands() for line in declared.command_lines(*one)}
+    present = set(declared.program_lines())
     present.update(make.entry_points(ROOT))
     assert [line for line in pinned("commands") if not declared.command_holds(line, present)] == []
 

@@ -59,7 +59,7 @@ class LibraryDatabase:
     """Holds the database of one `Namespace`, and the key with which it signs there."""
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey], moment: Optional[Transaction]) -> None:
-        self.log, log.guard = log, self.guard
+        self.log, log._guard = log, self.guard
         self.key = key
         self._process = os.getpid()
         self._fork_problems = guards.ForkProblems()

@@ -59,7 +59,7 @@ class PeerLog:
         self.charter = charter
         self._verify = verify
         # This surrounds each use of the database, and is told whether that writes.
-        self.guard: Callable[[bool], AbstractContextManager[None]] = lambda _: nullcontext()
+        self._guard: Callable[[bool], AbstractContextManager[None]] = lambda _: nullcontext()
         self._refused: dict[bytes, float] = {}
         """The digests of refused documents. The value is the time (s of the monotonic clock)
         until which peers should not send them."""
@@ -74,12 +74,12 @@ class PeerLog:
 
     @contextmanager
     def _reading(self) -> Iterator[Transaction]:
-        with self.guard(False), single_statements.connect(self.engine) as connection:
+        with self._guard(False), single_statements.connect(self.engine) as connection:
             yield self._transaction(connection)
 
     @contextmanager
     def _writing(self) -> Iterator[Transaction]:
-        with self.guard(True), writing(self.engine) as connection:
+        with self._guard(True), writing(self.engine) as connection:
             require_charter(connection, self.charter)
             yield self._transaction(connection)
 
@@ -89,7 +89,7 @@ class PeerLog:
         """Returns all documents that are known here, by their digests. The text is "" for one that
         was refused a short time ago."""
         refused = {digest: "" for digest, until_s in self._refused.items() if time.monotonic() < until_s}
-        with self.guard(False), self.engine.connect() as connection:
+        with self._guard(False), self.engine.connect() as connection:
             return {**refused, **documents.texts(connection)}
 
     def documents_digest(self) -> bytes:
@@ -106,7 +106,7 @@ class PeerLog:
                 decoded.append(decode(text))
             except ConfigError as error:
                 malformed.append(str(error))
-        with self.guard(True), writing(self.engine) as connection:  # this needs no charter
+        with self._guard(True), writing(self.engine) as connection:  # this needs no charter
             is_new, reasons = documents.learn(
                 connection, decoded, lambda: self._transaction(connection).unknown_authors()
             )
@@ -119,7 +119,7 @@ class PeerLog:
     def ask_to_join(self, request: bytes, now_ms: int) -> None:
         """Stores the request of an organisation that has an invitation. Raises NotAuthorised, or
         ConfigError."""
-        with self.guard(True), writing(self.engine) as connection:
+        with self._guard(True), writing(self.engine) as connection:
             organisation = join_requests.ask(connection, request, now_ms)
         LOG.warning(
             "%s wants to join the federation; review its request with 'nsync approve %s'", organisation, organisation
