@@ -169,10 +169,13 @@ def sign_file(path: Path, roots: Iterable[Path], dialogue: Dialogue) -> None:
     """Signs what was exported to `path` with the root keys in the files `roots`."""
     known, made = read_export(path)
     charters = [charter_body(document) for document in (*known, *made) if document.kind == CHARTER]
-    listed_roots = roots_of([organisation for charter in charters for organisation in charter.organisations])
+    members = [organisation for charter in charters for organisation in charter.organisations]
+    # The roots of an organisation that asks to join are in its request, and in no charter yet.
+    authors = {manifest_body(document).organisation for document in made if document.kind != CHARTER}
+    is_joining = not authors <= {member.name for member in members}
     keys = {root: SigningKey.load(root) for root in roots}
     for root, key in keys.items():
-        if key.public not in listed_roots:
+        if not is_joining and key.public not in roots_of(members):
             raise ConfigError(
                 f"nothing is signed: no charter in {path} lists {root} as a root key; name another --root"
             )

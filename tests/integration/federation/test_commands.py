@@ -86,6 +86,22 @@ def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_p
     assert [one["ends"] is None for one in keys] == [False, True]
 
 
+def test_a_new_member_joins_with_a_root_key_that_is_elsewhere(
+    member: Callable[[str], NewMember], tmp_path: Path
+) -> None:
+    ska, dune, root, file = member("ska"), member("dune"), str(tmp_path / "root.key"), str(tmp_path / "to-sign.json")
+    ska.says("init", *ska.described)
+    ska.start()
+    wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
+    command = ["join", ska.invitation(), *dune.described, "--root", dune.says("charter", "keygen", root).split()[0]]
+    dune.says(*command, "--export", file)
+    dune.says("charter", "sign", file, "--root", root, "--yes")
+    joining = dune.start(*command, "--import", file)
+    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    ska.says("approve", "dune", "--yes")
+    assert joining.ended() == 0 and not (dune.home / "nsync" / "root.key").exists(), joining.said()
+
+
 def test_two_who_founded_a_federation_each_come_together(member: Callable[[str], NewMember]) -> None:
     ska, dune = member("ska"), member("dune")
     for one in (ska, dune):
