@@ -128,7 +128,7 @@ def _print(status: Status) -> None:
     elif (lag_s := _lag_s(status)) is None:
         click.echo("The sidecar has changes that no round has seen yet. If this lasts, start rucio-nsync-follow.")
     else:
-        click.echo(f"Changes have been waiting for {lag_s} s.")
+        click.echo(f"Changes have been waiting for {lag_s} s. Next: {status.position.task or 'reading them'}.")
     if not status.sidecar_runs:
         click.echo("The sidecar's node is not running, so no change of other members arrives. Start it: nsync serve")
     if status.misfits:

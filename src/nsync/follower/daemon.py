@@ -139,25 +139,24 @@ class _Daemon:
                 logging.WARNING, "%s %s: %s [%s]", misfit.kind.value, misfit.subject, misfit.reason, misfit.code.value
             )
         if report.resolved_misfits:
-            logger(logging.INFO, "%d misfits are resolved", len(report.resolved_misfits))
+            logger(logging.INFO, "resolved misfits: %d", len(report.resolved_misfits))
+        if report.dids_suspended:
+            logger(logging.INFO, "suspended DIDs: %d", report.dids_suspended)
         if report.waits_for_sidecar and not report.has_more:
             logger(logging.WARNING, "waiting until the sidecar has caught up with its peers; its node must run")
-        elif report.has_more and not report.dids_compared:
-            work = (
-                "looking for suspensions" if report.has_suspensions_left else "checking whether collections are whole"
-            )
-            logger(logging.INFO, "%s; lag %d s", work, lag_s)
-        elif report.dids_compared:
-            task = position.task
-            progress = "all changes are written" if task is None else f"next: {task.phase.value} after {task.after}"
-            logger(
-                logging.INFO,
-                "compared %d DIDs; lag %d s; %d misfits; %s",
-                report.dids_compared,
-                lag_s,
-                len(report.misfits),
-                progress,
-            )
+        elif report.dids_compared or report.has_more:
+            numbers = (report.dids_compared, len(report.misfits), lag_s)
+            logger(logging.INFO, "compared DIDs: %d; misfits: %d; lag: %d s; %s", *numbers, _next_work(report))
+
+
+def _next_work(report: Report) -> str:
+    if not report.has_more:
+        return "all changes are read"
+    if report.has_suspensions_left:
+        return "next: looking for suspensions"
+    if time.time() >= report.position.retry_at_s:
+        return "next: trying the misfits again"
+    return f"next: {report.position.task or 'later changes'}"
 
 
 def read_options() -> Options:

@@ -45,6 +45,7 @@ def suspend(site: Site, dids: Collection[Did]) -> None:
         if site.is_followed(row):
             names_by_scope[row.scope].append(row.name)
             site.relisted.add(did)
+            site.suspended_count += 1
     for scope, all_names in names_by_scope.items():
         for names in pages(all_names):
             rows = update(OpenDataDid).where(OpenDataDid.scope == scope, OpenDataDid.name.in_(names))

@@ -31,7 +31,7 @@ def write(site: Site, followed: Followed, note: Note) -> None:
         elif did_of(row) in followed and followed[did_of(row)] is None:
             gone_with_copies.add(did_of(row))
     for did in site.namespace.withdrawn(gone_with_copies):
-        note(did, Code.WITHDRAWN, "its home has withdrawn it, and this site has a copy; end the rules that lock it")
+        note(did, Code.WITHDRAWN, "its home has withdrawn it; the reaper deletes its replica once no rule locks it")
     new, changed = [], []
     for did, details in followed.items():
         stated = {} if details is None else _stated(site, details, note)

@@ -51,6 +51,7 @@ class Report(NamedTuple):
 
     position: Position
     dids_compared: int
+    dids_suspended: int
     misfits: list[Misfit]
     new_misfits: list[Misfit]
     resolved_misfits: list[Misfit]
@@ -94,7 +95,7 @@ class Follower:
                 state.position.retry_at_s = 0
             if accept_restore:
                 state.position.applied_ops = {}
-            dids_compared, relisted = 0, set[Did]()
+            dids_compared, dids_suspended, relisted = 0, 0, set[Did]()
             # The snapshot comes after the lock, so it is never older than what is written already.
             with self.namespace.snapshot() as namespace:
                 waits = must_wait(state.position, namespace)
@@ -102,7 +103,8 @@ class Follower:
                     state.position.applied_ops = namespace.applied_ops()
                     this_round = _Round(self, session, namespace, state)
                     this_round.run()
-                    dids_compared, relisted = this_round.dids_compared, this_round.listings()
+                    dids_compared, dids_suspended = this_round.dids_compared, this_round.dids_suspended()
+                    relisted = this_round.listings()
                 _note_lag(state.position, _has_work(state.position, namespace))
                 has_more = _can_work(state.position, namespace)
                 is_suspending = not suspensions.are_written(state.position, namespace)
@@ -110,8 +112,8 @@ class Follower:
         # Only after the commit, or a reader could fill the cache with the old rows again.
         for did in relisted:
             foreign.forget_listing(did)
-        new, resolved = state.new_misfits(), state.resolved_misfits()
-        return Report(state.position, dids_compared, state.misfits(), new, resolved, waits, has_more, is_suspending)
+        misfits = (state.misfits(), state.new_misfits(), state.resolved_misfits())
+        return Report(state.position, dids_compared, dids_suspended, *misfits, waits, has_more, is_suspending)
 
 
 def is_behind(position: Position, namespace: Namespace) -> bool:
@@ -192,6 +194,10 @@ class _Round:
         """Returns the open data whose listings this round may have changed."""
         return set(opendata.states(self._site, self._site.with_ancestors(self._site.relisted | self._site.resized)))
 
+    def dids_suspended(self) -> int:
+        """Returns how many DIDs it has suspended ahead of the task."""
+        return self._site.suspended_count
+
     def _dids_left(self) -> int:
         return self._follower.bulk - self.dids_compared - self._site.children_read // READS_PER_WRITE
 
@@ -249,9 +255,9 @@ class _Round:
         while page and not is_storable(page[-1]) and (following := next(remaining, None)) is not None:
             page.append(following)
         if task.phase == Phase.ROWS:
-            self._write(page)
+            self._write(task, page)
         elif task.phase == Phase.LEFTOVERS:
-            self._write_leftovers(page)
+            self._write_leftovers(task, page)
         else:
             self._finish(page, self._follower.task_finisher)
         self.dids_compared += len(page)
@@ -271,7 +277,10 @@ class _Round:
             position.cursor, position.task, self._follower.changed = task.until, None, None
             if task.is_comparison:
                 position.compared_at_s = time.time()
-                position.retry_at_s = 0  # it has not met the misfits that are gone
+            # A misfit may have waited for a later DID of the task. And a comparison has not met the
+            # misfits that are gone.
+            if task.has_new_misfits or task.is_comparison:
+                position.retry_at_s = 0
 
     def _remaining_in_feed(self, task: Task) -> Optional[Iterator[Did]]:
         changed = self._changed_dids(task.until)
@@ -289,15 +298,14 @@ class _Round:
 
     # ---- the work of the phases
 
-    def _write(self, page: list[Did]) -> None:
+    def _write(self, task: Task, page: list[Did]) -> None:
         listed_before = len(self._state.misfits(Kind.DID))
         misfits = dids.write_page(self._site, page) if page else []
         self._state.replace(Kind.DID, [(did.scope, did.name) for did in page], misfits)
-        # A DID can wait for one that comes later in the same task, so the retry must not be far.
         if len(self._state.misfits(Kind.DID)) > listed_before:
-            self._position.retry_at_s = 0
+            task.has_new_misfits = True
 
-    def _write_leftovers(self, page: list[Did]) -> None:
+    def _write_leftovers(self, task: Task, page: list[Did]) -> None:
         """Writes those DIDs of `page` that the namespace does not show. It also finds this site's
         own DIDs that have left the namespace, and are still in these collections."""
         link = DataIdentifierAssociation
@@ -306,7 +314,7 @@ class _Round:
         own_children = map(child_of, self._site.rows(query, link.scope, link.name, page))
         for candidates in pages([*page, *set(own_children)]):
             shown = self._namespace.details(candidates)
-            self._write([did for did in candidates if did not in shown])
+            self._write(task, [did for did in candidates if did not in shown])
 
     def _finish(self, changed: list[Did], finisher: Finisher) -> None:
         """A container may have waited only for these, so it is tried with them."""

@@ -55,6 +55,7 @@ class Site:
     """How many DIDs this round may read for suspensions, and again to check collections."""
     children_read: int = 0
     """How many it has read to check collections."""
+    suspended_count: int = 0
     has_met_withdrawal: bool = False
     """Whether the changes that it has read for suspensions may have a withdrawal."""
     rse_ids: dict[Rse, str] = field(default_factory=dict)

@@ -49,6 +49,12 @@ class Task:
     phase: Phase = Phase.ROWS
     after: Optional[Did] = None
     """The last DID that is done in this phase."""
+    has_new_misfits: bool = False
+
+    def __str__(self) -> str:
+        work = {Phase.ROWS: "writing DIDs", Phase.LEFTOVERS: "looking for DIDs that have left"}
+        after = "" if self.after is None else f" after {self.after}"
+        return work.get(self.phase, "closing and publishing collections") + after
 
 
 @dataclass
@@ -226,7 +232,7 @@ def _written_position(position: Position) -> str:
 def _read_position(text: str) -> Position:
     values = json.loads(text)
     if (task := values["task"]) is not None:
-        values["task"] = Task(task["until"], task["is_comparison"], Phase(task["phase"]), _read_did(task["after"]))
+        values["task"] = Task(**{**task, "phase": Phase(task["phase"]), "after": _read_did(task["after"])})
     values["reviewed_until"] = _read_did(values.get("reviewed_until"))
     return Position(**values)
 

@@ -12,7 +12,7 @@ from sqlalchemy import delete, select, update
 
 import nsync
 from nsync import Namespace
-from nsync.follower import changes, content, rounds, state
+from nsync.follower import changes, content, dids, rounds, state
 from nsync.follower import site as follower_site
 from nsync.store import feed
 from tests.support.follower.site import VO, files, public, sidecar_in, withdrawal
@@ -223,8 +223,18 @@ def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, 
         assert site.state("a") is None
         report = site.round()
         left, before = [site.state(name) for name in names].count("PUBLIC"), left
-        assert 0 < before - left <= 20 and (report.has_more or not left)
+        assert 0 < before - left == report.dids_suspended <= 20 and (report.has_more or not left)
     assert (site.follow(), site.state("a")) == ({}, None if is_catching_up else "PUBLIC")
+
+
+def test_new_misfits_are_tried_again_only_after_their_task(site, monkeypatch):
+    site.follow(public("a", 12))
+    site.add_copies(*(f"a.{number:03}" for number in range(12)))
+    site.options["bulk"] = 2
+    written, write_page = [], dids.write_page
+    monkeypatch.setattr(dids, "write_page", lambda at, page: written.extend(page) or write_page(at, page))
+    assert len(site.follow(withdrawal("a"))) == 12
+    assert len(written) == 13 + 12
 
 
 def test_content_that_comes_during_a_task_is_waited_for(site):
