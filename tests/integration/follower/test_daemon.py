@@ -60,6 +60,9 @@ def test_the_exit_code_says_whether_all_is_written(site, options, caplog):
                 4,
                 [("atlas.open:a b", "bad-name")],
             )
+    assert {key: type(value) for key, value in status["misfits"][0].items()} == dict.fromkeys(
+        ("kind", "subject", "code", "reason"), str
+    ), "these keys are public"
     assert caplog.text.count("[bad-name]") == 1
     assert (metric("misfits", code="bad-name"), metric("lag_seconds")) == (1, 0)
 
