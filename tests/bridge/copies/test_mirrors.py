@@ -38,9 +38,9 @@ def test_a_mirror_copies_present_and_later_data_and_its_removal_needs_a_word(eit
     belle2.publish_dataset("belle2", "other", files=1)
     settle_and_compare(either)
     heard = Heard()
-    assert add(cms, organisation="atlas", rse_expression="*", name=None, heard=heard)[1:] == (True, 1)
+    assert add(cms, organisation="atlas", rse_expression="*", name=None, heard=heard)[1:3] == (True, 1)
     assert "1 dataset, 2 files, 20 B, to DISK" in heard.text and "'nsync grant add cms atlas replica'" in heard.text
-    assert add(cms, organisation="atlas", rse_expression="*", name=None, heard=(heard := Heard()))[1:] == (False, 0)
+    assert add(cms, organisation="atlas", rse_expression="*", name=None, heard=(heard := Heard()))[1:3] == (False, 0)
     assert heard.text == "" and report(cms, "atlas").amounts[:2] == ((1, 2, 20), (0, 0, 0))
 
     atlas.publish_dataset("atlas", "b", files=1)
