@@ -22,7 +22,7 @@ from nsync.follower.state import Code, Kind, Misfit
 
 
 class RoundIsFull(Exception):
-    """The round has read enough. The next one calls `finish` again, and the check goes on."""
+    """The round has read enough. The next one comes to the same step again, and it goes on."""
 
 
 class Finisher:

@@ -10,15 +10,16 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any, Optional
 
+from rucio.common.types import InternalScope
 from rucio.core.did import detach_dids, list_one_did_childs_stmt
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDReEvaluation, DIDType
 from rucio.db.sqla.models import ConstituentAssociation, DataIdentifier, DataIdentifierAssociation
-from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy import ColumnElement, delete, exists, false, func, insert, or_, select, update
 
 from nsync import Did, DidDetails
 from nsync.follower import opendata
-from nsync.follower.site import Followed, Note, Site, at, child_of, did_of, pages
+from nsync.follower.site import PAGE_DIDS, Followed, Note, Site, at, child_of, did_of, pages
 from nsync.follower.state import Code
 
 _TABLES = (DataIdentifierAssociation, ConstituentAssociation)
@@ -62,6 +63,41 @@ def _parents_here(site: Site, children: list[Did]) -> dict[Did, set[Did]]:
 
 def _child_key(site: Site, child: Did) -> dict[str, Any]:
     return {"child_scope": site.key(child)["scope"], "child_name": child.name}
+
+
+# ---- the site's own DIDs in foreign collections and archives
+
+
+def with_own_children(site: Site, dids: list[Did]) -> list[Did]:
+    """Returns those of `dids` that directly contain a DID of this site, in the same order."""
+    parents: set[Did] = set()
+    for link in _TABLES:
+        of_row = (link.scope == DataIdentifier.scope, link.name == DataIdentifier.name)
+        own_link = exists().where(*of_row, _has_own_child(site, link))
+        query = select(DataIdentifier.scope, DataIdentifier.name).where(own_link)
+        parents.update(map(did_of, site.rows(query, DataIdentifier.scope, DataIdentifier.name, dids)))
+    return [did for did in dids if did in parents]
+
+
+def own_children(site: Site, parent: Did, after: Optional[Did]) -> list[Did]:
+    """Returns the next page of this site's DIDs in `parent`, in the order of the database."""
+    for link in _TABLES:
+        query = select(link.child_scope, link.child_name).where(*at(link, site.key(parent)))
+        query = query.where(_has_own_child(site, link)).order_by(link.child_scope, link.child_name).limit(PAGE_DIDS)
+        queries = [query]
+        if after is not None:  # Oracle cannot compare pairs, and an OR would read from the start
+            scope = site.key(after)["scope"]
+            in_same_scope = query.where(link.child_scope == scope, link.child_name > after.name)
+            queries = [in_same_scope, query.where(link.child_scope > scope)]
+        for later in queries:
+            if rows := site.session.execute(later).all():
+                return list(map(child_of, rows))
+    return []
+
+
+def _has_own_child(site: Site, link: Any) -> ColumnElement[bool]:
+    own_scopes = [InternalScope(scope, vo=site.vo) for scope in sorted(site.scopes.own)]
+    return or_(false(), *(link.child_scope.in_(page) for page in pages(own_scopes)))
 
 
 # ---- detaching

@@ -22,9 +22,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple, Optional
 
-from rucio.common.types import InternalScope
 from rucio.db.sqla.constants import DatabaseOperationType
-from rucio.db.sqla.models import DataIdentifier, DataIdentifierAssociation
+from rucio.db.sqla.models import DataIdentifier
 from rucio.db.sqla.session import db_session
 from sqlalchemy import select
 from sqlalchemy.orm import Session
@@ -35,7 +34,7 @@ from nsync.follower.changes import ChangedDids
 from nsync.follower.collections import Finisher, RoundIsFull
 from nsync.follower.rses import RseWriter, StorageOptions
 from nsync.follower.scopes import commit_scopes
-from nsync.follower.site import PAGE_DIDS, READS_PER_WRITE, Site, child_of, pages
+from nsync.follower.site import PAGE_DIDS, READS_PER_WRITE, Site, pages
 from nsync.follower.state import CUT, MISFITS_MAX, Kind, Misfit, Phase, Position, State, Task, is_storable
 
 BULK_DIDS = 5000
@@ -307,14 +306,27 @@ class _Round:
 
     def _write_leftovers(self, task: Task, page: list[Did]) -> None:
         """Writes those DIDs of `page` that the namespace does not show. It also finds this site's
-        own DIDs that have left the namespace, and are still in these collections."""
-        link = DataIdentifierAssociation
-        own_scopes = [InternalScope(scope, vo=self._site.vo) for scope in self._site.scopes.own]
-        query = select(link.child_scope, link.child_name).where(link.child_scope.in_(own_scopes))
-        own_children = map(child_of, self._site.rows(query, link.scope, link.name, page))
-        for candidates in pages([*page, *set(own_children)]):
-            shown = self._namespace.details(candidates)
-            self._write(task, [did for did in candidates if did not in shown])
+        own DIDs that have left the namespace, and are still in these collections or archives."""
+        if task.after is not None and task.after_child is not None:
+            self._write_own_leftovers(task, task.after)
+        self._write_gone(task, page)
+        for parent in links.with_own_children(self._site, page):
+            task.after = parent
+            self._write_own_leftovers(task, parent)
+
+    def _write_own_leftovers(self, task: Task, parent: Did) -> None:
+        """Goes through the own DIDs in `parent`, from where the task is. Raises RoundIsFull."""
+        while children := links.own_children(self._site, parent, after=task.after_child):
+            self._write_gone(task, children)
+            task.after_child = children[-1]
+            self.dids_compared += len(children)
+            if self._dids_left() <= 0:
+                raise RoundIsFull
+        task.after_child = None
+
+    def _write_gone(self, task: Task, page: list[Did]) -> None:
+        shown = self._namespace.details(page)
+        self._write(task, [did for did in page if did not in shown])
 
     def _finish(self, changed: list[Did], finisher: Finisher) -> None:
         """A container may have waited only for these, so it is tried with them."""

@@ -6,6 +6,7 @@ tables. That cannot be rolled back, and it waits for each transaction that has w
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Optional
 
@@ -18,7 +19,7 @@ from rucio.db.sqla.session import db_session
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from nsync import Namespace
+from nsync import Charter, Namespace
 from nsync.follower.site import Scopes, refusal_of
 from nsync.follower.state import Code, Kind, Misfit
 from nsync.foreign import is_valid, name_problem
@@ -32,8 +33,10 @@ def commit_scopes(namespace: Namespace, vo: str, organisation: str) -> tuple[Sco
     misfits = []
     with db_session(DatabaseOperationType.WRITE) as session:
         scopes = Scopes(own=set(), owners={}, accounts=_marked_accounts(session, vo))
-        owners = dict(_scopes_of(session, scopes.accounts))
-        # Scopes without a DID in the namespace count too, since their rows are leftovers.
+        local = _local_scopes(session, vo)
+        owners = {scope: account for scope, account in local.items() if account in scopes.accounts}
+        # Scopes without a DID in the namespace count too, since their rows or links are leftovers.
+        scopes.own.update(_delegated_to(organisation, namespace.log.charter, local))
         for scope in sorted({*namespace.scopes(), *owners}):
             home = namespace.home(scope)
             if home == organisation:
@@ -51,9 +54,16 @@ def _marked_accounts(session: Session, vo: str) -> set[InternalAccount]:
     return {account for account in accounts if account.vo == vo}
 
 
-def _scopes_of(session: Session, accounts: set[InternalAccount]) -> list[tuple[str, InternalAccount]]:
-    query = select(models.Scope.scope, models.Scope.account).where(models.Scope.account.in_(accounts))
-    return [(row.scope.external, row.account) for row in session.execute(query)]
+def _local_scopes(session: Session, vo: str) -> dict[str, InternalAccount]:
+    rows = session.execute(select(models.Scope.scope, models.Scope.account))
+    return {row.scope.external: row.account for row in rows if row.scope.vo == vo}
+
+
+def _delegated_to(organisation: str, charter: Charter, scopes: Iterable[str]) -> Iterator[str]:
+    for scope in scopes:
+        home = charter.home(scope)
+        if home is not None and home.name == organisation:
+            yield scope
 
 
 def _add(session: Session, scopes: Scopes, scope: str, account: InternalAccount) -> Optional[Misfit]:

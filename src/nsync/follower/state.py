@@ -49,6 +49,8 @@ class Task:
     phase: Phase = Phase.ROWS
     after: Optional[Did] = None
     """The last DID that is done in this phase."""
+    after_child: Optional[Did] = None
+    """If the site's own DIDs in `after` are being compared: the last one that is done."""
     has_new_misfits: bool = False
 
     def __str__(self) -> str:
@@ -225,14 +227,20 @@ def _written_position(position: Position) -> str:
     del values["applied_ops"]
     values["reviewed_until"] = _written_did(position.reviewed_until)
     if (task := position.task) is not None:
-        values["task"] = {**vars(task), "after": _written_did(task.after)}
+        values["task"] = {
+            **vars(task),
+            "after": _written_did(task.after),
+            "after_child": _written_did(task.after_child),
+        }
     return json.dumps(values)
 
 
 def _read_position(text: str) -> Position:
     values = json.loads(text)
     if (task := values["task"]) is not None:
-        values["task"] = Task(**{**task, "phase": Phase(task["phase"]), "after": _read_did(task["after"])})
+        task["phase"] = Phase(task["phase"])
+        task["after"], task["after_child"] = _read_did(task["after"]), _read_did(task.get("after_child"))
+        values["task"] = Task(**task)
     values["reviewed_until"] = _read_did(values.get("reviewed_until"))
     return Position(**values)
 

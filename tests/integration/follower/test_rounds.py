@@ -5,14 +5,14 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from rucio.common.types import InternalAccount
-from rucio.core import did, replica
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core import did, replica, scope
 from rucio.db.sqla import models
 from sqlalchemy import delete, select, update
 
 import nsync
 from nsync import Namespace
-from nsync.follower import changes, content, dids, rounds, state
+from nsync.follower import changes, content, dids, links, rounds, state
 from nsync.follower import site as follower_site
 from nsync.store import feed
 from tests.support.follower.site import VO, files, public, sidecar_in, withdrawal
@@ -108,7 +108,7 @@ def children_read(monkeypatch):
             yield child
 
     monkeypatch.setattr(Namespace, "content", counted_content)
-    for module in (content, follower_site, rounds):
+    for module in (content, follower_site, links, rounds):
         monkeypatch.setattr(module, "PAGE_DIDS", 5)
     return read
 
@@ -225,6 +225,36 @@ def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, 
         left, before = [site.state(name) for name in names].count("PUBLIC"), left
         assert 0 < before - left == report.dids_suspended <= 20 and (report.has_more or not left)
     assert (site.follow(), site.state("a")) == ({}, None if is_catching_up else "PUBLIC")
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+@pytest.mark.parametrize("is_archive", [False, True])
+def test_a_comparison_takes_own_dids_in_foreign_ones_in_several_rounds(
+    site, children_read, monkeypatch, has_left, is_archive
+):
+    with site.session() as session:
+        scope.add_scope(InternalScope("ska.raw", vo=VO), InternalAccount("root", vo=VO), session=session)
+    own = [f"{prefix}:mine.{number:03}" for prefix in ("ska.open", "ska.raw") for number in range(12)]
+    site.add_copies(*own)
+    site.sidecar.publish(nsync.file(name, 10, "00000001") for name in own)
+    parents = {"atlas.open:a": own[4:], "atlas.open:b": own[:1], "atlas.open:c": own[:14]}
+    for parent, children in parents.items():
+        row = nsync.file(parent, 10, "00000001") if is_archive else nsync.dataset(parent)
+        assert site.follow(row, [nsync.attach(parent, child, archive=is_archive) for child in children]) == {}
+    if has_left:
+        site.sidecar.pull(site.atlas)
+        site.sidecar.publish(nsync.remove(name) for name in own[:-1])
+
+    asked, details = [], Namespace.details
+    monkeypatch.setattr(Namespace, "details", lambda namespace, page: asked.extend(page) or details(namespace, page))
+    site.options["bulk"] = 3
+    report = site.round(compare=True)
+    while report.has_more:
+        asked.clear()
+        report = site.round()
+        assert len({name for name in asked if name.scope != "atlas.open"}) <= 3 + 5
+    link = models.ConstituentAssociation if is_archive else models.DataIdentifierAssociation
+    assert [len(rows) for rows in site.rows(link).values()] == [1 if has_left else 35] and report.misfits == []
 
 
 def test_new_misfits_are_tried_again_only_after_their_task(site, monkeypatch):

@@ -296,6 +296,17 @@ def test_own_data_are_only_attached_to_foreign_collections(site):
     assert unchanged(before, site.rows())
 
 
+@pytest.mark.parametrize("compare", [False, True])
+def test_the_last_own_did_of_a_scope_leaves_a_foreign_collection(site, compare):
+    site.add_copies("ska.open:only")
+    site.sidecar.publish(nsync.file("ska.open:only", 10, "00000001"))
+    site.follow(nsync.dataset("atlas.open:picks"), nsync.attach("atlas.open:picks", "ska.open:only"))
+    assert site.content("picks") == ["only"]
+    site.sidecar.pull(site.atlas)
+    site.sidecar.publish(nsync.remove("ska.open:only"))
+    assert (site.follow(compare=compare), site.content("picks")) == ({}, [])
+
+
 def test_no_rule_is_caused_by_the_options_of_rucio(site, monkeypatch):
     parser = config.get_config()
     options = {"rule_enable": "True", "rule_rse_expression": "DISK", "rule_vo": VO, "rule_asynchronous": "False"}
