@@ -65,6 +65,15 @@ def test_a_miss_is_shown_even_if_no_table_has_its_row() -> None:
     ]
 
 
+def test_a_narrow_miss_is_not_rounded_to_its_goal() -> None:
+    results = results_of(Row("status_growth", 2.004, "times as long"))
+    assert list(misses.missed(results))[2:] == ["| `status_growth`: times as long | 2.004 | ≤ 2 |"]
+
+
+def test_each_recorded_miss_has_plain_words() -> None:
+    assert [line for line in misses.missed(recorded.read(ROOT)) if line.startswith("| `")] == []
+
+
 @pytest.mark.parametrize("workload", [*headlines.CHANGES, "one_file", "one_dataset"])
 def test_the_readme_gives_the_worst_workload_that_a_sentence_covers(workload: str) -> None:
     results = recorded.read(ROOT)
