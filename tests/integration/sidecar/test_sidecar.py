@@ -236,7 +236,7 @@ def test_a_large_import_waits_until_it_is_allowed_and_can_get_a_tombstone(atlas,
     try:
         path.write_text(json.dumps([large, record(72, "s1")]))
         assert allow in atlas.says(*importing, "--publish", code=4)
-        wait_until(lambda: "record-72" in cms.shows("atlas.open") and messages.POSTPONED in started.said(), atlas.said)
+        wait_until(lambda: "record-72" in cms.shows("atlas.open") and messages.PAUSED in started.said(), atlas.said)
         assert "record-71" not in cms.shows("atlas.open")
         assert allow in atlas.says("status", code=4) and allow in atlas.says("did", "withheld", code=4)
         assert json.loads(atlas.says(*allow.split(), "--json"))["was_held_back"]
