@@ -344,10 +344,10 @@ def place_of(at: Instance, name: str) -> Path:
     return Path(prefix, SHARED, digest[:2], digest[2:4], name)
 
 
+@pytest.mark.postgres
+@pytest.mark.parametrize("atlas", ["postgresql"], indirect=True)  # SQLite has one writer at a time
 @pytest.mark.parametrize("held", ["dids WHERE name = 'open'", "rses"])
 def test_an_upload_gives_way_to_rucio_and_counts_each_file_once(atlas: Served, held: str) -> None:
-    if atlas[0].engine.dialect.name != "postgresql":
-        pytest.skip("SQLite has one writer at a time")
     token, names = guest_token("cms", "atlas"), [f"crossed.{held[:4]}.{number}" for number in range(2)]
     body = reserve_parts(atlas, token, *map(files, names))
     with crossed(atlas[0], f"SELECT FROM {held} FOR UPDATE"):
