@@ -9,13 +9,13 @@ import pytest
 
 from nsync.core.namespace.keys import Did
 from tests.support.bridge.foreign_links import attach, collection, container, files, make_public
-from tests.support.released import mixed, wait_for
+from tests.support.released import RELEASE_0_4, mixed, wait_for
 
 pytestmark = pytest.mark.postgres
 
 
 def test_status_names_the_private_file_that_release_0_4_has_shared(postgres_server, rucio_on_postgres, tmp_path):
-    with mixed(postgres_server, rucio_on_postgres, tmp_path, ("04876da1", None)) as sites:
+    with mixed(postgres_server, rucio_on_postgres, tmp_path, (RELEASE_0_4, None)) as sites:
         atlas, cms = sites
 
         def leaks():

@@ -15,11 +15,10 @@ from tests.support.databases.instances import common_rows, everything
 from tests.support.fixed_keys import ROOTS
 from tests.support.programs import wrong_clock
 from tests.support.programs.wrong_clock import YEAR_S
-from tests.support.released import RELEASES, ReleaseSite, mixed, wait_for
+from tests.support.released import RELEASE_0_4, RELEASED, ReleaseSite, mixed, wait_for
 
 pytestmark = [pytest.mark.postgres, pytest.mark.timeout(900)]
 
-OLDEST, *_, NEWEST = RELEASES
 Pair = tuple[ReleaseSite, ReleaseSite]
 
 
@@ -74,7 +73,9 @@ def test_a_command_with_a_wrong_clock_is_refused_or_gets_the_databases_time(site
 
 
 @pytest.mark.parametrize(
-    "sites", [None, *(pytest.param(commit, marks=pytest.mark.long) for commit in (NEWEST, OLDEST))], indirect=True
+    "sites",
+    [None, *(pytest.param(commit, marks=pytest.mark.long) for commit in (RELEASE_0_4, RELEASED))],
+    indirect=True,
 )
 def test_one_command_leads_back_from_a_stamp_that_got_out(sites: Pair) -> None:
     atlas, cms = sites

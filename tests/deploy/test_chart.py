@@ -183,10 +183,11 @@ def test_the_values_of_a_release_mean_the_same(commit: str) -> None:
     assert chart_manual.merged(new_config, old_config) == new_config
 
 
-def test_the_chart_needs_no_default_that_the_last_release_lacks(tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", list(RELEASES)[-2:])  # just after a release, the newest equals the present chart
+def test_the_chart_needs_no_default_that_the_last_release_lacks(tmp_path: Path, commit: str) -> None:
     """`helm upgrade --reuse-values` takes the defaults of the installed chart."""
     chart = shutil.copytree(CHART, tmp_path / "nsync")
-    shutil.copy(released_chart(list(RELEASES)[-1]) / "values.yaml", chart)
+    shutil.copy(released_chart(commit) / "values.yaml", chart)
     (pod,) = pods(rendered({}, chart))
     assert "upgrade-tables" in containers(pod)
 
