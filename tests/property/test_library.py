@@ -6,6 +6,7 @@ import warnings
 from contextlib import suppress
 from itertools import chain, permutations
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
@@ -292,6 +293,24 @@ class OneHome(RuleBasedStateMachine):
 
 TestOneHome = OneHome.TestCase
 TestOneHome.settings = settings(max_examples=times(8, 200), stateful_step_count=times(8, 15))
+
+
+LATE, CLOSE = ("attach", C[1], D[0]), ("close", C[1])
+KNOWN_FAULT = pytest.mark.xfail(raises=AssertionError, strict=True, reason="docs/reference/python.md names this fault")
+
+
+@pytest.mark.parametrize(
+    "calls",
+    [[[CLOSE], [LATE]], [[LATE, CLOSE]], pytest.param([[CLOSE, LATE]], marks=KNOWN_FAULT)],
+    ids=["two calls", "attached first", "closed first"],
+)
+def test_another_close_accepts_a_late_attachment_that_is_repeated(calls):
+    home = OneHome()
+    with home.namespace:
+        home.begin(tree=False)
+        for said in ([CLOSE], [LATE], *calls):
+            home.call(said)
+        assert [str(child) for child, _ in home.namespace.content(C[1])] == [D[0]]
 
 
 @given(st.lists(plain, max_size=3), st.lists(plain, max_size=6))
