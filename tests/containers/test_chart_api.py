@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from packaging.version import Version
 
 from tests.containers import cluster as clusters
 from tests.containers.cluster import Cluster, Namespace
@@ -73,7 +74,10 @@ def test_a_released_chart_is_upgraded_with_its_values(namespace: Namespace, comm
 
     install(namespace, released_values(commit), applying, chart=released_chart(commit))
     install(namespace, released_values(commit), applying)
-    assert strategy()["rollingUpdate"] == {"maxSurge": 0, "maxUnavailable": "100%"}
+    if Version(RELEASES[commit]) <= Version("0.4.0"):  # these left the strategy to the API server
+        assert strategy()["rollingUpdate"] == {"maxSurge": 0, "maxUnavailable": "100%"}
+    else:
+        assert strategy() == {"type": "Recreate"}
     wait_until(lambda: "nsync" in apps_with_pods(namespace), lambda: namespace.kubectl("get", "events"))
     install(namespace, released_values(commit), applying)
     assert strategy() == {"type": "Recreate"}
