@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain, groupby, islice
 from operator import attrgetter
+from shlex import quote
 from typing import TYPE_CHECKING, Any, Optional
 
 import click
@@ -18,6 +19,7 @@ from nsync.core.catalogue.entries import time_of
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.crdt.clock import Stamp
 from nsync.curation.did_list import HERE, DidFilter
+from nsync.errors import ConfigError
 from nsync.store.comparisons import INCOMPLETE
 from nsync.wording import counted
 
@@ -94,8 +96,13 @@ def withdraw(did: str, undo: bool, reason: Optional[str], json_: bool) -> None:
     elif undo:
         state = "is shared again" if result.shared else "will be shared when it is PUBLIC, or in a PUBLIC collection"
         click.echo(f"the withdrawal is undone: {did} {state}")
-    else:
+    elif not result.shared:
         _print_withdrawn(did, result)
+    if result.shared and not undo:
+        raise ConfigError(
+            f"{did} is still in the shared namespace, although its withdrawal is recorded. To see who states it,"
+            f" run: nsync explain {quote(did)}"
+        )
 
 
 def _print_withdrawn(did: str, result: Withdrawn) -> None:

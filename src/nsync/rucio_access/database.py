@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session, sessionmaker
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.namespace.keys import Did, Fact
+from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.errors import ConfigError
 from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_access.host.schema_version import unknown_schema
@@ -104,6 +104,18 @@ class RucioTransaction(Transaction):
         log may take back (R7.21)."""
         passing = self.inheritance.passing(links)
         return passing - self.backlog.new_links(self.catalogue, passing) if passing else passing
+
+    def late_among(self, facts: Collection[Fact]) -> set[Attachment]:
+        """Returns the attachments that users have made to reopened open data, and that wait for the
+        next close (R6.5).
+
+        A link that the catalogue shows is not late. Its dates may say so: nsync dates the row for a
+        grantee's accepted file when it writes it, which is after the home's close.
+        """
+        links = [fact for fact in facts if isinstance(fact, Attachment)]
+        reopened = self.rows.reopened({link.parent for link in links})
+        recent = self.rows.attached_since_close([link for link in links if link.parent in reopened])
+        return recent.difference(self.catalogue.entries(recent)) if recent else recent
 
     def may_write_in(self, scope: Optional[str]) -> bool:
         """Tells whether this instance may state more than its replicas in a scope."""

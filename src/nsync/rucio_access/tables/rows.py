@@ -78,6 +78,9 @@ _REOPENED = (
     f"{OPEN.name} o JOIN {DIDS.name} d ON d.scope = o.scope AND d.name = o.name"
     " AND o.state <> 'D' AND d.is_open AND d.closed_at IS NOT NULL"
 )
+_SINCE_CLOSE = (
+    f"{CONTENTS.name} c JOIN {DIDS.name} d ON d.scope = c.scope AND d.name = c.name AND c.created_at > d.closed_at"
+)
 _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 _EDGE = ", ".join((*_PARENT, *_CHILD))
 
@@ -342,6 +345,11 @@ class Rows:
         source += " > d.closed_at" if since_closed else " <= d.closed_at"
         rows = self._look_up(_EDGE, source, _PARENT, list(map(names_of, dids)), many=True)
         return (_edge(Attachment, row) for row in rows)
+
+    def attached_since_close(self, links: Collection[Attachment]) -> set[Attachment]:
+        """Returns those of `links` whose rows are younger than the last close of their parent."""
+        names = [(*names_of(link.parent), *names_of(link.child)) for link in links]
+        return {_edge(Attachment, row) for row in self._look_up(_EDGE, _SINCE_CLOSE, (*_PARENT, *_CHILD), names)}
 
     def ancestors_of(self, dids: Collection[Did]) -> dict[Did, set[Did]]:
         """Returns the collections and archives that contain one of `dids`, at any depth, each with

@@ -231,6 +231,9 @@ class NewFiles:
         """Returns the files that other tables keep out of a sheet, and the packed files of which
         something is withheld. Only the drain's own comparison renews that list."""
         unfit = {name for table in plain_files.NOT_IN_A_NEW_SHEET for (name,) in part.read(table)}
+        if withdrawn.has_any(self.tx.connection):
+            files = [Did(part.scope, name) for name in part.positions]
+            unfit.update(did.name for did in withdrawn.among(self.tx.connection, files))
         if self._withholds:
             packed = [Did(part.scope, name) for name, position in part.positions.items() if position is not None]
             unfit.update(did_of(row.fact).name for row in withheld.of(self.tx.connection, packed))
