@@ -1,0 +1,181 @@
+"""States what leaves a Rucio, from its rows and the acts of its users alone (R6.5, R7.2, R7.10,
+R7.20, R9.4). It imports nothing of nsync.
+
+Rows and the shared namespace are both sets of facts. A `Model` hears of each act, and of each run
+of the node. After a run, `shared` is exactly what a peer must have. A node sees no state between
+two runs, so what users have done and undone meanwhile does not count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Set
+from typing import NamedTuple, Optional
+
+DID, LINK, REPLICA, STATE, OPEN, VALUE = "did", "link", "replica", "state", "open", "value"
+FILE, PUBLIC, SUSPENDED, DRAFT = "F", "P", "S", "D"
+RECORD_FIELDS = ("doi", "document")
+"""The values that a draft keeps to itself."""
+
+
+class Fact(NamedTuple):
+    """One thing that a Rucio has about the DID `name`.
+
+    kind      key                         value
+    DID                                   the type
+    LINK      a child or archive member
+    REPLICA   the RSE
+    STATE                                 the open-data state
+    OPEN
+    VALUE     the field                   its text
+    """
+
+    kind: str
+    name: str
+    key: str = ""
+    value: str = ""
+
+    @property
+    def dids(self) -> set[str]:
+        return {self.name, self.key} if self.kind == LINK else {self.name}
+
+
+Facts = frozenset[Fact]
+Names = frozenset[str]
+
+
+def names(facts: Iterable[Fact], kind: str = DID, *values: str) -> Names:
+    """Returns the DIDs that have a fact of this kind, with one of `values` if any are given."""
+    return frozenset(fact.name for fact in facts if fact.kind == kind and (not values or fact.value in values))
+
+
+def records(facts: Iterable[Fact]) -> Names:
+    return names(facts, STATE, PUBLIC, SUSPENDED)
+
+
+def links(facts: Iterable[Fact]) -> Facts:
+    return frozenset(fact for fact in facts if fact.kind == LINK)
+
+
+def about(facts: Iterable[Fact], dids: Set[str]) -> Facts:
+    """Returns the facts that name nothing but `dids`."""
+    return frozenset(fact for fact in facts if fact.dids <= dids)
+
+
+def below(roots: Set[str], facts: Facts, within: Names) -> Names:
+    """Returns `roots` and what they contain, without passing any DID that is not `within`."""
+    found = within & roots
+    while more := (within - found) & {link.key for link in links(facts) if link.name in found}:
+        found |= more
+    return found
+
+
+def as_shared(rows: Facts) -> Facts:
+    """Returns rows as a peer would have them: no draft, and no open record."""
+    open_data = records(rows)
+    hidden = {Fact(OPEN, name) for name in open_data}
+    for fact in rows:
+        is_of_record = fact.kind == STATE or (fact.kind == VALUE and fact.key in RECORD_FIELDS)
+        if is_of_record and fact.name not in open_data:
+            hidden.add(fact)
+    return rows - hidden
+
+
+class Model(NamedTuple):
+    """Holds what the acts so far have left."""
+
+    rows: Facts = frozenset()
+    """The rows that count. Those that are left over, or were changed without permission, do not."""
+    shared: Facts = frozenset()
+    after_reopening: frozenset[tuple[str, Fact]] = frozenset()
+    """The links that were made in a reopened record, each with the instance that must close it."""
+    withdrawn: Names = frozenset()
+    in_shared_scope: Names = frozenset()
+    was_in_shared_scope: Names = frozenset()
+    ever_shared: Names = frozenset()
+    files_max: Optional[int] = None
+    """The publish limit."""
+
+    # ---- acts
+
+    def after_act(self, before: Facts, after: Facts, instance: str = "") -> Model:
+        """Notes how a user with permission has changed the rows of an instance."""
+        added = after - before
+        replaced = {fact._replace(value="") for fact in before ^ after}
+        rows = added | {fact for fact in self.rows if fact._replace(value="") not in replaced}
+
+        reopened = records(after) & names(after, OPEN)
+        closed = names(before, OPEN) - names(after, OPEN)
+        waiting = {(instance, link) for link in links(added) if link.name in reopened}
+        for maker, link in self.after_reopening:
+            if link in rows and not (maker == instance and link.name in closed):
+                waiting.add((maker, link))
+        return self._replace(rows=rows, after_reopening=frozenset(waiting))
+
+    def after_restore(self, backup: Model, shared_since: Facts) -> Model:
+        """What is shared comes back (R4.5). A row of the backup that has left the namespace since
+        is left over (R5.7)."""
+        known = {fact._replace(value="") for fact in shared_since}
+        private = {fact for fact in backup.rows if fact._replace(value="") not in known}
+        return self._replace(rows=self.shared | private, after_reopening=backup.after_reopening)
+
+    def after_run(self) -> Model:
+        """Each row between shared DIDs is shared, except a late link."""
+        entering = self._entering(self._candidates() - self.too_large())
+        dids = entering | self._staying(entering)
+        return self._replace(
+            shared=about(as_shared(self.rows - self.late()), dids),
+            was_in_shared_scope=self.was_in_shared_scope | self.in_shared_scope,
+            ever_shared=self.ever_shared | dids,
+        )
+
+    # ---- what must be shared
+
+    def late(self) -> Facts:
+        """Returns the links that wait for a close. A link that is shared is not late (R6.5)."""
+        return frozenset(link for _, link in self.after_reopening) - self.shared
+
+    def too_large(self) -> Names:
+        """Returns the DIDs that would bring more new files than the limit allows (R7.20)."""
+        if self.files_max is None:
+            return frozenset()
+        new = self._entering(self._candidates()) - names(self.shared)
+        files, rows = names(self.rows, DID, FILE), self.rows - self.late()
+        return frozenset(did for did in new if len(below({did}, rows, new) & files) > self.files_max)
+
+    def _candidates(self) -> Names:
+        return names(self.rows) - self.withdrawn
+
+    def _entering(self, candidates: Names) -> Names:
+        """Returns the DIDs that have a reason to be shared now (R7.2)."""
+        public = below(names(self.rows, STATE, PUBLIC), self.rows - self.late(), candidates)
+        return public | (candidates & self.in_shared_scope)
+
+    def _staying(self, entering: Names) -> Names:
+        """Returns the shared DIDs that nobody has taken back (R7.10). They need no reason."""
+        rows = self.rows - self.late()
+        remaining = names(self.shared) & self._candidates()
+        detached = {link.key for link in links(self.shared) - rows}
+        made_anew = records(self.shared) - records(rows)  # only an erasure ends an open-data state
+        gone = names(self.shared) - remaining
+        in_question = below(gone | detached | made_anew, self.shared, names(self.shared))
+        by_themselves = (remaining - in_question) | records(rows) | self.was_in_shared_scope
+        return below(by_themselves | entering, rows, remaining | entering)
+
+    # ---- what follows from it
+
+    def may_be_asserted(self, earlier: Model) -> Facts:
+        """Returns what the run since `earlier` may put into the log. It may repeat itself."""
+        return self.shared | earlier.shared
+
+    def may_be_retracted(self, fact: Fact) -> bool:
+        """A retraction names DIDs too, so it must not be about private ones."""
+        return fact.dids <= self.ever_shared and fact not in {shared._replace(value="") for shared in self.shared}
+
+    def withheld(self) -> Facts:
+        """Returns the late links that must be listed as withheld."""
+        return frozenset(link for link in about(self.late(), self._candidates()) if link.name in names(self.shared))
+
+    def for_readers(self) -> Facts:
+        """Returns what readers get, at the home as at a peer (R9.4)."""
+        not_suspended = names(self.shared) - names(self.shared, STATE, SUSPENDED)
+        return about(self.shared, below(names(self.shared, STATE, PUBLIC), self.shared, not_suspended))
