@@ -90,7 +90,6 @@ class Model(NamedTuple):
     """The links that were made in a reopened record, each with the instance that must close it."""
     withdrawn: Names = frozenset()
     in_shared_scope: Names = frozenset()
-    was_in_shared_scope: Names = frozenset()
     ever_shared: Names = frozenset()
     files_max: Optional[int] = None
     """The publish limit."""
@@ -122,11 +121,8 @@ class Model(NamedTuple):
         """Each row between shared DIDs is shared, except a late link."""
         entering = self._entering(self._candidates() - self.too_large())
         dids = entering | self._staying(entering)
-        return self._replace(
-            shared=about(as_shared(self.rows - self.late()), dids),
-            was_in_shared_scope=self.was_in_shared_scope | self.in_shared_scope,
-            ever_shared=self.ever_shared | dids,
-        )
+        shared = about(as_shared(self.rows - self.late()), dids)
+        return self._replace(shared=shared, ever_shared=self.ever_shared | dids)
 
     # ---- what must be shared
 
@@ -158,7 +154,7 @@ class Model(NamedTuple):
         made_anew = records(self.shared) - records(rows)  # only an erasure ends an open-data state
         gone = names(self.shared) - remaining
         in_question = below(gone | detached | made_anew, self.shared, names(self.shared))
-        by_themselves = (remaining - in_question) | records(rows) | self.was_in_shared_scope
+        by_themselves = (remaining - in_question) | records(rows)
         return below(by_themselves | entering, rows, remaining | entering)
 
     # ---- what follows from it

@@ -1,0 +1,13 @@
+"""Plays short histories with Rucio's functions and the real bridge, and compares each run of the
+nodes with the model in tests/reference/bridge.py.
+
+    worlds       the instances, starting states and acts of each small world
+    acts         what the words of a history do to a Rucio
+    facts        rows, statements and the answers to readers, as facts of the model
+    members      the databases and bridges of a world
+    snapshots    saving and restoring a database
+    old_node     the node of an older release
+    player       one history, and the promises that are checked in it
+    search       all short histories, and random walks
+    replays      the histories that have once failed, or that a simpler rule would fail
+"""

@@ -1,0 +1,401 @@
+"""Plays one history in a world, and compares each run of the nodes with the model.
+
+Writers take turns: the nodes run before a user of another instance acts. What concurrent statements
+mean is a question of the merge, which has its own reference.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple, Optional
+from unittest.mock import patch
+
+from nsync.core.log.segment import decode_frame
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Attribute
+from nsync.core.namespace.ops import Assert, Retract, Statement, decode_op
+from nsync.rucio_bridge.drain import publish_limit
+from nsync.store import withheld
+from tests.reference.bridge import DID, LINK, REPLICA, Fact, Facts, Model
+from tests.support.bridge.taking_back import withdraw
+from tests.support.databases.instances import REFUSALS, Instance, install, settle
+from tests.support.databases.polled import ask_for_audit
+from tests.support.histories import acts, facts
+from tests.support.histories.acts import HOME, OTHER, OTHER_SCOPE, PEER, SCOPE, SECOND, SHARED_SCOPE, USER_ACTS, Act
+from tests.support.histories.members import start_node
+from tests.support.histories.old_node import OldNode
+from tests.support.histories.snapshots import Snapshot, Snapshots
+from tests.support.histories.worlds import World
+
+_VALUE = re.compile(r"10\.5072/\w+-of-\w+")
+_WITHDRAWALS, _UNDOINGS = ("withdraw", "begin-withdrawal"), ("undo", "begin-undo")
+
+
+class BrokenPromise(AssertionError):
+    """nsync differs from the model."""
+
+
+class FaultOfOldRelease(Exception):
+    """The older release differs from the model, which can then judge no more of this history."""
+
+
+class _Interrupted(Exception):
+    """Ends a command after its first transaction."""
+
+
+class Backup(NamedTuple):
+    tables: Snapshot
+    model: Model
+    shared_since: Facts
+
+
+class Progress(NamedTuple):
+    """Holds all that a history has left outside the databases."""
+
+    model: Model
+    rows: Mapping[str, Facts]
+    """The rows of each instance."""
+    writer: Optional[str] = None
+    """The instance whose users have acted since the last run."""
+    unfinished: tuple[Model, ...] = ()
+    """The models before the interrupted commands since the last run."""
+    frames: frozenset[bytes] = frozenset()
+    statements: tuple[Statement, ...] = ()
+    backup: Optional[Backup] = None
+    is_restored: bool = False
+
+
+class Player:
+    """Does acts to the instances of a world and to the model."""
+
+    def __init__(
+        self,
+        world: World,
+        instances: Mapping[str, Instance],
+        snapshots: Mapping[str, Snapshots],
+        old_node: Optional[OldNode] = None,
+    ) -> None:
+        self.world, self.instances, self.home = world, instances, instances[HOME]
+        self._snapshots, self._old_node = snapshots, old_node
+        self._actors = [instance for name, instance in instances.items() if name != PEER]
+        self._writers = {acts.parse(words).instance for words in world.acts}
+        self.now = Progress(Model(files_max=world.files_max), dict.fromkeys(instances, frozenset()))
+        self.checked_states: Container[Hashable] = ()
+        """The fingerprints of the states that need not be sent to the peer again."""
+        self._set_model(in_shared_scope=self._in_shared_scopes([SHARED_SCOPE]))
+
+    @property
+    def model(self) -> Model:
+        return self.now.model
+
+    def _set(self, **changes: object) -> None:
+        self.now = self.now._replace(**changes)
+
+    def _set_model(self, **changes: object) -> None:
+        self._set(model=self.model._replace(**changes))
+
+    # ---- going back
+
+    def save(self) -> tuple[Progress, dict[str, Snapshot]]:
+        return self.now, {name: snapshots.save() for name, snapshots in self._snapshots.items()}
+
+    def go_back(self, saved: tuple[Progress, dict[str, Snapshot]]) -> None:
+        self.now, tables = saved
+        for name, snapshots in self._snapshots.items():
+            snapshots.restore(tables[name])
+
+    def fingerprint(self) -> Hashable:
+        """Returns what the future of a single writer depends on, without times and ids."""
+        standing, unaccepted = {}, set()
+        for statement in self.now.statements:
+            key = statement.key
+            standing.pop(key, None)
+            if isinstance(statement, Assert):
+                standing[key] = repr(statement.value)
+            if isinstance(key, Attachment):
+                unaccepted.add(key)
+            elif isinstance(key, Attribute) and key.field == fields.CLOSED:
+                unaccepted = {link for link in unaccepted if link.parent != key.fact}
+        notes = self.home.query(
+            "SELECT kind, a, b, c, d FROM nsync_outbox UNION SELECT code, key, '', '', '' FROM nsync_withheld"
+            " UNION SELECT 'parked', scope, name, '', '' FROM nsync_parked"
+        )
+        said = frozenset((key, value, key in unaccepted) for key, value in standing.items())
+        return hash((self.model, said, frozenset(notes)))
+
+    # ---- acts
+
+    def is_possible(self, words: str) -> bool:
+        act, model = acts.parse(words), self.model
+        if act.verb in USER_ACTS:
+            return acts.is_possible(act, self.now.rows[act.instance])
+        if act.verb in _WITHDRAWALS:
+            return str(act.dids[0]) in model.ever_shared - model.withdrawn
+        if act.verb in _UNDOINGS:
+            return str(act.dids[0]) in model.withdrawn
+        is_shared = f"{SCOPE}:d1" in model.in_shared_scope
+        return {
+            "run": True,
+            "audit": self._old_node is None,
+            "share": not is_shared,
+            "unshare": is_shared,
+            "allow": bool(model.too_large()),
+            "back-up": True,
+            "restore": self.now.backup is not None,
+            "upgrade": self._old_node is not None,
+        }[act.verb]
+
+    def do(self, words: str) -> bool:
+        """Does an act, and tells whether that was possible. Raises BrokenPromise."""
+        act = acts.parse(words)
+        if act.dids and self.now.writer not in (None, act.instance):
+            self.run()
+        if not self.is_possible(words):
+            return False
+        if act.verb in USER_ACTS:
+            return self._use_rucio(act, is_void=words in self.world.void_acts)
+        if act.dids:
+            self._withdraw(act)
+        else:
+            getattr(self, act.verb.replace("-", "_"))()
+        return True
+
+    def finish(self) -> None:
+        """Makes the checks with which each history ends."""
+        if self._old_node is not None:
+            self.upgrade()
+        self.audit()
+
+    def _use_rucio(self, act: Act, is_void: bool) -> bool:
+        instance, before = self.instances[act.instance], self.now.rows[act.instance]
+        with suppress(*REFUSALS):
+            USER_ACTS[act.verb](instance, *act.dids)
+        after = facts.rows_at(instance)
+        if after == before and act.verb != "mirror":
+            return False
+        self._set(rows={**self.now.rows, act.instance: after}, writer=act.instance)
+        if not is_void:
+            self._set(model=self.model.after_act(before, after, act.instance))
+        return True
+
+    def _withdraw(self, act: Act) -> None:
+        """Withdraws a DID or undoes that. These commands drain too."""
+        instance, (did,), is_undo = self.instances[act.instance], act.dids, act.verb in _UNDOINGS
+        if self.world.is_polled:
+            self._run_if_needed()
+        instance.now_ms += 1000
+        self._set_model(withdrawn=self.model.withdrawn ^ {str(did)})
+        self._set(writer=act.instance)
+        if act.verb.startswith("begin-"):
+            interrupting = patch.object(instance.bridge.publisher, "continue_withdrawal", side_effect=_Interrupted)
+            with interrupting, suppress(_Interrupted):
+                withdraw(instance, did, is_undo)
+            self._set(unfinished=(*self.now.unfinished, self.model), model=self.model.after_run())
+            return
+        if self._old_node is None:
+            withdraw(instance, did, is_undo)
+        else:
+            self._old_node(instance, act.verb, *did.names)
+        self.run()
+
+    def share(self) -> None:
+        self._share([SHARED_SCOPE, SCOPE])
+
+    def unshare(self) -> None:
+        self._run_if_needed()
+        self._share([SHARED_SCOPE])
+
+    def _share(self, scopes: Sequence[str]) -> None:
+        self.home.bridge.share(scopes)
+        self._set_model(in_shared_scope=self._in_shared_scopes(scopes))
+        self._set(writer=HOME)
+
+    def _in_shared_scopes(self, scopes: Sequence[str]) -> frozenset[str]:
+        """Returns the DIDs whose scope is shared by the instance that creates them. A grantee
+        shares a granted scope, and the second instance shares none."""
+        shared_by = {HOME: scopes, OTHER: [SCOPE], SECOND: []}
+        made = [act for act in map(acts.parse, self.world.start.split(", ")) if act.verb == "create"]
+        return frozenset(str(did) for act in made for did in act.dids if did.scope in shared_by[act.instance])
+
+    def allow(self) -> None:
+        """Allows all that the publish limit has paused."""
+        self._run_if_needed()
+        for fact in facts.withheld_at(self.home, withheld.TOO_MANY):
+            with self.home.bridge.database.writing_rucio() as tx:
+                publish_limit.allow(tx, fact.child if isinstance(fact, Attachment) else fact)
+        self._set_model(files_max=None)
+        self.run()
+        self._set_model(files_max=self.world.files_max)
+
+    def back_up(self) -> None:
+        self._run_if_needed()
+        self._set(backup=Backup(self._snapshots[HOME].save(), self.model, self.model.shared))
+
+    def restore(self) -> None:
+        """Puts the backup in place. The node audits it before it hears from the peer."""
+        self._run_if_needed()
+        backup = self.now.backup
+        self._snapshots[HOME].restore(backup.tables)
+        start_node(self.home, self.world, self.home.bridge.charter)
+        ask_for_audit(self.home)
+        self._set(model=self.model.after_restore(backup.model, backup.shared_since), is_restored=True)
+        self.run()
+
+    def upgrade(self) -> None:
+        self._old_node = None
+        install(self.home.path)
+        start_node(self.home, self.world, self.home.bridge.charter)
+        self.home.bridge.share([])
+        self.run()
+
+    # ---- runs of the nodes
+
+    def audit(self) -> None:
+        self._run_if_needed()
+        for instance in self._actors:
+            ask_for_audit(instance)
+        if stated := self.run():
+            raise BrokenPromise(f"an audit states {stated}")
+
+    def _run_if_needed(self) -> None:
+        if self.now.writer is not None:
+            self.run()
+
+    def run(self) -> list[Statement]:
+        """Lets all nodes work, and checks each promise. Returns the new statements."""
+        before = self.now
+        self._run_model()
+        self._work()
+        stated = self._new_statements()
+        self._read_rows(self._actors)
+        if self._old_node is not None:
+            self._update_peer()
+            if self.now.rows[PEER] != self.model.shared or self.now.rows[HOME] != before.rows[HOME]:
+                raise FaultOfOldRelease
+            return stated
+
+        self._check_log(stated, before)
+        self._check_home(before.rows[HOME])
+        if self.checked_states and self.fingerprint() in self.checked_states:
+            return stated
+        if stated:
+            self._update_peer()
+            self._check_readers(PEER)
+        self._require_equal("the peer", self.now.rows[PEER], self.model.shared)
+        self._check_withheld()
+        for instance in self._actors:
+            if instance.name != OTHER or not self._has_drift():
+                self._check_readers(instance.name)
+        return stated
+
+    def _run_model(self) -> None:
+        model, backup = self.model.after_run(), self.now.backup
+        if self.now.writer == SECOND:
+            # The home's rows of what another instance takes back are left over (R5.7).
+            left = {fact for fact in self.model.shared - model.shared if f"{SCOPE}:f3" not in fact.dids}
+            model = model._replace(rows=model.rows - left)
+        if backup is not None:
+            backup = backup._replace(shared_since=backup.shared_since | model.shared)
+        self._set(model=model, backup=backup, writer=None, unfinished=())
+
+    def _work(self) -> None:
+        now_ms = max(instance.now_ms for instance in self.instances.values())
+        for instance in self.instances.values():
+            instance.now_ms = now_ms
+        if self._old_node is not None:
+            self._old_node(self.home, "run")
+        elif self.now.is_restored:
+            settle(list(self.instances.values()))
+        elif len(self._actors) > 1:
+            settle(self._actors)
+            if self.world.grant:
+                self.instances[OTHER].bridge.update_grants([], now_ms)
+            for instance in self._actors:
+                instance.bridge.retry_parked(instance.now_ms)
+            settle(self._actors)
+        else:
+            self.home.work()
+        if self.world.is_polled:
+            ask_for_audit(self.home)
+            self.home.work()
+
+    def _new_statements(self) -> list[Statement]:
+        frames = [frame for frame in self.home.frames() if frame not in self.now.frames]
+        decoded = [part for frame in frames for op in decode_frame(frame).ops for part in decode_op(op)]
+        stated = [part for part in decoded if isinstance(part, (Assert, Retract))]
+        self._set(frames=self.now.frames.union(frames), statements=(*self.now.statements, *stated))
+        return stated
+
+    def _update_peer(self) -> None:
+        peer = self.instances[PEER]
+        peer.now_ms = max(instance.now_ms for instance in self.instances.values())
+        peer.fetch(self.home)
+        peer.work()
+        self._read_rows([peer])
+
+    def _read_rows(self, instances: Iterable[Instance]) -> None:
+        self._set(rows={**self.now.rows, **{instance.name: facts.rows_at(instance) for instance in instances}})
+
+    # ---- promises
+
+    def _check_log(self, stated: Sequence[Statement], before: Progress) -> None:
+        allowed = {fact for model in (before.model, *before.unfinished) for fact in self.model.may_be_asserted(model)}
+        subjects, values = {fact._replace(value="") for fact in allowed}, {fact.value for fact in allowed}
+        for statement in stated:
+            subject = facts.subject_of(statement.key)
+            if subject is None or not self._is_judged(subject):
+                continue
+            field = statement.key.field if isinstance(statement.key, Attribute) else None
+            if isinstance(statement, Assert) and field != fields.WITHDRAWN:
+                is_allowed = subject in subjects and values.issuperset(_VALUE.findall(repr(statement.value)))
+            elif field is None and not before.unfinished:
+                is_allowed = self.model.may_be_retracted(subject)
+            else:
+                is_allowed = subject.dids <= self.model.ever_shared
+            if not is_allowed:
+                raise BrokenPromise(f"the log has {statement}")
+
+    def _check_home(self, rows_before: Facts) -> None:
+        if self._writers == {HOME} and not self.now.is_restored:
+            self._require_equal("the home's Rucio", self.now.rows[HOME], rows_before)
+            return
+        for name in self._writers - {OTHER}:
+            self._require_none(f"the Rucio of {name} lacks", self.model.shared - self.now.rows[name])
+        self._require_none("the home's Rucio has lost", (rows_before & self.model.late()) - self.now.rows[HOME])
+
+    def _check_readers(self, name: str) -> None:
+        expected = frozenset(fact for fact in self.model.for_readers() if fact.kind in (DID, LINK))
+        found = facts.found_by_readers(self.instances[name], self.now.rows[name])
+        self._require_equal(f"a reader at {name}", found, expected)
+
+    def _check_withheld(self) -> None:
+        listed = {
+            facts.subject_of(key)
+            for name in self._writers
+            for key in facts.withheld_at(self.instances[name], withheld.REOPENED)
+        }
+        self._require_none("the list of late links lacks", self.model.withheld() - listed)
+        self._require_none("the list of late links has", listed - self.model.late())
+        if self.world.files_max is not None:
+            paused = facts.withheld_at(self.home, withheld.TOO_MANY)
+            if bool(paused) != bool(self.model.too_large()):
+                raise BrokenPromise(f"{sorted(self.model.too_large())} are too large, and {paused} are listed")
+
+    def _has_drift(self) -> bool:
+        """Tells whether users of cms may have changed rows without permission (R7.5)."""
+        return any(acts.parse(words).verb != "mirror" for words in self.world.void_acts)
+
+    def _is_judged(self, fact: Fact) -> bool:
+        """Leaves out the own collections of cms, and the replicas of a mirror."""
+        is_mirrored = fact.kind == REPLICA and fact.key.startswith(OTHER.upper()) and OTHER not in self._writers
+        return not is_mirrored and not fact.name.startswith(f"{OTHER_SCOPE}:")
+
+    def _require_equal(self, who: str, found: Facts, expected: Facts) -> None:
+        self._require_none(f"{who} has", found - expected)
+        self._require_none(f"{who} lacks", expected - found)
+
+    def _require_none(self, complaint: str, found: Iterable[Fact]) -> None:
+        if judged := list(filter(self._is_judged, found)):
+            raise BrokenPromise(f"{complaint}: {facts.in_words(judged)}")

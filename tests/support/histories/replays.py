@@ -1,0 +1,52 @@
+"""Lists histories that have once failed, or that a simpler rule would fail: for each world, the
+promise and its history."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+REPLAYS: Mapping[str, Mapping[str, str]] = {
+    "dataset": {
+        "a new dataset does not inherit PUBLIC from an erased one": "erase d1, create d1",
+        "nor do its files": "erase d1, create d1, run, attach d1 f2, close d1",
+        "an audit shares no withdrawn content": "reopen d1, run, withdraw d1, audit",
+        "a close counts though a reopening follows": "reopen d1, attach d1 f2, run, close d1, reopen d1",
+        "an undo shows in a reopened record": "withdraw f1, reopen d1, run, undo f1",
+        "a withdrawn file leaves during an upload": "create f3, withdraw f1",
+        "a shown link is not late": "detach d1 f1, reopen d1, attach d1 f1",
+    },
+    "container": {
+        "nothing enters after a suspension": "suspend c1, attach d1 f2",
+        "a withdrawal shares no file": "attach d1 f2, withdraw c1",
+    },
+    "two": {
+        "a detached file does not come back": "reopen d1, attach d1 f2, run, detach d1 f2, close d1",
+        "a file moves between records": "reopen d1, run, attach d1 f2, run, detach d2 f2, run, close d1",
+        "readers at the home get no late link": "reopen d1, attach d1 f2",
+    },
+    "grantee": {
+        "a grantee's reopening does not swallow the close": "reopen d1, attach d1 f2, cms: reopen d1, close d1",
+        "a grantee's accepted file is not late": "cms: reopen d1, cms: attach d1 f3, cms: close d1, reopen d1",
+        "a grantee's late link outlives an audit": "cms: reopen d1, cms: attach d1 f3, audit, cms: close d1",
+    },
+    "heir": {
+        "an heir without shared scopes retracts nothing": "detach d1 f1, audit, atlas-2: reopen d2",
+        "the links that an heir has received are not late": "reopen d1, attach d1 f2, close d1, atlas-2: reopen d1",
+    },
+    "unshared": {
+        "an unshared scope stays": "audit, set f1, suspend c1, run, detach d1 f1",
+    },
+    "stranger": {
+        "a foreign link waits for its child": "publish d2, withdraw d2, audit, undo d2",
+    },
+    "restore": {
+        "restored links are not late": "reopen d1, attach d1 f2, close d1, restore, reopen d1",
+        "outdated rows retract nothing": "publish d2, attach c1 d2, close c1, publish c1, restore",
+        "leftover rows share nothing": "detach d1 f1, restore, reopen d1, run, close d1",
+    },
+    "upgrade": {
+        "a signed late link stays hidden": "withdraw f1, reopen d1, attach d1 f2, run, upgrade, undo f1",
+        "a signed late link shows at the close": "reopen d1, attach d1 f2, run, upgrade, close d1",
+        "a detached late link stays away": "reopen d1, attach d1 f2, run, detach d1 f2, run, upgrade, close d1",
+    },
+}
