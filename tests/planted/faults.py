@@ -24,8 +24,7 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.changed_fields import ChangedFields
-from nsync.rucio_bridge.drain import new_files, sheet_files
-from nsync.rucio_bridge.drain.new_files import NewFiles
+from nsync.rucio_bridge.drain import accepting, new_files, sheet_files
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drift import compare, packed_rows
@@ -244,7 +243,7 @@ FAULTS = (
     # ---- sheets
     Fault(
         "a private collection is published with the files that it holds",
-        method(NewFiles, "_sharing", lambda self, dids: dict.fromkeys(dids, True)),
+        method(Sharing, "shared_parents", lambda self, dids: new_files.SharedParents(dids, dids)),
         f"{SHEETS}::test_a_dataset_that_becomes_public_takes_its_files_along",
     ),
     Fault(
@@ -513,7 +512,7 @@ FAULTS = (
     ),
     Fault(
         "nothing is published when open data are closed again",
-        method(StatementMaker, "_closed_again", lambda self, rows: []),
+        function(accepting.with_own_reopenings, lambda tx, shown: shown),
         f"{CONCURRENCY}::test_what_is_attached_to_reopened_open_data_shows_once_they_are_closed_again",
     ),
     Fault(

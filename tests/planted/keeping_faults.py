@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from nsync.rucio_access import failures
-from nsync.rucio_bridge.drain.leaving import Leaving
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.keeping import containers
@@ -55,7 +54,7 @@ KEEPING_FAULTS = [
     ),
     Fault(
         "a detached file stays shared",
-        method(Leaving, "_detached", lambda *_: set()),
+        method(Sharing, "_detached", lambda *_: set()),
         f"{BACK}test_a_file_leaves_with_its_last_shared_collection",
     ),
     Fault(

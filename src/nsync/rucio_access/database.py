@@ -13,14 +13,15 @@ import logging
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
-from typing import NamedTuple, Optional
+from typing import NamedTuple, Optional, TypeVar
 
 from sqlalchemy import Engine
 from sqlalchemy.orm import Session, sessionmaker
 
 from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.namespace.keys import Attachment, Did, Fact
+from nsync.core.namespace.keys import Attachment, Did, Fact, Key
 from nsync.errors import ConfigError
 from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_access.host.schema_version import unknown_schema
@@ -38,6 +39,8 @@ from nsync.store.sql.transactions import begin_writing, reading
 from nsync.store.transaction import Transaction
 
 LOG = logging.getLogger(__name__)
+
+AnyKey = TypeVar("AnyKey", bound=Key)
 
 _BEGIN_UNLOCKED = (
     "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB';"
@@ -116,6 +119,16 @@ class RucioTransaction(Transaction):
         reopened = self.rows.reopened({link.parent for link in links})
         recent = self.rows.attached_since_close([link for link in links if link.parent in reopened])
         return recent.difference(self.catalogue.entries(recent)) if recent else recent
+
+    def signed_here(self, keys: Collection[AnyKey]) -> set[AnyKey]:
+        """Returns the keys for which an Assert stands that this database has signed from its rows.
+        What has come back from the own log is not among them."""
+        if not keys:
+            return set()
+        last = self.catalogue.statements.last_statements(self.me, keys)
+        asserted = [key for key in keys if key in last and not last[key].retract]
+        reader, slots = SlotReader(self.catalogue.rulings), self.catalogue.slots(asserted)
+        return {key for key in asserted if last[key] in reader.standing(key, slots.get(key, ()))}
 
     def may_write_in(self, scope: Optional[str]) -> bool:
         """Tells whether this instance may state more than its replicas in a scope."""

@@ -207,8 +207,10 @@ class Publisher:
             shared_rses.request_renewal(tx.connection)
         # Only triggers on PostgreSQL can miss what other transactions change meanwhile in the DIDs
         # that this one shares for the first time.
-        if published and self.poll is None and tx.connection.dialect.name == "postgresql":
-            audit.request_for_dids(tx.connection, drain.sharing.opened_unseen)
+        can_miss = self.poll is None and tx.connection.dialect.name == "postgresql"
+        if can_miss and drain.entered_scopes - drain.sharing.scopes:
+            for roots in drain.sharing.roots.parts():
+                audit.request_for_dids(tx.connection, roots, large=plan.without_content)
         return published
 
     def _apply_settings(self, tx: RucioTransaction, now_ms: int) -> None:

@@ -56,7 +56,6 @@ from nsync.store import schema
 from nsync.store.inheritance import ContentLink, children_by_parent
 from nsync.store.sql import direct
 from nsync.store.sql.bound_rows import KEYS_MAX
-from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import FEW_ROWS
 from nsync.store.sql.watch import BY_KEY
 
@@ -294,31 +293,17 @@ class Rows:
 
     # ---- finding
 
-    def with_content(
-        self,
-        dids: FactSet,
-        through: Callable[[set[Did]], set[Did]],
-        passing: LinkFilter = set,
-        excluded: Excluded = None,
-    ) -> FactSet:
-        """Returns `dids` with everything that lies in them, at any depth, also in archives. It only
-        opens the collections that `through` returns, and that it reaches by `passing` links."""
-        reached = FactSet()
-        # These are added last: what is reached is not opened again, and a passing link may follow.
-        unopened = FactSet()
-        while dids:
-            level, dids = dids, FactSet()
-            for part in level.parts():
-                fresh = set(part) - reached.among(part)
-                reached.update(fresh)
-                to_open = list(map(names_of, through(fresh)))
-                rows = look_up_all(self.session, _link_searches(_PARENT, excluded), to_open, many=True)
-                while links := [_link(row) for row in islice(rows, KEYS_MAX)]:
-                    passed = passing(links)
-                    dids.update(link.child for link in passed)
-                    unopened.update(link.child for link in links if link not in passed)
-        for part in unopened.parts():
-            reached.update(part)
+    def content_of(self, dids: Collection[Did], excluded: Excluded = None) -> Iterator[list[ContentLink]]:
+        """Yields in parts the links from collections and archives to their content."""
+        rows = look_up_all(self.session, _link_searches(_PARENT, excluded), list(map(names_of, dids)), many=True)
+        while links := [_link(row) for row in islice(rows, KEYS_MAX)]:
+            yield links
+
+    def with_content(self, did: Did) -> set[Did]:
+        """Returns `did` with everything that lies in it, at any depth, also in archives."""
+        reached, level = {did}, {did}
+        while level := {link.child for links in self.content_of(level) for link in links} - reached:
+            reached |= level
         return reached
 
     def collections_below(
@@ -372,10 +357,10 @@ class Rows:
         replicas of `dids` at shared RSEs."""
         return self.links_of(dids).union(self._links(_PARENT, dids))
 
-    def links_of(self, dids: Collection[Did], excluded: Excluded = None) -> set[Fact]:
+    def links_of(self, dids: Collection[Did]) -> set[Fact]:
         """Returns the attachments and constituents that put `dids` into something, and the replicas
         of `dids` at shared RSEs."""
-        to_parents, names = self._links(_CHILD, dids, excluded), list(map(names_of, dids))
+        to_parents, names = self._links(_CHILD, dids), list(map(names_of, dids))
         replicas = self._look_up(f"c.scope, c.name, {RSE_ID}", f"{REPLICAS.name} c", _PARENT, names)
         located = [
             (Did(external(scope), name), rse_id) for scope, name, rse_id in replicas if rse_id in self.shared_rse_ids()
@@ -383,10 +368,10 @@ class Rows:
         rses = self.rses({rse_id for _, rse_id in located})
         return {*to_parents, *(Replica(did, rses[rse_id].fact) for did, rse_id in located)}
 
-    def _links(self, end: Names, dids: Collection[Did], excluded: Excluded = None) -> list[ContentLink]:
+    def _links(self, end: Names, dids: Collection[Did]) -> list[ContentLink]:
         """Returns the links that have one of `dids` in the columns `end`, _PARENT or _CHILD."""
         key_index = 0 if end == _PARENT else len(_PARENT)
-        rows = look_up_once(self.session, _link_searches(end, excluded), list(map(names_of, dids)), key_index)
+        rows = look_up_once(self.session, _link_searches(end, None), list(map(names_of, dids)), key_index)
         return [_link(row) for row in rows]
 
 

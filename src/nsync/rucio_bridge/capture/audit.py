@@ -36,7 +36,7 @@ from collections.abc import Collection, Sequence
 from enum import Enum
 from typing import Any, NamedTuple, Optional, Union
 
-from sqlalchemy import Connection, Row, delete, insert, select, update
+from sqlalchemy import ColumnElement, Connection, Row, delete, insert, or_, select, text, true, update
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables.scope_names import swapped
@@ -154,14 +154,19 @@ def request_sql(reason: str) -> list[str]:
     ]
 
 
-def request_for_dids(connection: Connection, dids: Collection[Did]) -> None:
+def request_for_dids(connection: Connection, dids: Collection[Did], large: Collection[Did] = ()) -> None:
     """Requests an audit of `dids` and all that is in them, after the transactions that are running
-    now.
+    now. Those that are too `large` for one drain are audited with their scopes, in parts.
 
     Where a scope is not shared, triggers know of a DID only when the transaction that shows it has
     committed. That transaction does not see what others changed in the meantime.
     """
-    for some in chunks(sorted(dids), ROOTS_MAX):
+    marks = schema.audit.c
+    waiting = select(marks.id).where(marks.kind == AuditKind.PUBLISHED.value, marks.place.is_(None))
+    for scope in sorted({did.scope for did in dids if did in large}):
+        if connection.execute(waiting.where(marks.scope == scope)).first() is None:
+            request(connection, PUBLISHED, scope)
+    for some in chunks(sorted(set(dids).difference(large)), ROOTS_MAX):
         names = json.dumps([(swapped(did.scope), did.name) for did in some])
         connection.execute(insert(schema.audit).values(**PUBLISHED.columns(), roots=names))
 
@@ -253,11 +258,21 @@ def _next(connection: Connection, now_ms: int) -> Optional[Row[Any]]:
         return None
     columns = schema.audit.c
     is_narrow = columns.roots.is_not(None) | columns.rses.is_not(None)
-    query = select(schema.audit).order_by(is_narrow, columns.place.is_(None), columns.id).limit(1)
+    query = select(schema.audit).where(_can_begin(connection))
+    query = query.order_by(is_narrow, columns.place.is_(None), columns.id).limit(1)
     mark = connection.execute(query).first()
     if mark is not None and _pauses(connection, mark, now_ms):
         mark = connection.execute(query.where(is_narrow)).first()
     return mark
+
+
+def _can_begin(connection: Connection) -> ColumnElement[bool]:
+    """Returns the condition that leaves out the marks for what this very transaction has shared.
+    Their audit is for the writes that its snapshot lacks."""
+    if connection.dialect.name != "postgresql":
+        return true()
+    marks = schema.audit.c
+    return or_(marks.kind != AuditKind.PUBLISHED.value, marks.place.is_not(None), text("age(xmin) > 0"))
 
 
 def _is_full(mark: Row[Any]) -> bool:
@@ -332,7 +347,9 @@ def _gather_roots(connection: Connection, mark: Row[Any]) -> list[list[str]]:
         return roots
     marks, taken_ids = schema.audit.c, []
     later = select(marks.id, marks.roots).where(marks.id > mark.id, marks.roots.is_not(None), marks.place.is_(None))
-    for later_mark in connection.execute(later.order_by(marks.id).limit(GATHERED_MAX)).all():
+    for later_mark in connection.execute(
+        later.where(_can_begin(connection)).order_by(marks.id).limit(GATHERED_MAX)
+    ).all():
         later_roots = json.loads(later_mark.roots)
         if len(roots) + len(later_roots) > ROOTS_MAX:
             break
@@ -380,13 +397,14 @@ def _waits_for_transactions(connection: Connection, mark: Row[Any], progress: _P
 
 
 def _take_over_other_marks(connection: Connection, mark: Row[Any]) -> None:
-    """Deletes all marks but that of a full audit, which answers them. If one of them says that a
+    """Deletes the other marks that a full audit answers. If one of them says that a
     change was missed, the audit first takes over that reason, so that it is not forgotten."""
     marks = schema.audit.c
     missed = select(marks.kind, marks.reason).where(marks.kind.not_in(ROUTINE_KINDS))
     if mark.kind in ROUTINE_KINDS and (other := connection.execute(missed.limit(1)).first()):
         connection.execute(update(schema.audit).where(marks.id == mark.id).values(other._asdict()))
-    connection.execute(delete(schema.audit).where(schema.audit.c.id != mark.id))
+    # One for newly shared DIDs may have to wait for later transactions than this audit has.
+    connection.execute(delete(schema.audit).where(marks.id != mark.id, marks.kind != AuditKind.PUBLISHED.value))
 
 
 def _end(connection: Connection, mark: Row[Any], now_ms: int) -> None:

@@ -80,7 +80,7 @@ class CapturedTable(NamedTuple):
 
 _LINK = "c.scope = o.a AND c.name = o.b AND c.child_scope = o.c AND c.child_name = o.d"
 _ROWS = {
-    DID: "dids c WHERE c.scope = o.a AND c.name = o.b",
+    **dict.fromkeys((DID, CLOSURE), "dids c WHERE c.scope = o.a AND c.name = o.b"),
     ATTACHMENT: f"contents c WHERE {_LINK}",
     CONSTITUENT: f"archive_contents c WHERE {_LINK}",
     REPLICA: "replicas c WHERE c.scope = o.a AND c.name = o.b"

@@ -24,33 +24,26 @@ from sqlalchemy.orm import Session
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.inventory import is_compared
 from nsync.core.namespace import codec, fields, keys
-from nsync.core.namespace.keys import (
-    Attachment,
-    Attribute,
-    Did,
-    Fact,
-    Key,
-    Replica,
-    did_of,
-)
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Replica, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.parents import PublicAncestors
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.drain.leaving import Leaving, as_withdrawn
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
-from nsync.rucio_bridge.drain.sharing import Sharing, is_public
+from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
-from nsync.rucio_bridge.drain.withholding import WithheldList
+from nsync.rucio_bridge.drain.withholding import WithheldList, as_forbidden, as_late, as_withdrawn
 from nsync.rucio_bridge.runs.finding import RunFinder
-from nsync.store import schema, withheld
+from nsync.store import schema
+from nsync.store.inheritance import PUBLISH
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
@@ -89,7 +82,6 @@ class Drain:
         self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
         self.sharing = Sharing(tx, plan, limit)
         self._maker = StatementMaker(tx, self.sharing.scopes)
-        self._leaving = Leaving(tx, self.sharing, plan)
         self._withheld = WithheldList(tx.connection)
         self._names = DrainedNames(tx.connection)
         self._restated = PublicAncestors(tx.session, counted_too=False)
@@ -98,6 +90,8 @@ class Drain:
         """The files whose withdrawal an import has begun or ended, each with its record."""
         self.erased: set[Did] = set()
         """The PUBLIC collections whose rows are gone."""
+        self.entered_scopes: set[str] = set()
+        """The scopes of the DIDs that this changeset adds."""
 
     def drain(self, named_by: NamedBy = NamedBy.CAPTURE) -> Optional[Drained]:
         """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
@@ -110,20 +104,19 @@ class Drain:
         runs = RunFinder(self.tx, self._names)
         # An audit names a file for its links and replicas too; a run compares only columns.
         runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
-        new_files = NewFiles(self.tx, self.sharing.scopes, bool(self._withheld.codes), self._names)
-        self.sharing.new_files = new_files
-        shared = self._shared_facts(until, new_files, runs)
+        new_files = self.sharing.sheets = NewFiles(self.tx, self.sharing.shared_parents, self._names)
+        shared = self._shared_facts(until, new_files, runs, named_by)
         single_file_ops, other_statements = self._compare(shared)
 
         # Only now is it known which collections this changeset changes.
         self._restated.add(new_files.parents | self._names.with_changed_files)
-        context = self._maker.context([*new_files.samples, *runs.samples.values()])
+        context = self._context([*new_files.samples, *runs.samples.values()])
         of_imports = corrections.statements(self.tx, self._corrected)
         for statement in (*context, *self._outdated_inventories(), *of_imports, *self._plan.statements):
             other_statements[statement.key] = statement
 
         file_ops = chain(single_file_ops, new_files.ops, runs.ops())
-        ops = iter(ops_of(other_statements.values(), file_ops, self.sharing.late))
+        ops = iter(ops_of(other_statements.values(), file_ops))
         first_op = list(islice(ops, 1))  # to tell whether there is any; the others stay a stream
         return Drained(chain(first_op, ops), until, bool(first_op), self._names)
 
@@ -132,17 +125,17 @@ class Drain:
         committed since this transaction began stay, whatever their ids are."""
         direct.run(self.tx.connection, _PUBLISHED, {"until": until})
 
-    def _shared_facts(self, until: int, new_files: NewFiles, runs: RunFinder) -> FactSet:
+    def _shared_facts(self, until: int, new_files: NewFiles, runs: RunFinder, named_by: NamedBy) -> FactSet:
         """Returns the facts to compare one by one: what the outbox names and is shared, and what
         becomes shared or leaves with it."""
         captured, with_content = FactSet(), set[Fact]()
-        for rows in new_files.take_captured(until, self.sharing.in_public):
+        for rows in new_files.take_captured(until, self.sharing.scopes, self.sharing.sharing_attached):
             with_content |= facts_in(self.tx, ((DID, *names) for kind, *names in rows if kind == CLOSURE))
             captured.update(facts_in(self.tx, rows))
             self._corrected.update(corrections.files_in(rows))
-        captured.update(with_content | new_files.parents | self._waiting_for_a_close(captured))
-        shared = self.sharing.shared(captured, with_content)
-        self._leaving.add_to(shared)
+        captured.update(with_content | new_files.parents)
+        shared = self.sharing.shared(captured, named_dids(with_content))
+        self.sharing.add_leaving(shared, is_audit=named_by is not NamedBy.CAPTURE)
         # Runs come after what leaves: they give up each file that is compared one by one anyway.
         runs.finish(shared)
         # Last, since only now is it certain what is not shared.
@@ -160,20 +153,20 @@ class Drain:
         file_ops = (op for part in compressed_parts for op in codec.load(zstandard.decompress(part)))
         return file_ops, other_statements
 
-    def _waiting_for_a_close(self, captured: FactSet) -> set[Fact]:
-        """Returns the late attachments of the captured collections, which may be closed now."""
-        if withheld.REOPENED not in self._withheld.codes:
-            return set()
-        links = {row.fact: did_of(row.fact) for row in withheld.listing(self.tx.connection, [withheld.REOPENED])}
-        parents = captured.among(set(links.values()))
-        return {link for link, parent in links.items() if parent in parents}
+    def _context(self, statements: Sequence[Statement]) -> list[Statement]:
+        """Returns what must be stated with `statements`, and notes where they add DIDs."""
+        asserted = (statement.key for statement in statements if isinstance(statement, Assert))
+        self.entered_scopes.update(key.scope for key in asserted if isinstance(key, Did))
+        return self._maker.context(statements)
 
     def _note_private(self, captured: FactSet, shared: FactSet) -> None:
         """Notes the captured facts that are not shared, such as a foreign replica that a local
-        daemon has removed. Nothing of them is withheld."""
+        daemon has removed. Only a forbidden publication is listed as withheld."""
         for part in captured.parts():
             private = set(part) - shared.among(part)
-            self._withheld.replace(private)
+            self._withheld.replace(
+                private, [as_forbidden(self.tx, did, PUBLISH) for did in self.sharing.forbidden & private]
+            )
             self._names.add_facts(private)
 
     @collector_paused()
@@ -185,25 +178,39 @@ class Drain:
         self._names.add_facts(facts)
         self._names.add_public(rows)
 
-        # What leaves the namespace is compared as if it had no row, and so it is retracted.
-        leaving_rows = {fact: rows.pop(fact) for fact in self._leaving.unshared_among(rows)}
+        unshared = self.sharing.unshared(facts, rows, shown)
+        unshared_rows = {fact: rows.pop(fact) for fact in rows.keys() & (unshared.leaving | unshared.late)}
         not_yet_public = self._postpone_open_data(rows)
         # A large collection that leaves is only suspended, until its content has left (ADR 38).
-        compared = [fact for fact in facts if fact not in self._leaving.emptying]
-        decision = self._maker.about(compared, rows, shown, self.sharing.late, self._plan.hidden_links)
+        compared = [fact for fact in facts if fact not in self.sharing.emptying]
+        decision = self._maker.about(compared, rows, shown, unshared)
         statements = decision.statements + self._suspensions_of_emptying(shown)
 
-        self._withheld.replace(facts, [*decision.withheld, *not_yet_public, *self._leaving.withheld(leaving_rows)])
+        self._withheld.replace(
+            facts, [*decision.withheld, *not_yet_public, *self._missed_by_others(unshared, unshared_rows)]
+        )
         stated_facts = {keys.fact_of(statement.key) for statement in statements}
         self._restated.add(fact for fact in stated_facts if not isinstance(fact, Replica))
         retracted = [statement.key for statement in statements if isinstance(statement, Retract)]
-        self._note_losses(retracted, shown, leaving_rows)
+        self._note_losses(retracted, shown, unshared_rows.keys() - self.sharing.recreated)
 
-        return self._split_by_file([*statements, *self._maker.context(statements)], {**shown, **rows})
+        return self._split_by_file([*statements, *self._context(statements)], {**shown, **rows})
+
+    def _missed_by_others(self, unshared: Unshared, rows: Mapping[Fact, Entry]) -> list[Withheld]:
+        """Lists the unshared `rows` that others would expect: late links, and withdrawn DIDs that
+        are PUBLIC here or lie in a shared collection."""
+        withdrawn = self.sharing.withdrawn(named_dids(rows))
+        links = {link for link in links_among(rows) if link.child in withdrawn and did_of(link) not in unshared.leaving}
+        # Outside open data and shared scopes, others would lack the child without a withdrawal too.
+        parents = self.tx.visibility(Audience.GUEST).above_each(set(map(did_of, links)))
+        plain = {parent for parent, located in parents.items() if located.state is None}
+        links = {link for link in links if link.child.scope in self.sharing.scopes or did_of(link) not in plain}
+        records = [did for did in withdrawn if is_public(rows.get(did))]
+        return [*map(as_withdrawn, [*records, *links]), *map(as_late, unshared.late - links)]
 
     def _suspensions_of_emptying(self, shown: Mapping[Fact, Entry]) -> list[Statement]:
         """Suspends the PUBLIC collections among `shown` whose content is leaving in parts."""
-        public = [did for did in self._leaving.emptying if is_public(shown.get(did))]
+        public = [did for did in self.sharing.emptying if is_public(shown.get(did))]
         return [Assert(Attribute(did, fields.OPENDATA), fields.SUSPENDED) for did in public]
 
     def _split_by_file(
@@ -218,7 +225,7 @@ class Drain:
         }
         of_files, rest = list[Statement](), list[Statement]()
         for statement in statements:
-            if group_of(statement.key) in file_groups and statement.key not in self.sharing.late:
+            if group_of(statement.key) in file_groups:
                 of_files.append(statement)
             else:
                 rest.append(statement)

@@ -1,6 +1,8 @@
 """Publishes new files in sheets: their rows are read column by column, and no file becomes an
 object (R7.1).
 
+`sharing` chooses the files and their links, and this module only encodes them.
+
 A file is new if no statement has ever named it. It goes into a sheet if all that is shared of it
 fits there, and if its scope has enough new files in this drain. A sheet has the files that are
 alike: in the same collections, at the same RSEs, with the same fields. It may have only one, and no
@@ -29,6 +31,7 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, key_of
 from nsync.core.namespace.ops import Assert, Statement
+from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import FILES_MAX, Location, Sheet, SheetParent, encode_sheet, hashed_paths, make_sheet
 from nsync.errors import RejectedSegment
 from nsync.rucio_access.database import RucioTransaction
@@ -40,7 +43,7 @@ from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.drain.sheet_files import FilePart, SheetCandidates
-from nsync.store import withdrawn, withheld
+from nsync.rucio_bridge.runs.files import special
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks, using_indexes
 
@@ -77,27 +80,32 @@ class _Replicas(NamedTuple):
     replica may still be shown."""
 
 
+class SharedParents(NamedTuple):
+    """The collections and archives whose links to shared files are shared."""
+
+    surely: set[Did]
+    perhaps: set[Did]
+    """These too, and those that may yet enter or leave, or may have late links. Their new files are
+    judged one by one."""
+
+
 class NewFiles:
     """Makes the sheets of one drain."""
 
     def __init__(
-        self, tx: RucioTransaction, shared_scopes: Collection[str], withholds: bool, drained: DrainedNames
+        self, tx: RucioTransaction, shared_parents: Callable[[set[Did]], SharedParents], drained: DrainedNames
     ) -> None:
-        """Prepares one drain. `withholds` says whether anything is withheld here."""
-        self._withholds = withholds
         self._drained = drained
         self.tx, self.session, self.rows = tx, tx.session, tx.rows
-        self._shared_scopes = shared_scopes
-        self._opening: set[Did] = set()
-        """Collections that begin to be shared, since they lie in something PUBLIC."""
+        self._shared_parents = shared_parents
         self.ops: list[bytes] = []
         """The sheets."""
-        self._captured_ops = 0
-        """How many of them `take_captured` has made."""
         self.parents: set[Fact] = set()
         """The collections and archives of the files in sheets."""
         self._attached: Counter[Did] = Counter()
         """How many files of each dataset are in sheets."""
+        self._unchanged: Counter[Did] = Counter()
+        """How many packed files of each dataset agree with their rows."""
         self._samples: dict[Wire, Statement] = {}
         self.candidates = SheetCandidates(tx.session)
 
@@ -107,7 +115,9 @@ class NewFiles:
         must be stated with these must be stated with all."""
         return list(self._samples.values())
 
-    def take_captured(self, until: int, in_public: Callable[[set[Did]], set[Did]]) -> Iterator[Sequence[Any]]:
+    def take_captured(
+        self, until: int, shared_scopes: Collection[str], in_public: Callable[[set[Did]], set[Did]]
+    ) -> Iterator[Sequence[Any]]:
         """Publishes the new files that the outbox names up to `until`: those in shared scopes, and
         those attached to the collections that `in_public` returns. Compares the packed ones with
         their sheets, in all scopes. Returns what else the outbox names, in parts."""
@@ -115,49 +125,44 @@ class NewFiles:
         with using_indexes(self.session.connection()):
             for named in scopes:
                 if not named.by_attachments:
-                    takes_new = named.scope in self._shared_scopes
+                    takes_new = named.scope in shared_scopes
                     self._take(self.candidates.add_captured(named, until, takes_new))
             # The index must be there now, so that no file is listed a second time for its links.
             self.candidates.end_captured()
             for named in scopes:
                 # In a shared scope, a new file was named itself and is done.
-                if named.by_attachments and named.scope not in self._shared_scopes:
-                    self._take_attached(named.scope, until, in_public)
-        self._captured_ops = len(self.ops)
+                if named.by_attachments and named.scope not in shared_scopes:
+                    parents = in_public(self.candidates.captured_parents(named.scope, until))
+                    self._take(self.candidates.add_attached(named.scope, until, parents) if parents else ())
         return self.candidates.rest_of_outbox(until)
 
-    def _take_attached(self, scope: str, until: int, in_public: Callable[[set[Did]], set[Did]]) -> None:
-        """Publishes the new files of `scope` that were attached to something public."""
-        parents = self.candidates.captured_parents(scope, until)
-        if parents and (public_parents := in_public(parents)):
-            self._take(self.candidates.add_attached(scope, until, public_parents))
-
-    def take_below(self, dids: Collection[Did], through: Callable[[set[Did]], set[Did]]) -> None:
-        """Publishes the new files below `dids`, whatever their scopes are. It follows the
-        collections that `through` returns."""
-        if not dids:
-            return
-        with using_indexes(self.session.connection()):
-            opening = self.rows.collections_below(dids, through, self.tx.inheritance.passing)
-            self._opening |= opening
-            for scope, collections in self.candidates.scopes_in(opening - self.whole(opening), FILES_MIN).items():
-                if self._is_own(scope):
-                    self._take(self.candidates.add_content(scope, collections))
+    def take_content(self, collections: set[Did], takes_new: bool) -> None:
+        """Compares the packed files in `collections` with their sheets, and with `takes_new`
+        publishes the new ones, whatever their scopes are."""
+        for scope, parents in self.candidates.scopes_in(collections - self.whole(collections), FILES_MIN).items():
+            if self._is_own(scope):
+                self._take(self.candidates.add_content(scope, parents, takes_new))
 
     def whole(self, dids: Collection[Did]) -> set[Did]:
         """Returns large datasets among `dids` whose files are all in the sheets of this drain.
         Nobody needs to look for others in them."""
-        large = [did for did in dids if self._attached[did] >= COUNTED_FILES_MIN]
+        taken = self._attached + self._unchanged
+        large = [did for did in dids if taken[did] >= COUNTED_FILES_MIN]
         count_of = partial(look_up, self.session, "count(*)", f"{CONTENTS.name} c", ("c.scope", "c.name"))
         counts = {did: count for did in large for (count,) in count_of([names_of(did)])}
-        return {did for did in large if counts[did] == self._attached[did]}
+        return {did for did in large if counts[did] == taken[did]}
 
-    def without_taken(self, facts: Collection[Fact]) -> set[Fact]:
-        """Leaves out the facts of the files that `take_below` has put into sheets. The outbox may
-        have named them before it was known that they are shared."""
-        if len(self.ops) == self._captured_ops:
+    def unchanged(self, dids: set[Did]) -> set[Did]:
+        """Returns the datasets of which the logs have no links but those of unchanged files."""
+        counts = self.tx.catalogue.statements.count_links_to(dids & self._unchanged.keys())
+        return {did for did, count in counts.items() if count == self._unchanged[did]}
+
+    def without_taken(self, facts: Collection[Fact], packed_too: bool = False) -> set[Fact]:
+        """Leaves out the facts of the files in new sheets, and with `packed_too` of unchanged ones.
+        They may have been named before they were taken."""
+        if not self.ops and not (packed_too and self._unchanged):
             return set(facts)
-        taken = self.candidates.new_among({did for did in map(anchor_of, facts) if isinstance(did, Did)})
+        taken = self.candidates.among({did for did in map(anchor_of, facts) if isinstance(did, Did)}, packed_too)
         return {fact for fact in facts if anchor_of(fact) not in taken}
 
     def _take(self, parts: Iterable[FilePart]) -> None:
@@ -195,6 +200,9 @@ class NewFiles:
                     published.update(sheet_names)
 
         unchanged = set(unchanged_files(rows_of_packed, part.positions, self.tx)) - replicas.with_unusable
+        for sheet in rows_of_packed:
+            count = len(unchanged.intersection(sheet.names))
+            self._unchanged.update({parent.did: count for parent in sheet.parents})
         part.keep_only(published | unchanged)
 
     def _add(self, sheet: Sheet) -> bool:
@@ -220,66 +228,28 @@ class NewFiles:
         """Returns the names of the files that fit a sheet (`plain_files`), and the column of each
         field that any of them has. Private columns are left out."""
         rows = part.read(DIDS, *_COLUMNS, where=_FITS_A_SHEET)
-        unfit = self._unfit_files(part)
+        unfit = {name for table in plain_files.NOT_IN_A_NEW_SHEET for (name,) in part.read(table)}
+        unfit |= special(self.tx, RunTopic(part.scope), list(part.positions))
         # A row begins with its name. The range that was read may have other files too.
         fitting = [row for row in rows if (name := row[0]) in part.positions and name not in unfit]
         if not fitting:
             return (), {}
         return plain_files.shared_columns(fitting, without=filter(self.tx.private.has, COLUMNS))
 
-    def _unfit_files(self, part: FilePart) -> set[str]:
-        """Returns the files that other tables keep out of a sheet, and the packed files of which
-        something is withheld. Only the drain's own comparison renews that list."""
-        unfit = {name for table in plain_files.NOT_IN_A_NEW_SHEET for (name,) in part.read(table)}
-        if withdrawn.has_any(self.tx.connection):
-            files = [Did(part.scope, name) for name in part.positions]
-            unfit.update(did.name for did in withdrawn.among(self.tx.connection, files))
-        if self._withholds:
-            packed = [Did(part.scope, name) for name, position in part.positions.items() if position is not None]
-            unfit.update(did_of(row.fact).name for row in withheld.of(self.tx.connection, packed))
-        return unfit
-
     def _read_parents(self, part: FilePart) -> dict[str, Optional[tuple[SheetParent, ...]]]:
-        """Returns the shared collections and archives of each file, sorted. A file gets None if one
-        of its parents is undecided (`_sharing`), and then it goes into no sheet."""
+        """Returns the shared collections and archives of each file, sorted. A new file gets None if
+        one of its parents is undecided, and then it goes into no sheet."""
         content = _content_by_parent(part)
-        sharing = self._sharing({parent.did for parent in content})
+        shared = self._shared_parents({parent.did for parent in content})
         parents_of: dict[str, Optional[tuple[SheetParent, ...]]] = {}
         for parent, names in sorted(content.items()):
-            is_shared, this_parent = sharing[parent.did], (parent,)
-            if is_shared is None:
-                parents_of.update(dict.fromkeys(names, None))
-            elif is_shared:
-                for name in names:
-                    if (earlier_parents := parents_of.get(name, ())) is not None:
-                        parents_of[name] = earlier_parents + this_parent
+            is_undecided, this_parent = parent.did not in shared.surely, (parent,)
+            for name in names if parent.did in shared.perhaps else ():
+                if is_undecided and part.positions[name] is None:
+                    parents_of[name] = None
+                elif (earlier_parents := parents_of.get(name, ())) is not None:
+                    parents_of[name] = earlier_parents + this_parent
         return parents_of
-
-    def _sharing(self, dids: set[Did]) -> dict[Did, Optional[bool]]:
-        """Tells whether each collection or archive is shared.
-
-        None means undecided: for one that is not shared yet while it or an ancestor is PUBLIC in
-        Rucio; for reopened open data, whose late attachments must be stated alone; and for what is
-        withdrawn.
-        """
-        private = {did for did in dids if did.scope not in self._shared_scopes and did not in self._opening}
-        if private:
-            private.difference_update(self.tx.catalogue.entries(private))
-        undecided = private & self._public_here(private)
-        undecided |= self.rows.reopened(dids) | withdrawn.among(self.tx.connection, dids)
-        return {did: None if did in undecided else did not in private for did in dids}
-
-    def _public_here(self, dids: set[Did]) -> set[Did]:
-        """Returns those of `dids`, and of their ancestors, that are PUBLIC in Rucio or lie in
-        something that is."""
-        children_of = self.rows.ancestors_of(dids)
-        states = self.rows.read_states(dids.union(children_of))
-        frontier = {did for did, state in states.items() if state.opendata == fields.PUBLIC}
-        public = set[Did]()
-        while frontier:
-            public |= frontier
-            frontier = {child for did in frontier for child in children_of.get(did, ())} - public
-        return public
 
     def _read_replicas(self, part: FilePart, sizes: Mapping[str, int]) -> _Replicas:
         """Reads the replicas of one part at the shared RSEs. `sizes` has the size of each file."""

@@ -6,7 +6,7 @@ closed collection shows.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from enum import IntEnum
 
 from nsync.core.catalogue.opendata import UNIQUE_FIELDS
@@ -27,8 +27,6 @@ class Phase(IntEnum):
     """DIDs with their metadata, attachments and replicas."""
     CLOSES = 3
     OPEN_DATA = 4
-    LATE = 5
-    """Attachments that the reopening of open data must not accept."""
 
 
 _OF_FIELD = {
@@ -37,17 +35,12 @@ _OF_FIELD = {
 }
 
 
-def ops_of(
-    statements: Iterable[Statement], of_files: Iterable[bytes] = (), late: Collection[Key] = ()
-) -> Iterator[bytes]:
-    """Yields an op for each group of statements, and the ops `of_files` before the closes. `late`
-    names attachments for the last phase. Peers must accept each statement (`withholding`)."""
+def ops_of(statements: Iterable[Statement], of_files: Iterable[bytes] = ()) -> Iterator[bytes]:
+    """Yields an op for each group of statements, and the ops `of_files` before the closes. Peers
+    must accept each statement (`withholding`)."""
     groups: dict[tuple[Phase, Key], list[Statement]] = {}
     for statement in statements:
-        phase, fact = group_of(statement.key)
-        if statement.key in late:
-            phase = Phase.LATE
-        groups.setdefault((phase, fact), []).append(statement)
+        groups.setdefault(group_of(statement.key), []).append(statement)
 
     file_ops = iter(of_files)  # an iterator, so they are yielded only once
     for phase, fact in sorted(groups, key=_order):

@@ -314,10 +314,7 @@ def _resume(tx: RucioTransaction, dids: Collection[Did]) -> None:
     """Takes DIDs off the list, and captures what a drain needs to share them."""
     withheld.forget(tx.connection, dids, paused=True)
     outbox.capture_again(tx.connection, {*dids, *tx.rows.links_of(dids)}, tx.me.name)
-    # A drain follows a shared collection only from the PUBLIC ones above it.
-    shown = set(dids).intersection(tx.catalogue.entries(dids))
-    roots = sorted(shown.union(tx.rows.ancestors_of(shown)))
-    outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None) for did in roots])
+    outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None) for did in sorted(dids)])
 
 
 def _allowed(connection: Connection) -> list[list[str]]:

@@ -1,28 +1,58 @@
-"""Decides which facts of this Rucio are shared (R7.2): those in shared scopes, those that the
-catalogue shows, and all that inherits the state PUBLIC from a collection (R5.9)."""
+"""Decides what this Rucio shares. Drains, audits, polls, withdrawals and their undoing only name
+rows, and this one rule is applied below each name (R7.2, R7.10).
+
+    counts    A link counts if it has a row, passes a state on (R5.9), and is neither late (R6.5)
+              nor parked.
+    enters    A DID enters if it is in a shared scope, or if its row is PUBLIC, or links that count
+              put it below such a row. Nothing enters through a DID that is withdrawn, parked or
+              paused, or by a state that users have set without permission.
+    stays     A DID that has entered needs no reason to stay.
+    leaves    It leaves if it is erased or withdrawn. An own DID also leaves if it loses a parent or
+              its state, unless its scope, its own state or another shared parent holds it.
+
+A link or a replica is shared if its DIDs are, unless it is late. What is not shared is compared as
+if it had no row.
+
+Only rows let a DID enter. The catalogue says what has entered before, so that a small change reads
+little (R7.15). A *link* is an attachment or a file in an archive, and `did_of(link)` is its parent.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
-from itertools import islice
-from typing import Optional, Union
+from itertools import chain, islice
+from typing import NamedTuple, Optional, Union
 
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.catalogue.readings import open_data_key
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, Scope, child_of, did_of, ends_of
-from nsync.core.namespace.ops import Assert
+from nsync.core.namespace.keys import (
+    Attachment,
+    Attribute,
+    Constituent,
+    Did,
+    Fact,
+    Key,
+    Replica,
+    Rse,
+    Scope,
+    child_of,
+    did_of,
+    ends_of,
+)
+from nsync.core.namespace.ops import Retract
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.did_rows import DidState
-from nsync.rucio_access.tables.rows import Excluded
+from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
-from nsync.rucio_bridge.drain.new_files import NewFiles
+from nsync.rucio_bridge.drain.new_files import NewFiles, SharedParents
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
-from nsync.store import schema, withdrawn
-from nsync.store.inheritance import children_by_parent
+from nsync.store import schema, withdrawn, withheld
+from nsync.store.inheritance import PUBLISH, ContentLink, children_by_parent, reached_from
 from nsync.store.sql import direct
 from nsync.store.sql.bound_rows import KEYS_MAX
 from nsync.store.sql.fact_set import FactSet
@@ -32,228 +62,389 @@ from nsync.store.sql.queries import using_indexes
 _SHARED_SCOPES = select(schema.shared_scope.c.scope)
 
 
+class Unshared(NamedTuple):
+    """The facts of one part that are not shared, whatever their rows say."""
+
+    leaving: set[Fact]
+    """What is withdrawn or leaves, with its links and replicas."""
+    late: set[Attachment]
+    retracted: set[Key]
+    """What no comparison with an entry retracts: the states of erased DIDs, and hidden links, which
+    a close or the return of one end would show."""
+
+
 class Sharing:
-    """Decides what is shared, within one transaction."""
+    """Applies the rule for one drain: first `shared`, then `add_leaving`, then `unshared`."""
 
     def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE, limit: Optional[PublishLimit] = None) -> None:
-        self.limit = limit or PublishLimit(tx)
-        self._plan = plan
-        self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
-        self.charter, self.me, self.passing = tx.charter, tx.me, tx.inheritance.passing
+        self._tx, self._catalogue, self._rows = tx, tx.catalogue, tx.rows
+        self._plan, self._limit = plan, limit or PublishLimit(tx)
         self.scopes = set(direct.scalars(tx.connection, _SHARED_SCOPES))
-        self.new_files: Optional[NewFiles] = None
-        """The new files that are published together, while the outbox is drained."""
-        self.opened_unseen: set[Did] = set()
-        """What became PUBLIC in scopes that are not shared. No trigger has reported what
-        others changed there in the meantime (`audit.request_for_dids`)."""
-        self.late: set[Attachment] = set()
-        """What was attached to open data after their reopening. It is not public until they
-        are closed again (R6.5)."""
-        self._reopened: set[Did] = set()
-        """The reopened open data that `_find_late` has met."""
+        self.sheets: Optional[NewFiles] = None
+        """Encodes the chosen files in bulk. Those that it has taken are not read one by one."""
+        self.roots = FactSet()
+        """The outermost DIDs that have entered with their content."""
+        self.forbidden: set[Did] = set()
+        """The DIDs that users have made PUBLIC without permission."""
+        self.recreated: set[Did] = set()
+        """The open data that were erased, and whose names other DIDs have now."""
+        self.emptying = withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED) - set(plan.emptied)
+        """The collections that stay shown until their content has left (ADR 38)."""
+        self._entering = FactSet()
+        self._leaving = FactSet([*self.emptying, *plan.emptied, *map(did_of, plan.hidden_links)])
 
-    @cached_property
-    def has_withdrawn(self) -> bool:
-        """Tells whether the operator has withdrawn any DID."""
-        return withdrawn.has_any(self.session.connection())
+    def shared(self, named: FactSet, whole: Collection[Did] = ()) -> FactSet:
+        """Returns the facts to compare: what is shared of `named`, of all that enters with them,
+        and of all in the DIDs `whole`. It adds to `named` what it has looked at."""
+        named.update(self._formerly_late(named))
+        self._find_roots(named, whole)
+        with using_indexes(self._tx.connection):  # by its statistics, one dataset may contain all files
+            self._enter(named)
+            self._name_content(whole, named)
+        if self.sheets is not None:
+            named.update(self.sheets.parents)
+        return FactSet(fact for part in named.parts() for fact in self._to_compare(part))
+
+    def unshared(self, facts: Collection[Fact], rows: Collection[Fact], shown: Collection[Fact]) -> Unshared:
+        """Judges a part of the facts to compare. `rows` and `shown` say which have a row and an
+        entry."""
+        out = self._out(named_dids(facts))
+        leaving = {fact for fact in facts if fact in out or not out.isdisjoint(ends_of(fact))} if out else set()
+        unshown = [link for link in links_among(facts) if link not in shown]
+        # A link stays late if its child leaves meanwhile: the close will bring that back.
+        late = self._late([link for link in unshown if did_of(link) not in out])
+        hidden = self._tx.signed_here([link for link in unshown if link not in rows or link in leaving or link in late])
+        states = map(open_data_key, self.recreated.intersection(facts))
+        return Unshared(leaving | out, late, {*hidden, *states, *leaving.intersection(self._plan.hidden_links)})
+
+    # ---- what enters
+
+    def _formerly_late(self, named: FactSet) -> list[Fact]:
+        """Returns the links that were late in the named collections, which may be closed now."""
+        if withheld.REOPENED not in withheld.codes(self._tx.connection):
+            return []
+        links = [row.fact for row in withheld.listing(self._tx.connection, [withheld.REOPENED])]
+        parents = named.among(set(map(did_of, links)))
+        return [link for link in links if did_of(link) in parents]
+
+    def _find_roots(self, named: FactSet, whole: Collection[Did]) -> None:
+        """Finds the DIDs whose rows have become PUBLIC, or have come into something public."""
+        published, new_links = self._public(set(whole)), FactSet()
+        for part in named.parts():
+            public_rows = self._public_rows(named_dids(part))
+            published |= public_rows - self._stated_public(public_rows)
+            links = links_among(part)
+            public_parents = self._public(set(map(did_of, links)))
+            links = [link for link in links if did_of(link) in public_parents]
+            attached = self._counting(links_among(self._rows.read(set(links) - self._shown(links))))
+            # What was public already has shared its content then.
+            public_children = self._public({link.child for link in attached})
+            new_links.update(link for link in attached if link.child not in public_children)
+
+        self._limit.check_attached(new_links)  # first, so that a large child is paused, and not its parent
+        self._limit.check_published(published)
+        self.roots.update(self._admitted(published.union(self._plan.shared_anyway)))
+        for part in new_links.parts():
+            self.roots.update(
+                self._admitted({child_of(link) for link in part if did_of(link) not in self._limit.paused})
+            )
+
+    def _enter(self, named: FactSet) -> None:
+        """Lets the roots enter with all that is below them, and names that."""
+        if self.sheets is not None:  # first, so that the walk leaves their files out
+            for part in self.roots.parts():
+                collections = self._rows.collections_below(part, self._opened, self._counting)
+                self._entering.update(collections)
+                self.sheets.take_content(collections - self._rows.reopened(collections), takes_new=True)
+        for dids, below in _levels(self.roots):
+            self._entering.update(self._admitted(dids))
+            named.update(dids)
+            for links in self._content_rows(self._opened(dids)):
+                counting = self._counting(links)
+                below.update(link.child for link in counting)
+                named.update(link for link in links if link not in counting)
+
+    def _name_content(self, whole: Collection[Did], named: FactSet) -> None:
+        """Names what the rows or the logs have in shown DIDs, at any depth. So it also finds what
+        was deleted without a trigger."""
+        for dids, below in _levels(FactSet(whole)):
+            shown = self._attachable(dids & self._shown(dids)).difference(self._plan.without_content)
+            named.update(self._stated_about(shown))
+            unread = shown - self._entering.among(shown)
+            if self.sheets is not None:
+                self.sheets.take_content(unread, takes_new=False)
+                shown -= self.sheets.unchanged(shown)
+            for links in chain(self._content_rows(unread), self._stated_content(shown)):
+                rest = links if self.sheets is None else self.sheets.without_taken(links, packed_too=True)
+                named.update(rest)
+                below.update(map(child_of, rest))
+
+    def _public(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` that are public by the rows, and were so in the same way before
+        this drain. What becomes public only now lies below one of the roots."""
+        known = dids & (self._shown(dids) | self.returning)
+        links = self._rows.links_above(known)
+        ancestors = known.union(map(did_of, links))
+        records = self._public_rows(self._stated_public(ancestors))
+        if not records:
+            return set()
+        admitted = self._admitted(ancestors)
+        counting = self._counting([link for link in links_among(self._shown(links)) if link.child in admitted])
+        return known & reached_from(records, children_by_parent(counting))
+
+    def _public_rows(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` whose rows are PUBLIC by right."""
+        public = self._admitted({did for did, state in self._rows.read_states(dids).items() if is_public(state)})
+        foreign = {did for did in public if not self._may(PUBLISH, did)}
+        self.forbidden |= foreign - self._stated_public(foreign)
+        return public - self.forbidden
+
+    def _stated_public(self, dids: set[Did]) -> set[Did]:
+        entries = self._catalogue.entries(dids)
+        return {did for did in dids if is_public(entries.get(did)) or did in self.returning}
 
     @cached_property
     def returning(self) -> set[Did]:
         """Returns the DIDs that share their content as PUBLIC ones do, and are stated as open data
         only after it (`withdrawal_parts`). A suspension or a reopening ends that."""
-        dids = withdrawal_parts.waiting_for(self.session.connection(), withdrawal_parts.PUBLIC_AGAIN)
-        if not dids:
-            return set()
-        rows, shown = self.rows.read_states(dids - self.withdrawn(dids)), self.catalogue.entries(dids)
-        stated = {did for did, entry in shown.items() if isinstance(entry, DidEntry) and entry.opendata is not None}
-        return {did for did, row in rows.items() if is_public(row) and row.closed is not False and did not in stated}
+        dids = withdrawal_parts.waiting_for(self._tx.connection, withdrawal_parts.PUBLIC_AGAIN)
+        rows = self._rows.read_states(dids - self.withdrawn(dids) - self._shown_records(dids)) if dids else {}
+        return {did for did, row in rows.items() if is_public(row) and row.closed is not False}
 
-    def _public(self, dids: Collection[Did], shown: Mapping[Fact, Entry]) -> set[Did]:
-        """Returns those of `dids` that are shown as PUBLIC, or are `returning`."""
-        return {did for did in dids if is_public(shown.get(did)) or did in self.returning}
+    def _counting(self, links: Collection[ContentLink]) -> set[ContentLink]:
+        """Returns the links that count, of some that have rows."""
+        return self._tx.inheritance.passing(links).difference(self._late(links), self._parked(links))
 
-    @property
-    def _in_sheets(self) -> Excluded:
-        """Returns the files that need no statements of their own, since a sheet says it all."""
-        return None if self.new_files is None else self.new_files.candidates.excluded
+    def _late(self, links: Collection[ContentLink]) -> set[Attachment]:
+        parents = self._attachable(set(map(did_of, links)))
+        return self._tx.late_among([link for link in links if did_of(link) in parents])
+
+    def _admitted(self, dids: set[Did]) -> set[Did]:
+        return dids.difference(self._out(dids), self._parked(dids), self._limit.paused)
+
+    def _opened(self, dids: set[Did]) -> set[Did]:
+        """Returns those of some entering DIDs whose content enters with them."""
+        return self._attachable(self._admitted(dids)).difference(self._plan.without_content)
+
+    # ---- what is compared
+
+    @collector_paused()
+    def _to_compare(self, part: list[Fact]) -> set[Fact]:
+        """Returns what is shared of the facts in `part`, of the links and replicas of its DIDs, and
+        of the DIDs at their ends. It includes what must be retracted or listed as withheld."""
+        facts = set(part) if self.sheets is None else self.sheets.without_taken(part)
+        dids = {fact for fact in facts if isinstance(fact, Did)}
+        # The links of packed files come from the catalogue too, since their rows may be gone.
+        facts.update(self._rows.links_of(dids), self._catalogue.packed.entries_of(dids))
+        ends = named_dids(facts)
+        shared = self._shared(ends) | self.withdrawn(ends)
+        compared = {fact for fact in facts | shared if self._is_shared(fact, shared)}
+        others = [link for link in links_among(facts - compared) if did_of(link) in shared]
+        return compared.union(self._late(others), self._detached(others))
+
+    def _shared(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` that have entered, now or before."""
+        in_scopes = {did for did in dids if did.scope in self.scopes}
+        others = dids - (in_scopes - self._parked(in_scopes))
+        return dids - (others - self._shown(others) - self._entering.among(others))
+
+    def _is_shared(self, fact: Fact, shared: set[Did]) -> bool:
+        if isinstance(fact, Scope):
+            return fact.scope in self.scopes
+        if isinstance(fact, Rse):
+            return bool(self._shown([fact]))  # a new RSE is stated with its first replica
+        if isinstance(fact, Replica):
+            return fact.did in shared and fact.rse.instance == self._tx.me.name
+        return shared.issuperset(ends_of(fact) or [fact])
+
+    # ---- what sheets ask
+
+    def sharing_attached(self, parents: set[Did]) -> set[Did]:
+        """Returns those of `parents` in which each new file enters. Pauses those with too many."""
+        public = self._attachable(self._public(parents)) - self._rows.reopened(parents)
+        self._limit.check_captured(public)
+        return public - self._limit.paused
+
+    def shared_parents(self, parents: set[Did]) -> SharedParents:
+        """Says which links of shared files are shared, as far as their parents alone decide it."""
+        shared = self._shared(parents)
+        may_leave = {did for did in shared if self._may_leave(did)} - self._entering.among(shared)
+        staying = (shared - may_leave) | self._public(may_leave)
+        children = self._rows.ancestors_of(parents - shared)
+        published = self._public_rows((parents - shared).union(children)).union(self._plan.shared_anyway)
+        return SharedParents(
+            surely=staying - self._out(staying) - self._rows.reopened(staying),
+            perhaps=shared | reached_from(published, children),
+        )
+
+    # ---- what leaves
+
+    def add_leaving(self, facts: FactSet, is_audit: bool) -> None:
+        """Finds what leaves because of the `facts` to compare, and adds it to them."""
+        dropped = FactSet([*self._plan.hidden_links, *self._plan.emptied])
+        candidates = FactSet(link.child for link in self._plan.hidden_links)
+        for part in facts.parts():
+            dids = {fact for fact in part if isinstance(fact, Did) and self._is_own(fact)}
+            self.recreated |= self._without_their_state(dids, is_audit)
+            candidates.update(self.withdrawn(dids))
+            candidates.update(
+                map(child_of, self._detached([link for link in links_among(part) if self._may_leave(link.child)]))
+            )
+            for links in self._links_in_doubt(dids):
+                detached = self._detached(links)
+                dropped.update(detached.union(self._late(links)))
+                candidates.update(map(child_of, detached))
+        candidates.update(self.recreated)
+        facts.update(chain.from_iterable(dropped.parts()))
+
+        while candidates:  # from the top down; a child is judged again for each parent that leaves
+            level, candidates = candidates, FactSet()
+            for part in level.parts():
+                shown = set(part) & self._shown(part)
+                leaving = set(self._leaving.add_new(self.withdrawn(shown) | self._not_held(shown)))
+                facts.update(leaving.union(self._stated_about(leaving)))
+                if self._postpones_content(leaving):
+                    continue
+                for links in chain(self._rows.content_of(leaving), self._stated_content(leaving)):
+                    facts.update(links)
+                    candidates.update(
+                        link.child for link in set(links) - self._late(links) if self._may_leave(link.child)
+                    )
+
+    def _without_their_state(self, dids: set[Did], is_audit: bool) -> set[Did]:
+        """Returns the open data whose rows have no state. Rucio removes one only with its DID, so
+        these were erased and made again. An audit cannot tell that another's state ever had a
+        row."""
+        rows = self._rows.read_states(self._shown_records(dids))
+        lacking = {did for did, row in rows.items() if row.opendata is None}
+        lacking = lacking.difference(self._parked(lacking), waiting_states.among(self._tx.connection, lacking))
+        return {did for did in lacking if not is_audit or self._tx.signed_here([open_data_key(did)])}
+
+    def _links_in_doubt(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
+        """Yields the stated links that may have lost their rows unnoticed: those that a close of
+        `dids` would accept, those that their return would show, and the content of erased ones."""
+        shown = dids & self._shown(dids)
+        returning = self._admitted(dids.intersection(self._catalogue.names.without_new(dids - shown)))
+        erased = shown - self._rows.read_states(shown).keys()
+        yield [*self._catalogue.tables.attachment_conflicts(shown), *links_among(self._stated_about(returning))]
+        yield from self._stated_content(erased | returning.difference(self._plan.without_content))
+
+    def _detached(self, links: Collection[ContentLink]) -> set[Fact]:
+        """Returns the stated links that have had a row here, and that this instance may retract."""
+        gone = self._stated(set(links).difference(self._rows.read(links)))
+        gone = gone.difference(parked.among(self._tx.session, gone, had_row=(False,)))
+        return gone.intersection(
+            retract.key for retract in self._catalogue.allowed_statements(self._tx.me, map(Retract, gone))
+        )
+
+    def _not_held(self, dids: set[Did]) -> set[Did]:
+        """Returns the DIDs that neither their scope, their state nor a shared parent holds."""
+        dids = {did for did in dids if self._may_leave(did)}
+        dids -= self._shown_records(dids) - self.recreated
+        dids -= {did for did, row in self._rows.read_states(dids).items() if row.opendata is not None}
+        holding = self._counting(links_among(self._rows.links_of(dids)))
+        if self._has_parked:  # a stated link also holds while its row waits
+            holding |= self._tx.inheritance.passing(links_among(self._parked(self._stated_about(dids))))
+        parents = set(map(did_of, holding))
+        parents = self._shared(parents) - self._out(parents)
+        return dids - {link.child for link in holding if did_of(link) in parents}
+
+    def _postpones_content(self, leaving: set[Did]) -> bool:
+        """If `leaving` contain too much for one changeset, requests that their content leaves later
+        in parts (ADR 38). Tells whether it did."""
+        session, links_max = self._tx.session, self._plan.links_max
+        if links_max is None or not withdrawal_parts.is_large(session, leaving, links_max):
+            return False
+        withdrawal_parts.request(session, withdrawal_parts.LEAVES, leaving, links_max)
+        for did in sorted(withdrawal_parts.holding_more(session, leaving, links_max)):
+            # Only open data can be suspended meanwhile. Any other collection leaves at once if
+            # readers can reach it through that of another organisation.
+            if self._shown_records({did}) or all(self._is_own(did_of(fact)) for fact in self._stated_about({did})):
+                withdrawal_parts.request_last(self._tx.connection, withdrawal_parts.EMPTIED, did)
+                self.emptying.add(did)
+        return True
+
+    def _may_leave(self, did: Did) -> bool:
+        return did.scope not in self.scopes and self._is_own(did)
+
+    def _out(self, dids: set[Did]) -> set[Did]:
+        return self._leaving.among(dids) | self.withdrawn(dids)
+
+    # ---- what the rule reads
 
     def withdrawn(self, dids: Collection[Did]) -> set[Did]:
         """Returns those of `dids` that the operator has withdrawn (R7.10)."""
-        return withdrawn.among(self.session.connection(), dids) if self.has_withdrawn else set()
+        return withdrawn.among(self._tx.connection, dids)
 
-    def shared(self, facts: FactSet, again: Collection[Fact] = ()) -> FactSet:
-        """Returns those of `facts` that are shared, with all that is shared because of them (R7.2).
+    @cached_property
+    def _has_parked(self) -> bool:
+        return parked.has_any(self._tx.session)
 
-        Each DID comes with its replicas and with the links to its parents, and those in `again`
-        also with all that is in them. Everything else stays private. What is in something PUBLIC is
-        added to `facts` on the way.
-        """
-        closure, newly_public = self._public_closure(facts, again)
-        # Only the walk through the closure has found all late attachments, and made all sheets.
-        facts.update(self.late if self.new_files is None else self.new_files.parents.union(self.late))
-        for part in closure.parts():
-            facts.update(part)
-            if any(did.scope not in self.scopes for did in part):
-                self.opened_unseen |= newly_public - self.withdrawn(newly_public)
-                if self._plan.returns_content:
-                    self.opened_unseen.update(part)
-        return FactSet(fact for part in facts.parts() for fact in self._shared_of(set(part), closure))
+    def _parked(self, facts: Collection[Fact]) -> set[Fact]:
+        return set(facts).intersection(parked.among(self._tx.session, facts)) if facts and self._has_parked else set()
 
-    def in_public(self, collections: set[Did]) -> set[Did]:
-        """Returns those of `collections` that share what is attached to them now: the catalogue
-        shows them as PUBLIC, or in something PUBLIC. Pauses those that get too many new files."""
-        public = self._in_public(collections, self.catalogue.entries(collections))
-        self.limit.check_captured(public)
-        return public - self.limit.paused
+    def _is_own(self, did: Did) -> bool:
+        return self._tx.charter.is_home(self._tx.me, did.scope)
 
-    def _in_public(self, dids: set[Did], shown: Mapping[Fact, Entry]) -> set[Did]:
-        public = self._public(dids, shown) | self._inside_public(dids & shown.keys())
-        return self._attachable(public) - self.limit.paused
-
-    @collector_paused()
-    def _shared_of(self, part: set[Fact], closure: FactSet) -> set[Fact]:
-        """Returns what is shared of the facts in `part`, of the links and replicas of its DIDs, and
-        of the DIDs at their ends. `closure` has the DIDs that something PUBLIC shares."""
-        facts = part if self.new_files is None else self.new_files.without_taken(part)
-        dids = {fact for fact in facts if isinstance(fact, Did)}
-        # The links of packed files come from the catalogue too, since their rows may be gone.
-        facts = facts.union(self.rows.links_of(dids, self._in_sheets), self.catalogue.packed.entries_of(dids))
-
-        all_dids = named_dids(facts)
-        in_private_scopes = {did for did in all_dids if did.scope not in self.scopes}
-        shared_dids = all_dids - in_private_scopes
-        shared_dids |= self._shown(in_private_scopes)
-        shared_dids |= closure.among(in_private_scopes) - self.limit.paused
-
-        shown_rses = self.catalogue.entries([fact for fact in facts if isinstance(fact, Rse)])
-        return {fact for fact in facts | shared_dids if self._is_shared(fact, shared_dids, shown_rses)}
-
-    def _public_closure(self, facts: FactSet, again: Collection[Fact]) -> tuple[FactSet, set[Did]]:
-        """Returns the DIDs in `facts` that became PUBLIC or came into something PUBLIC, and those
-        of `again` that are PUBLIC, each with everything below it. Also returns just the DIDs that
-        became PUBLIC."""
-        new_links, newly_public, audited = FactSet(), set[Did](), set[Did]()
-        for part in facts.parts():
-            dids = named_dids(part)
-            shown, states = self.catalogue.entries(dids), self.rows.read_states(dids)
-            already_public = self._public(dids, shown)
-            newly_public |= {did for did, state in states.items() if is_public(state)} - already_public
-            # Before the links are read, since a late attachment shares nothing.
-            self._find_late({did for did, state in states.items() if _is_open_data_and_open(state)})
-            new_links.update(self._links_into_public(part, shown))
-            audited |= already_public.intersection(again)
-
-        self.limit.check_attached(new_links)  # first, so that a large child is paused, and not its parent
-        self.limit.check_published(newly_public | audited)
-        newly_public -= self.limit.paused
-
-        roots = FactSet(newly_public.union(audited, self._plan.shared_anyway))
-        for part in new_links.parts():
-            roots.update(child_of(link) for link in part if did_of(link) not in self.limit.paused)
-        # Sheets take their files before the walk, which then leaves these out.
-        if self.new_files is not None:
-            for part in roots.parts():
-                self.new_files.take_below(part, self._followed)
-        with using_indexes(self.session.connection()):  # by its statistics, one dataset may contain all files
-            return self._with_content(roots), newly_public
-
-    def _links_into_public(self, facts: Collection[Fact], shown: Mapping[Fact, Entry]) -> list[Fact]:
-        """Returns the links among `facts` that put a DID which is not shown yet into something
-        public."""
-        links = [
-            fact
-            for fact in facts
-            if isinstance(fact, (Attachment, Constituent)) and fact not in self.late and fact.child not in shown
-        ]
-        public_parents = self._in_public(set(map(did_of, links)), shown)
-        # The outbox also names what was detached.
-        rows = self.rows.read([link for link in links if did_of(link) in public_parents])
-        return [link for link in links if link in rows]
-
-    def _with_content(self, roots: FactSet) -> FactSet:
-        """Returns `roots` with all that is in them, except for late attachments. A child whose link
-        passes no state on is shared already: it is included for that link, without its content."""
-
-        def followed(dids: set[Did]) -> set[Did]:
-            if self.new_files is None:
-                return self._followed(dids)
-            return self._followed(dids) - self.new_files.whole(dids)
-
-        closure = self.rows.with_content(roots, followed, self.passing, self._in_sheets)
-        # The walk stops at reopened open data. They share only what they contained at their last
-        # close, and more of them may lie below that.
-        visited = set[Did]()
-        while reopened := closure.among(self._reopened - visited - self.limit.paused):
-            visited |= reopened
-            children = FactSet()
-            early_links = self.rows.attached(reopened, since_closed=False)
-            while links := list(islice(early_links, KEYS_MAX)):
-                children.update(link.child for link in self.passing(links))
-                closure.update(link.child for link in links)
-            for part in self.rows.with_content(children, self._followed, self.passing, self._in_sheets).parts():
-                closure.update(part)
-        return closure
-
-    def _followed(self, dids: set[Did]) -> set[Did]:
-        """Returns those of `dids` whose whole content is shared with them."""
-        self._find_late(dids)
-        return self._attachable(dids).difference(
-            self._reopened, self.withdrawn(dids), self._plan.without_content, self.limit.paused
-        )
-
-    def _find_late(self, dids: set[Did]) -> None:
-        """Notes those of `dids` that are reopened open data, and their late attachments."""
-        reopened = self._attachable(self.rows.reopened(dids - self._reopened))
-        self._reopened |= reopened
-        self.late.update(self.rows.attached(reopened, since_closed=True))
-
-    def _inside_public(self, dids: set[Did]) -> set[Did]:
-        """Returns those of `dids` that inherit the state PUBLIC, at any depth. It reads all their
-        ancestors, and walks down again from the PUBLIC ones. The walk stops at what is paused or
-        withdrawn, and at late attachments."""
-        children_of = children_by_parent(self.passing(self.rows.links_above(dids)))
-        self._find_late(set(children_of))
-        frontier = self._public(children_of, self.catalogue.entries(children_of.keys()))
-        inheriting: set[Did] = set()
-        while frontier:
-            children = {
-                child
-                for parent in frontier - self.limit.paused
-                for child in children_of.get(parent, ())
-                if Attachment(parent, child) not in self.late
-            }
-            frontier = children - inheriting - self.withdrawn(children)
-            inheriting |= frontier
-        return inheriting & dids
+    def _may(self, verb: str, did: Did) -> bool:
+        return self._is_own(did) or self._catalogue.rulings.may(self._tx.me, did.scope, did.name, verb).effective
 
     def _attachable(self, dids: set[Did]) -> set[Did]:
-        """Returns those of `dids` to which this instance may attach. What users attached to the
-        others here stays private."""
-        foreign = {did for did in dids if not self.charter.is_home(self.me, did.scope)}
-        # These attachments only ask for the permission, and are never stated.
-        probes = [Assert(Attachment(did, did), True) for did in foreign]
-        granted = self.catalogue.allowed_statements(self.me, probes)
-        return (dids - foreign) | {probe.key.parent for probe in granted if isinstance(probe.key, Attachment)}
+        return {did for did in dids if self._may("attach", did)}
 
-    def _shown(self, dids: set[Did]) -> set[Did]:
-        return {did for did in self.catalogue.entries(dids) if isinstance(did, Did)}
+    def _shown(self, facts: Collection[Fact]) -> set[Fact]:
+        return set(self._catalogue.entries(facts)) if facts else set()
 
-    def _is_shared(self, fact: Fact, shared_dids: set[Did], shown_rses: Mapping[Fact, Entry]) -> bool:
-        if isinstance(fact, Scope):
-            return fact.scope in self.scopes
-        if isinstance(fact, Did):
-            return fact in shared_dids
-        if isinstance(fact, (Attachment, Constituent)):
-            if fact in self.late and fact.parent in shared_dids:
-                return True  # also with a private child, so that it is listed as withheld
-            return all(end in shared_dids for end in ends_of(fact))
-        if isinstance(fact, Rse):
-            return fact in shown_rses  # a new RSE is stated with its first replica
-        return fact.did in shared_dids and fact.rse.instance == self.me.name
+    def _shown_records(self, dids: set[Did]) -> set[Did]:
+        entries = self._catalogue.entries(dids)
+        return {did for did in dids if isinstance(entry := entries.get(did), DidEntry) and entry.opendata is not None}
+
+    def _stated(self, facts: Collection[Fact]) -> set[Fact]:
+        """Returns the facts that are shown, or were signed from the rows here. Another hidden link
+        has never had a row, so that its absence says nothing."""
+        shown = self._shown(facts)
+        return shown | self._tx.signed_here(set(facts) - shown)
+
+    def _stated_in_rows(self, facts: Collection[Fact]) -> set[Fact]:
+        """Returns the stated facts without hidden links in foreign collections, whose rows nsync
+        itself deletes."""
+        foreign = {fact for fact in facts if not self._is_own(did_of(fact))}
+        return self._shown(foreign) | self._stated(set(facts) - foreign)
+
+    def _stated_about(self, dids: set[Did]) -> set[Fact]:
+        """Returns what is stated of `dids`, of their replicas, and of their links to their
+        parents."""
+        if not dids:
+            return set()
+        keys = (key for about in self._catalogue.about(dids).values() for key in about.slots)
+        return self._stated_in_rows([key for key in keys if not isinstance(key, Attribute)])
+
+    def _stated_content(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
+        """Yields in parts the stated links from `dids` to their content."""
+        links = iter(self._catalogue.links_to(dids))
+        while part := list(islice(links, KEYS_MAX)):
+            yield links_among(self._stated_in_rows(part))
+
+    def _content_rows(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
+        """Yields in parts the links in Rucio from `dids` to what no sheet has taken."""
+        if self.sheets is None:
+            return self._rows.content_of(dids)
+        return self._rows.content_of(dids - self.sheets.whole(dids), self.sheets.candidates.excluded)
 
 
-def _is_open_data_and_open(state: DidState) -> bool:
-    return state.opendata is not None and state.closed is False
+def _levels(top: FactSet) -> Iterator[tuple[set[Did], FactSet]]:
+    """Walks down from `top`. Yields each DID once, in parts, with the set that takes its
+    children."""
+    seen, below = FactSet(), top
+    while below:
+        level, below = below, FactSet()
+        for part in level.parts():
+            yield set(seen.add_new(part)), below
+
+
+def links_among(facts: Iterable[Key]) -> list[ContentLink]:
+    """Returns the attachments and constituents among `facts`."""
+    return [fact for fact in facts if isinstance(fact, (Attachment, Constituent))]
 
 
 def named_dids(facts: Iterable[Fact]) -> set[Did]:

@@ -20,7 +20,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_access.tables.rows import Excluded
-from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, DID, RANGE, REPLICA, ROW_IS_THERE
+from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, DID, RANGE, REPLICA, ROW_IS_THERE
 from nsync.store.sql import direct
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, same
 from nsync.store.sql.queries import avoiding_plans, chunks, plain_rows, streamed, using_indexes
@@ -139,17 +139,18 @@ class SheetCandidates:
                 parents[external(scope)].append(Did(external(parent_scope), parent_name))
         return {scope: parents[scope] for scope in sorted(parents) if file_counts[scope] >= least}
 
-    def add_content(self, scope: str, collections: Collection[Did]) -> Iterator[FilePart]:
-        """Adds the new and the packed files of `scope` in `collections`. Yields the parts that they
-        make."""
+    def add_content(self, scope: str, collections: Collection[Did], takes_new: bool) -> Iterator[FilePart]:
+        """Adds the packed files of `scope` in `collections`, and with `takes_new` the new ones.
+        Yields the parts that they make."""
         self._make_with_index()
-        values = {**_bound(self._session.connection(), collections), "takes_new": True}
+        values = {**_bound(self._session.connection(), collections), "takes_new": takes_new}
         return self._add(scope, _CONTENT.format(self._files_in), values)
 
-    def new_among(self, dids: Collection[Did]) -> set[Did]:
-        """Returns those of `dids` that are listed as new files."""
+    def among(self, dids: Collection[Did], packed_too: bool) -> set[Did]:
+        """Returns those of `dids` that are listed as new files, or with `packed_too` at all."""
+        listed = f"{_TABLE.name} n" if packed_too else _NEW
         with using_indexes(self._session.connection()):
-            rows = look_up(self._session, "n.scope, n.name", _NEW, ("n.scope", "n.name"), list(map(names_of, dids)))
+            rows = look_up(self._session, "n.scope, n.name", listed, ("n.scope", "n.name"), list(map(names_of, dids)))
             return {Did(external(scope), name) for scope, name in rows}
 
     @property
@@ -233,15 +234,16 @@ def _texts_query(connection: Connection) -> str:
 
 # ---- which files are candidates
 
+_OF_DIDS = f"'{DID}', '{CLOSURE}'"
 _OUTBOX = "SELECT kind, a, b, c, d FROM nsync_outbox o WHERE id <= :until"
 _CAPTURED_SCOPES = f"""
     SELECT CASE kind WHEN '{ATTACHMENT}' THEN c ELSE a END, kind = '{ATTACHMENT}',
         min(CASE kind WHEN '{RANGE}' THEN b END), max(CASE kind WHEN '{RANGE}' THEN c END)
-    FROM nsync_outbox WHERE kind IN ('{DID}', '{RANGE}', '{ATTACHMENT}') AND id <= :until
+    FROM nsync_outbox WHERE kind IN ({_OF_DIDS}, '{RANGE}', '{ATTACHMENT}') AND id <= :until
     GROUP BY 1, 2 HAVING count(*) >= :least OR count(CASE kind WHEN '{RANGE}' THEN 1 END) > 0 {BY_KEY}
     """
 _IN_RANGE = f"SELECT name FROM {DIDS.name} WHERE scope = :scope AND name > :after AND name <= :last"
-_CAPTURED = f"{_IN_RANGE} UNION SELECT b FROM nsync_outbox WHERE kind = '{DID}' AND a = :scope AND id <= :until"
+_CAPTURED = f"{_IN_RANGE} UNION SELECT b FROM nsync_outbox WHERE kind IN ({_OF_DIDS}) AND a = :scope AND id <= :until"
 
 _COLLECTIONS = BoundRows("scope", "name")
 _IS_NOT_LISTED = "(SELECT 1 FROM nsync_in_sheet n WHERE n.scope = {} AND n.name = {} LIMIT 1) IS NULL"
@@ -287,8 +289,8 @@ _TOO_MANY = f"SELECT 1 FROM {_BETWEEN.format(table=DIDS.name, file='c.')} LIMIT 
 
 _IS_DONE = f"""
     SELECT 1 FROM nsync_in_sheet n
-    WHERE n.scope = CASE WHEN o.kind IN ('{DID}', '{REPLICA}') THEN o.a ELSE o.c END
-    AND n.name = CASE WHEN o.kind IN ('{DID}', '{REPLICA}') THEN o.b ELSE o.d END
+    WHERE n.scope = CASE WHEN o.kind IN ({_OF_DIDS}, '{REPLICA}') THEN o.a ELSE o.c END
+    AND n.name = CASE WHEN o.kind IN ({_OF_DIDS}, '{REPLICA}') THEN o.b ELSE o.d END
     AND (n.branch IS NULL OR {ROW_IS_THERE})
     """
 """Selects the listed file that the row `o` of the outbox is about. Beside what its sheet says of a

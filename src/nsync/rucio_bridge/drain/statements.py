@@ -22,19 +22,19 @@ from sqlalchemy import select
 
 from nsync.core.catalogue import identity
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
-from nsync.core.catalogue.readings import SlotReader, close_key
+from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter import verbs
 from nsync.core.namespace import fields, keys
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, Replica, Rse, Scope, did_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Key, Replica, Rse, Scope, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata, replica_marks
 from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.capture.outbox import can_leave
-from nsync.rucio_bridge.drain import granted_removals, withholding
+from nsync.rucio_bridge.drain import accepting, granted_removals, withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
-from nsync.rucio_bridge.drain.sharing import is_public
+from nsync.rucio_bridge.drain.sharing import Unshared, is_public, links_among
 from nsync.store import schema, withheld
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in
@@ -68,27 +68,16 @@ class StatementMaker:
         self.charter, self.me = tx.charter, tx.me
         self._shared_scopes = shared_scopes
 
-    def about(
-        self,
-        facts: Sequence[Fact],
-        rows: Entries,
-        shown: Entries,
-        late: Collection[Fact],
-        hidden: Collection[Fact] = (),
-    ) -> Decision:
-        """Decides what must be stated about `facts`, and what of them is withheld.
-
-        A DID must be among `facts` together with its links. `late` has what was attached to open
-        data after their reopening (R6.5). The links in `hidden` are retracted although the
-        catalogue does not show them.
-        """
+    def about(self, facts: Sequence[Fact], rows: Entries, shown: Entries, unshared: Unshared) -> Decision:
+        """Decides what must be stated about `facts`, and what of them is withheld. A DID must be
+        among `facts` together with its links, and `rows` must lack what is `unshared`."""
         # A PUBLIC state that the node has postponed (R7.21) is missing in the row. It must not look
         # as if a user had removed it.
         written_rows = {**rows, **waiting_states.as_if_written(self.tx.connection, rows, shown)}
         # Private values go before the comparison, so that no later step can state one.
         public_rows = {**written_rows, **self.without_private(written_rows, shown)}
 
-        changes = self._changes_in(facts, public_rows, shown, hidden)
+        changes = self._changes_in(facts, public_rows, shown, unshared.retracted)
         permitted = self.catalogue.allowed_statements(self.me, changes.values())
         forbidden = changes.keys() - {statement.key for statement in permitted}
         outdated_replicas = self._replicas_changed_without_grant(forbidden, public_rows, shown)
@@ -98,10 +87,14 @@ class StatementMaker:
         # namespace, and such a DID takes the links to it along.
         refused = self._refused_by_peers(candidates, shown)
         unshared_dids = self._unshared_dids(candidates, public_rows, shown, refused)
-        withheld_links = self._withheld_links(candidates, public_rows, unshared_dids, late)
+        withheld_links = self._withheld_links(candidates, public_rows, unshared_dids)
 
-        acceptable = _acceptable(candidates, public_rows, refused, unshared_dids, late)
-        statements = self.new_statements(acceptable)
+        acceptable = [
+            statement
+            for statement in candidates
+            if statement.key not in refused and keys.anchor_of(statement.key) not in unshared_dids
+        ]
+        statements = self.new_statements(acceptable, unshared.retracted.union(unshared.leaving))
         withheld_values = [
             *_withheld_listing(public_rows, refused, unshared_dids, withheld_links),
             *self._changed_content(public_rows, shown),
@@ -111,19 +104,14 @@ class StatementMaker:
         return Decision([*statements, *self._large_values_again(statements, shown)], withheld_values)
 
     def _changes_in(
-        self, facts: Sequence[Fact], rows: Entries, shown: Entries, hidden: Collection[Fact]
+        self, facts: Sequence[Fact], rows: Entries, shown: Entries, retracted: Collection[Key]
     ) -> dict[Key, Statement]:
         """Returns all that the rows say and the logs may not, with one statement for each key."""
-        changes = [
-            *self._taken_back(facts, rows, shown),
-            *self._closed_again(rows),
-            *self._restored_identities(rows, shown),
-        ]
+        changes = [*self._taken_back(facts, rows, shown), *self._restored_identities(rows, shown)]
+        stated = accepting.with_own_reopenings(self.tx, shown)
         for fact in facts:
-            changes += differences(fact, rows.get(fact), shown.get(fact), self.me.name)
-        changes += [Retract(fact) for fact in facts if fact in hidden]
-        # Of two statements about one key the later one remains. So a hidden link is retracted
-        # whatever its row says.
+            changes += differences(fact, rows.get(fact), stated.get(fact), self.me.name)
+        changes += map(Retract, sorted(retracted, key=keys.key_bytes))
         return {change.key: change for change in changes if can_leave(self.charter, keys.fact_of(change.key))}
 
     # ---- what does not leave
@@ -251,31 +239,15 @@ class StatementMaker:
         unshared: dict[Fact, Withheld] = {}
         for did in rows:
             if isinstance(did, Did) and did not in shown and (did in refused or did not in permitted_keys):
-                code = withheld.NO_HOME if self.charter.home(did.scope) is None else withheld.NO_GRANT
-                reason = self.catalogue.rulings.may(self.me, did.scope, did.name, "create").reason
-                unshared[did] = refused.get(did) or Withheld(did, NO_FIELD, code, reason)
+                unshared[did] = refused.get(did) or withholding.as_forbidden(self.tx, did, "create")
         return unshared
 
     def _withheld_links(
-        self,
-        statements: Sequence[Statement],
-        rows: Entries,
-        unshared_dids: Mapping[Fact, Withheld],
-        late: Collection[Fact],
+        self, statements: Sequence[Statement], rows: Entries, unshared_dids: Mapping[Fact, Withheld]
     ) -> dict[Fact, Withheld]:
-        """Returns the new attachments and constituents that others will not see, with the
-        reasons."""
-        links: dict[Fact, Withheld] = {}
-        for statement in statements:
-            link = statement.key
-            if not isinstance(link, (Attachment, Constituent)) or link not in rows:
-                continue
-            if link in late:
-                reason = "it was attached after the reopening of open data"
-                links[link] = Withheld(link, NO_FIELD, withheld.REOPENED, reason)
-            elif link.child in unshared_dids:
-                links[link] = unshared_dids[link.child]._replace(fact=link)
-        return links
+        """Returns the new links whose children cannot enter the namespace, with the reasons."""
+        links = links_among(statement.key for statement in statements if statement.key in rows)
+        return {link: unshared_dids[link.child]._replace(fact=link) for link in links if link.child in unshared_dids}
 
     def _changed_content(self, rows: Entries, shown: Entries) -> Iterable[Withheld]:
         """Lists the changed types, sizes and checksums of DIDs in own scopes. Others keep what was
@@ -352,46 +324,15 @@ class StatementMaker:
                 attributes += [Attribute(fact, field) for field in (*with_values, keys.CLOSED, keys.OPENDATA)]
         return foreign_facts + attributes
 
-    def _closed_again(self, rows: Entries) -> list[Statement]:
-        """Returns closes of open data that this instance had reopened without effect (R6.5).
-
-        The catalogue has shown them closed all the time. The new close still has an effect: it
-        accepts what was attached since.
-        """
-        close_keys = [
-            close_key(did)
-            for did, row in rows.items()
-            if isinstance(did, Did) and isinstance(row, DidEntry) and row.closed
-        ]
-        reader = SlotReader(self.catalogue.rulings)
-        closes: list[Statement] = []
-        for key, slots in self.catalogue.slots(close_keys).items():
-            latest = reader.maximal(slots)
-            is_reopened = not any(slot.value for slot in latest)
-            if is_reopened and any(reader.name(slot.dot.author) == self.me.name for slot in latest):
-                closes.append(Assert(key, True))
-        return closes
-
     # ---- what other statements need
 
     def context(self, statements: Sequence[Statement]) -> list[Statement]:
         """Returns what must be stated together with `statements`: the scopes and RSEs that they
-        need first, a close after an attachment to something closed, and a close when something open
-        becomes PUBLIC (R6.5)."""
+        need first, and the closes that accept their links."""
         asserted = [statement.key for statement in statements if isinstance(statement, Assert)]
-        closed_parents = self._closed_parents(asserted)
-        needed = self._new_scopes_and_rses(asserted)
-        closes = self._closes_of_new_open_data(asserted)
-        # A closed collection shows only the attachments that its close has seen (R6.2).
-        closes.update(dict.fromkeys(closed_parents, True))
-        needed += [Assert(close_key(did), is_closed) for did, is_closed in closes.items()]
+        needed = self._new_scopes_and_rses(asserted) + accepting.closes(self.tx, asserted)
         acceptable = [statement for statement in needed if withholding.refusal(statement) is None]
         return self.catalogue.allowed_statements(self.me, acceptable)
-
-    def _closed_parents(self, asserted: Sequence[Key]) -> set[Did]:
-        """Returns the parents of the attachments in `asserted` that are closed in Rucio."""
-        states = self.rows.read_states({key.parent for key in asserted if isinstance(key, Attachment)})
-        return {did for did, state in states.items() if state.closed}
 
     def _new_scopes_and_rses(self, asserted: Sequence[Key]) -> list[Statement]:
         """Returns statements for the scopes of the DIDs and the RSEs of the replicas in `asserted`,
@@ -406,34 +347,21 @@ class StatementMaker:
                 statements += definition(rse, row)
         return statements
 
-    def _closes_of_new_open_data(self, asserted: Sequence[Key]) -> dict[Did, bool]:
-        """Returns the collections that become open data by `asserted` while their rows are open,
-        each with the value to state for "closed".
-
-        That is True, except that the home states a reopening as what it is. A reopening accepts the
-        same attachments as a close, and a later close would accept the late attachments too.
-        """
-        dids = [did_of(key.fact) for key in asserted if isinstance(key, Attribute) and key.field == fields.OPENDATA]
-        open_dids = {did for did, state in self.rows.read_states(dids).items() if state.closed is False}
-        shown = self.catalogue.entries(open_dids)
-        open_dids -= {did for did, entry in shown.items() if stated_values(entry).get(fields.OPENDATA)}
-        reopened = self.rows.reopened(open_dids)
-        return {did: not (did in reopened and self.charter.is_home(self.me, did.scope)) for did in open_dids}
-
     # ---- what was stated already
 
-    def new_statements(self, statements: Sequence[Statement]) -> list[Statement]:
+    def new_statements(self, statements: Sequence[Statement], leaving: Collection[Key] = ()) -> list[Statement]:
         """Returns the statements that this instance may make and has not made yet, in their order.
 
         It does not repeat one even if the catalogue shows another value. Otherwise each drain would
-        state again what has lost against another instance's statement.
+        state again what has lost against another instance's statement. The facts in `leaving` are
+        retracted even if they are parked.
         """
         allowed = self.catalogue.allowed_statements(self.me, statements)
         allowed_keys = [statement.key for statement in allowed]
         slots = self.catalogue.values(allowed_keys)
         waiting = self._waiting_for_home(allowed_keys)
 
-        facts = set(map(keys.fact_of, allowed_keys))
+        facts = set(map(keys.fact_of, allowed_keys)).difference(leaving)
         parked_facts = parked.among(self.session, facts)
         never_written = parked.among(self.session, facts, had_row=(False,))
         # What left the namespace and stays in this Rucio is not shared any more (R5.7).
@@ -513,27 +441,6 @@ def says_the_same(slot: Optional[Slot], statement: Statement) -> bool:
 def _clears_a_field(key: Key, retracted: Collection[Key]) -> bool:
     """Tells whether `key` is a field that is retracted while its fact stays."""
     return isinstance(key, Attribute) and key in retracted and key.fact not in retracted
-
-
-def _acceptable(
-    statements: Sequence[Statement],
-    rows: Entries,
-    refused: Collection[Key],
-    unshared_dids: Collection[Fact],
-    late: Collection[Fact],
-) -> list[Statement]:
-    """Leaves out what peers refuse, and all that is stated together with a DID that is not
-    shared."""
-    acceptable = []
-    for statement in statements:
-        key = statement.key
-        anchor = keys.anchor_of(key)  # for a link, its child
-        if key in refused or anchor in unshared_dids:
-            continue
-        if key in late and anchor not in rows:
-            continue  # its child is still private, and the link would tell its name
-        acceptable.append(statement)
-    return acceptable
 
 
 def _withheld_listing(

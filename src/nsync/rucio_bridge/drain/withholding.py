@@ -18,6 +18,7 @@ from nsync.core.namespace import codec, fields, keys, large_values
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key
 from nsync.core.namespace.ops import OP_BYTES_MAX, Assert, Statement
 from nsync.errors import RejectedSegment
+from nsync.rucio_access.database import RucioTransaction
 from nsync.store import withheld
 from nsync.store.withheld import Withheld
 
@@ -81,6 +82,22 @@ def _why_not_small(statement: Assert) -> Optional[str]:
 def withheld_for(key: Key, code: str, reason: str) -> Withheld:
     """Returns the row that lists `key` as withheld."""
     return Withheld(keys.fact_of(key), shown(key.field) if isinstance(key, Attribute) else "", code, reason)
+
+
+def as_forbidden(tx: RucioTransaction, did: Did, verb: str) -> Withheld:
+    """Returns the row that lists a DID for which this instance lacks a permission."""
+    code = withheld.NO_HOME if tx.charter.home(did.scope) is None else withheld.NO_GRANT
+    return withheld_for(did, code, tx.catalogue.rulings.may(tx.me, did.scope, did.name, verb).reason)
+
+
+def as_late(link: Fact) -> Withheld:
+    """Returns the row that lists a link which waits for a close (R6.5)."""
+    return withheld_for(link, withheld.REOPENED, "it was attached after the reopening of open data")
+
+
+def as_withdrawn(fact: Fact) -> Withheld:
+    """Returns the row that lists a fact which others lack because of a withdrawal."""
+    return withheld_for(fact, withheld.WITHDRAWN, "the operator has withdrawn it")
 
 
 def beyond_the_limit(was: Optional[DidEntry], changed: Mapping[str, Any]) -> set[str]:

@@ -33,7 +33,6 @@ from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Compari
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.parked import Batch
-from nsync.store.sql.fact_set import FactSet
 
 LOG = logging.getLogger(__name__)
 
@@ -149,7 +148,7 @@ class Repair:
             if row.identity.type == FILE:
                 with_content[child] = {child}
             else:
-                with_content[child] = set().union(*rows.with_content(FactSet([child]), set).parts())
+                with_content[child] = rows.with_content(child)
         all_dids: set[Did] = set().union(*with_content.values())
 
         remaining = list(links)

@@ -24,7 +24,7 @@ from rucio.core.message import add_message
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse, did_of
 from nsync.failpoints import failpoint
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
@@ -96,6 +96,9 @@ class Attempt:
         self.to_read_again: set[Fact] = set()
         """The drafts here that others have made open data, the suspensions that were never
         captured, and the own replicas that have changed while their files were not shown."""
+        self.resumed: set[Did] = set()
+        """The collections whose rows were parked or postponed, or were here before their
+        entries."""
         self._added: dict[Fact, DidEntry] = {}
         """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
@@ -199,6 +202,9 @@ class Attempt:
         if kind == fields.DID:
             new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
             LocalChanges(self.tx).require_not_new(new_but_with_rows)
+            for did, row in actual.items():
+                if isinstance(row, DidEntry) and row.closed is not None and part.before.get(did) is None:
+                    self.resumed.add(did_of(did))
             self.changed.note_written(part)
             self.to_read_again |= self.changed.unpublished_suspensions
         _WRITERS[kind](self, desired, gone, actual)

@@ -115,7 +115,7 @@ class Materialise:
         stale.mark_changes(self.tx)
         self.to_read_again = outdated | self._unpublished()
         if not self.is_captured:
-            self.to_read_again |= private_content.links_to_read(self.tx)
+            self.to_read_again |= private_content.links_to_read(self.tx, attempt.resumed)
 
     def park_unread(self, batch: Batch, now_ms: int, why: Reason) -> None:
         """Parks all that changed without reading a row, after `run` has failed even to park it."""

@@ -96,7 +96,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         without_parent = _show_inherited(tx, did) if _is_inherited(tx, did) else []
         _capture(tx, did)
         outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
-        # Reopened open data return whole: their state must come before the late attachments (R6.5).
+        # Reopened open data return whole: only their state keeps them closed for others (R6.5).
         is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
         if is_large and not without_parent and not tx.rows.reopened([did]):
             withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)

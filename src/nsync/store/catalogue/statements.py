@@ -293,6 +293,13 @@ class Statements:
             by_node.setdefault(node, []).append(LogPosition(branch, seq))
         return {did: by_node[node] for did, node in nodes.items() if node in by_node}
 
+    def count_links_to(self, dids: Collection[Did]) -> dict[Did, int]:
+        """Returns how many ops state or retract a link to each of `dids`, without reading them."""
+        nodes = {did: self.hashes.node(did, OTHER_END) for did in dids}
+        index_keys = [(node, 0) for node in nodes.values()]
+        counts = dict(self._index_rows("a.node, sum(a.key + 1)", "a.node = s.x", index_keys, "GROUP BY a.node"))
+        return {did: int(counts.get(node, 0)) for did, node in nodes.items()}
+
     def unseen_attachments(self, parent: Did, seen: Mapping[int, int]) -> set[Any]:
         """Returns every attachment to `parent` with a statement that is not in `seen` (branch →
         seq)."""
