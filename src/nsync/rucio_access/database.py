@@ -96,11 +96,9 @@ class RucioTransaction(Transaction):
 
     def visibility(self, audience: Audience) -> Visibility:
         """Returns what decides which DIDs an audience sees."""
-        return Visibility(
-            self.session,
-            audience,
-            self.passing_for_readers if audience is Audience.READER else self.inheritance.passing,
-        )
+        if audience is Audience.READER:
+            return Visibility(self.session, audience, self.passing_for_readers, self.late_among)
+        return Visibility(self.session, audience, self.inheritance.passing)
 
     def passing_for_readers(self, links: Collection[AnyLink]) -> set[AnyLink]:
         """Returns the links that pass a state on (R5.9), without those that the rest of a lagging

@@ -59,7 +59,7 @@ def concerned_by_outbox(tx: RucioTransaction) -> Optional[Concerned]:
     return Concerned(above.compared, above.counted | named)
 
 
-def current_sums(tx: RucioTransaction, read_s_max: float = math.inf) -> Sums:
+def current_sums(tx: RucioTransaction, read_s_max: float = math.inf, kind: type[Sums] = Sums) -> Sums:
     """Returns sums that include the newest changes in the outbox, which the node has yet to
     mark."""
     box = schema.outbox.c
@@ -67,7 +67,7 @@ def current_sums(tx: RucioTransaction, read_s_max: float = math.inf) -> Sums:
     ranges = ChangedRanges(tx)
     if rows := tx.session.execute(query).all():
         ranges.add(facts_in(tx, rows))
-    return Sums(tx, changed=ranges.keys(), read_s_max=read_s_max)
+    return kind(tx, changed=ranges.keys(), read_s_max=read_s_max)
 
 
 class CurrentVerdicts:

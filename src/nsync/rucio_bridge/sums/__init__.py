@@ -4,13 +4,15 @@ These are the *parents*. Their content is cut into ranges of names, and `nsync_s
 each range. A change marks one row (`stale`), and the node reads that range again. Completeness,
 copies, dataset replicas, the answers to readers and `nsync doctor` add these rows up.
 
-values    what is known of a range
-content   reads Rucio's rows; no other code reads all files of a collection for these users
-table     marks, loads and saves the rows
-summing   answers with stored sums, and reads the ranges that have none
+values        what is known of a range
+content       reads Rucio's rows; no other code reads all files of a collection for these users
+table         marks, loads and saves the rows
+summing       answers with stored sums, and reads the ranges that have none
+for_readers   does the same without late links
 """
 
 from nsync.rucio_bridge.sums.content import SPANS, Span, links_sql
+from nsync.rucio_bridge.sums.for_readers import ReaderSums
 from nsync.rucio_bridge.sums.summing import Renewed, Sums, replica_grants, save_renewed, shared_types
 from nsync.rucio_bridge.sums.table import SummedRange, due_parents, parents_at, rse_ids_of
 from nsync.rucio_bridge.sums.values import (
@@ -37,6 +39,7 @@ __all__ = [
     "SUSPENDED",
     "FileSum",
     "Placement",
+    "ReaderSums",
     "Renewed",
     "Span",
     "StoredAt",

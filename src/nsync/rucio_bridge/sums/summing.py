@@ -71,6 +71,9 @@ class Sums:
     """Answers within one transaction, in which the map of scopes is in effect. It writes
     nothing."""
 
+    audience = Audience.PRESERVATION
+    """Decides which datasets are public."""
+
     def __init__(
         self,
         tx: RucioTransaction,
@@ -112,6 +115,10 @@ class Sums:
         self._ranges.update(table.load(self.tx.connection, unknown, self._changed, renews=self._digester is not None))
         return {did: self._ranges[did] for did in parents}
 
+    def same_as_stored(self, parents: Collection[Did]) -> Collection[Did]:
+        """Returns the parents in which it counts the same links as the node does."""
+        return parents
+
     def of_files(self, files: Collection[Did]) -> dict[Did, tuple[Placement, FileSum]]:
         """Reads single files now. Their placements name all their shared datasets."""
         children = ContentReader(self.tx, with_entries=False).named(files) if files else {}
@@ -122,7 +129,7 @@ class Sums:
         neither PUBLIC nor inherit that state from any dataset."""
         all_files = list(files)
         sources = {dataset for placement, _ in all_files for dataset in placement.public_through or ()}
-        public = self.tx.visibility(Audience.PRESERVATION).public_among(sources)
+        public = self.tx.visibility(self.audience).public_among(sources)
         marked = []
         for placement, amount in all_files:
             is_hidden = placement.public_through is not None and public.isdisjoint(placement.public_through)
@@ -196,6 +203,7 @@ class Sums:
             span = summed.span
             if len(children) > LINKS_MAX:  # one more was read, and the next piece begins with it
                 span = span._replace(end=names_of(children.pop().did))
+            children = self._counted(span.parent, children)
             dids, placements = [child.did for child in children], self._placements(children)
             sums = RangeSums(
                 links=len(children),
@@ -208,6 +216,10 @@ class Sums:
             )
             pieces.append(SummedRange(span, sums, is_valid=True, versions=summed.versions))
         return pieces
+
+    def _counted(self, parent: Did, children: list[ChildDid]) -> list[ChildDid]:
+        """Returns the children of a range that are summed up."""
+        return children
 
     def _digests(
         self, old: SummedRange, parent_type: str, children: Sequence[ChildDid], asked: Optional[str]

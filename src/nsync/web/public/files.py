@@ -192,7 +192,10 @@ def _by_record(view: PublicView, located: Located, files: list[Did]) -> dict[Did
         return dict.fromkeys(located.within[:1], files)
     datasets, by_dataset = view.datasets_in(located.did), defaultdict(list)
     columns = f"c.scope, c.name, {', '.join(_CHILD)}"
+    links = []
     for row in look_up(view.session, columns, "contents c", _CHILD, list(map(names_of, files))):
         if (dataset := Did(external(row.scope), row.name)) in datasets:
-            by_dataset[dataset].append(Did(external(row.child_scope), row.child_name))
+            links.append(Attachment(dataset, Did(external(row.child_scope), row.child_name)))
+    for link in view.visibility.without_late(links):
+        by_dataset[link.parent].append(link.child)
     return by_dataset

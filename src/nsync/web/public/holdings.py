@@ -244,7 +244,7 @@ def counts(view: PublicView, located: Located) -> list[PublicDataset]:
         types = view.datasets_in(located.did)
     elif located.did_type == fields.CONTAINER:
         types = dict.fromkeys(counting.visibility.below(located.did), fields.DATASET)
-    stored = copies.of(view.session.connection(), types) if _is_current(view) else {}
+    stored = copies.of(view.session.connection(), view.sums.same_as_stored(types)) if _is_current(view) else {}
     settled = {did: dataset for did, dataset in stored.items() if not dataset.is_due}
     rest = {did: kind for did, kind in types.items() if did not in settled}
     return [*settled.values(), *(counting.count(rest).values() if rest else ())]

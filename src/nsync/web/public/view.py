@@ -21,7 +21,7 @@ from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience, Located, Visibility
 from nsync.rucio_bridge.completeness import current_sums
-from nsync.rucio_bridge.sums import Sums
+from nsync.rucio_bridge.sums import ReaderSums, Sums
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.rows import document_of, metadata_of
 
@@ -68,7 +68,7 @@ class PublicView:
     @cached_property
     def sums(self) -> Sums:
         """Returns the sums of what collections contain."""
-        return current_sums(self._tx, QUERY_S_MAX)
+        return current_sums(self._tx, QUERY_S_MAX, ReaderSums if self.audience is Audience.READER else Sums)
 
     def collections_in(self, did: Did) -> dict[Did, str]:
         """Returns a collection and those that are shown in it, with their types."""

@@ -1,0 +1,78 @@
+"""Gives readers the sums without late links (R6.5, R9.4).
+
+The stored sums count all rows, so that a reopening or a close marks no range (R7.15). A request of
+a reader reads those ranges again in which a late link may be counted.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Collection, Mapping, Sequence
+from functools import cached_property
+from typing import Optional
+
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.sums.content import ChildDid
+from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.sums.table import SummedRange
+from nsync.rucio_bridge.sums.values import RangeSums, files_in
+
+
+class ReaderSums(Sums):
+    """Sums up as if late links had no rows. Its ranges must not be saved."""
+
+    audience = Audience.READER
+
+    @cached_property
+    def _is_affected(self) -> dict[Did, bool]:
+        """Says for each parent that was checked whether late links may be in its stored sums."""
+        return {}
+
+    def of(self, parents: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
+        self._invalidate_late(parents)
+        return super().of(parents, way)
+
+    def same_as_stored(self, parents: Collection[Did]) -> Collection[Did]:
+        self._invalidate_late(parents)
+        return [did for did in parents if not self._is_affected[did]]
+
+    def _invalidate_late(self, parents: Collection[Did]) -> None:
+        """Marks the ranges that may have the child of a late link, once for each parent."""
+        stored = self.as_stored([did for did in parents if did not in self._is_affected])
+        if not stored:
+            return
+        # A placement names the other datasets of its files, so their late links matter too.
+        all_sums = (summed.sums for ranges in stored.values() for summed in ranges if summed.sums is not None)
+        others = {dataset for placement, _ in files_in(all_sums) for dataset in placement.datasets}
+        reopened = self.tx.rows.reopened(others.union(stored))
+        children = sorted(link.child for link in self.tx.rows.attached(reopened, since_closed=True)) if reopened else []
+        for did, ranges in stored.items():
+            self._is_affected[did] = False
+            for index, summed in enumerate(ranges):
+                if _may_have_any(summed, children):
+                    self._ranges[did][index] = summed._replace(is_valid=False)
+                    self._is_affected[did] = True
+
+    def _counted(self, parent: Did, children: list[ChildDid]) -> list[ChildDid]:
+        links = [Attachment(did, child.did) for child in children for did in (parent, *child.placement.datasets)]
+        late = self.tx.late_among(links)
+        if not late:
+            return children
+        return [_without(late, child) for child in children if Attachment(parent, child.did) not in late]
+
+
+def _may_have_any(summed: SummedRange, sorted_dids: Sequence[Did]) -> bool:
+    if summed.sums is None or summed.sums.bounds is None:
+        return False
+    least, greatest = summed.sums.bounds
+    return bisect_left(sorted_dids, least) < bisect_right(sorted_dids, greatest)
+
+
+def _without(late: Collection[Attachment], child: ChildDid) -> ChildDid:
+    """Takes the datasets to which a DID was attached late out of its placement."""
+    datasets = tuple(did for did in child.placement.datasets if Attachment(did, child.did) not in late)
+    sources = child.placement.public_through
+    if sources is not None:
+        sources = tuple(did for did in sources if did in datasets)
+    return child._replace(placement=child.placement._replace(datasets=datasets, public_through=sources))
