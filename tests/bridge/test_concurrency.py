@@ -208,7 +208,8 @@ def test_what_is_attached_to_reopened_open_data_shows_once_they_are_closed_again
     atlas.attach(SHARED, "d1", [(SHARED, "late")])
     settle(federation)
     assert contents_everywhere([cms, belle2], "d1") == [before] * 2
-    assert [rules(instance, edge("d1", "late")) for instance in federation] == [[CLOSED_RULE]] * 3
+    assert [rules(instance, edge("d1", "late")) for instance in federation] == [[]] * 3
+    assert atlas.query("SELECT code FROM nsync_withheld") == [("reopened",)]
     atlas.set_open(SHARED, "d1", False)
     settle(federation)
     assert contents_everywhere(federation, "d1") == [before | {"late"}] * 3

@@ -79,6 +79,15 @@ class CatchingUp:
             self._is_known = True
         return self._due_ms
 
+    def is_behind(self, tx: RucioTransaction) -> bool:
+        """Tells whether a log lags, also before a transaction has noted that."""
+        positions = _positions(tx.branches)
+        for author, target in _known_seqs(positions, self.announced).items():
+            position = positions.get(author, _Position())
+            if position.applied < target and self._given_up.get(author) != position:
+                return True
+        return bool(tx.backlog.lags)
+
     def begin(self, tx: RucioTransaction, now_ms: int) -> None:
         """Notes the logs that lag now. That is stored only if they still do at the end."""
         self._is_known = False  # until `committed`

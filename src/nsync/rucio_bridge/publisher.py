@@ -11,13 +11,13 @@ import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cache
-from itertools import islice
+from itertools import chain, islice
 from typing import Optional, TypeVar
 
 from nsync.core.catalogue.entries import Entry
 from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
-from nsync.core.namespace.ops import ACKNOWLEDGE, Grant, decode_op, encode_op
+from nsync.core.namespace.ops import ACKNOWLEDGE, Grant, Retract, decode_op, encode_op
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_access.database import Merging, RucioDatabase, RucioTransaction
@@ -29,17 +29,20 @@ from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan, WithdrawalPart
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain.drain import Drain, NamedBy, outbox_is_empty
+from nsync.rucio_bridge.drain.ordering import ops_of
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
+from nsync.rucio_bridge.drain.sharing import stale_links
 from nsync.rucio_bridge.drain.withdraw import next_withdrawal
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, offers, own_storage, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.store import withheld
+from nsync.store import schema, withheld
 from nsync.store.catalogue import withdrawals
-from nsync.store.catalogue.acknowledgements import owes_acknowledgement
+from nsync.store.catalogue.acknowledgements import owes_acknowledgement, waiting_closes
 from nsync.store.inheritance import PUBLISH
+from nsync.store.sql import query_cache
 from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied
 
@@ -160,7 +163,9 @@ class Publisher:
     ) -> list[Applied]:
         """Signs and applies `ops`, and writes the rows that change by them."""
         published = []
-        for applied in tx.publish_all(ops, tx.me.author, self._sign, now_ms, catalogue):
+        for applied in tx.publish_all(
+            chain(_before_requested_closes(tx), ops), tx.me.author, self._sign, now_ms, catalogue
+        ):
             failpoint("publish-logged")
             if is_captured:  # own datasets may hold files at foreign RSEs
                 dataset_replicas.remove_gone(tx)
@@ -391,3 +396,12 @@ class Publisher:
         """Lets the content of those `dids` that are shared return in parts."""
         shared = dids.intersection(tx.catalogue.entries(dids))
         withdrawal_parts.request(tx.session, withdrawal_parts.RETURNS, shared, self.links_max)
+
+
+def _before_requested_closes(tx: RucioTransaction) -> Iterable[bytes]:
+    """Retracts the stale links in the collections that grantees have closed. Whatever this instance
+    signs next closes these too (R5.6)."""
+    if query_cache.is_known_empty(tx.connection, schema.conflict):
+        return ()
+    closed = {did_of(key.fact) for key in waiting_closes(tx.catalogue, tx.me)}
+    return ops_of(map(Retract, stale_links(tx, closed)))

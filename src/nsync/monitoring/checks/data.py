@@ -19,8 +19,10 @@ from nsync.monitoring.checks import installation
 from nsync.net import DIRECT
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
+from nsync.rucio_bridge import earlier_faults
 from nsync.rucio_bridge.capture import at_private_rses, shared_rses
 from nsync.rucio_bridge.completeness import current_sums
+from nsync.rucio_bridge.earlier_faults import Cause, Leak
 from nsync.store import documents
 from nsync.store.logs import retries
 from nsync.store.logs.branches import Branches
@@ -154,7 +156,8 @@ def misnamed_rses(subject: Subject) -> Iterator[Fault]:
 
 def leaked_data(subject: Subject) -> Iterator[Fault]:
     """Finds own data that are shared only because another member's collection contained them
-    (R5.9)."""
+    (R5.9), or that the drain of an earlier release has let out (R7.10)."""
+    yield from map(_leak_fault, _earlier_leaks(subject))
     exposed = subject.cached(_exposed_data)
     by_collection: dict[Did, list[str]] = {}
     for case in exposed.leaked:
@@ -172,6 +175,37 @@ def leaked_data(subject: Subject) -> Iterator[Fault]:
         yield Fault(
             f"{more} more DIDs were shared in that way; they are named after those above", things=more, is_rest=True
         )
+
+
+def _earlier_leaks(subject: Subject) -> list[Leak]:
+    leaks = earlier_faults.stored_leaks(subject.connection)
+    if not leaks:
+        return []
+    tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, subject.settings.me)
+    with scope_names.in_effect(subject.connection):
+        return earlier_faults.unsettled(tx, leaks)
+
+
+def _leak_fault(leak: Leak) -> Fault:
+    did, collection = shlex.quote(str(leak.did)), shlex.quote(str(leak.collection))
+    if leak.cause is Cause.CAME_BACK:
+        return Fault.advising(
+            f"{leak.did}: a user had detached it from {leak.collection}, and an earlier nsync attached it again",
+            "Readers may have got it. Detach it again, unless it is meant to stay (docs/operator/upgrading.md)",
+            f"rucio did update --open {collection} && rucio did content remove --from-did {collection} {did}"
+            f" && rucio did update --close {collection}",
+        )
+    if leak.cause is Cause.TOOK_STATE:
+        return Fault.advising(
+            f"{leak.did}: an earlier nsync shared it and its content as open data, under the name of an erased record",
+            "The node retracts it, but others may have copies. A withdrawal tells them (docs/operator/upgrading.md)",
+            f"nsync did withdraw {did}",
+        )
+    return Fault.advising(
+        f"{leak.did}: it is open data at the other members, but not here; it may have the name of an erased record",
+        "Withdraw it if it is private, or else make it open data here (docs/operator/upgrading.md)",
+        f"nsync explain {did}",
+    )
 
 
 def listed_by_rucio(subject: Subject) -> Iterator[Fault]:

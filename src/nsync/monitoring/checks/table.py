@@ -227,11 +227,11 @@ _ROWS = (
                 fix="nsync doctor --segments", needs=Needs.TABLES, doctor="segments",
                 advice="A stored segment is [damaged](databases.md#damaged-segments). The node fetches it again."),
     HealthCheck("leaked-data", QUICK, data.leaked_data,
-                "1 private DID was shared through another member", "{} private DIDs were shared through other members",
+                "an earlier release has exposed 1 DID", "an earlier release has exposed {} DIDs",
                 fix="nsync did withdraw", needs=Needs.KNOWN_RUCIO, doctor="exposed data",
                 advice="A node up to 0.4.0 has [shared your private data](taking_back.md#data-that-another-member-has-"
-                       "exposed), because another member's collection contained them. Run the command in the"
-                       " message."),
+                       "exposed), because another member's collection contained them. Or a node up to 0.5.0 has"
+                       " [done so by itself](upgrading.md#from-050-or-older). Run the command in the message."),
     HealthCheck("listed-by-rucio", QUICK, data.listed_by_rucio,
                 "Rucio's public route lists data that are not public",
                 needs=Needs.KNOWN_RUCIO, doctor="exposed data",

@@ -79,6 +79,7 @@ class AuditKind(str, Enum):
     MOVED = "moved"
     GRANTED = "granted"
     PUBLISH_GRANTED = "publish-granted"
+    UPGRADED = "upgraded"
 
 
 class AuditReason(NamedTuple):
@@ -99,6 +100,7 @@ OTHER_RSES = AuditReason(AuditKind.OTHER_RSES, "other RSEs are shared")
 MOVED = AuditReason(AuditKind.MOVED, "the name or the paths of a shared RSE have changed")
 GRANTED = AuditReason(AuditKind.GRANTED, "the grants of replica have changed")
 PUBLISH_GRANTED = AuditReason(AuditKind.PUBLISH_GRANTED, "publish was granted")
+UPGRADED = AuditReason(AuditKind.UPGRADED, "nsync was upgraded")
 ROUTINE_KINDS = [kind.value for kind in AuditKind if kind not in (AuditKind.MISSED, AuditKind.OWN_BRANCH)]
 """The stored kinds that do not mean that a user's change was missed."""
 
@@ -292,7 +294,7 @@ def _pauses(connection: Connection, mark: Row[Any], now_ms: int) -> bool:
 
 def _can_pause(mark: Row[Any]) -> bool:
     """Tells whether PAUSE_MS applies to a mark: it requests a full audit that has not begun."""
-    never_pause = (AuditKind.PERIODIC, AuditKind.MOVED, AuditKind.OWN_BRANCH)
+    never_pause = (AuditKind.PERIODIC, AuditKind.MOVED, AuditKind.OWN_BRANCH, AuditKind.UPGRADED)
     return mark.place is None and _is_full(mark) and mark.kind not in never_pause
 
 
@@ -330,7 +332,7 @@ def fill_outbox(
         bulk_insert(connection, schema.outbox.name, ("kind", "a", "b"), rows)
         connection.execute(delete(schema.audit).where(schema.audit.c.id == mark.id))
         return True
-    part = AuditPart(catalogue, instance, may_write_in, mark, once_shared)
+    part = AuditPart(catalogue, instance, may_write_in, mark, once_shared, reads_absent=mark.kind != AuditKind.PERIODIC)
     stopped_at = part.fill(progress.unit, progress.after, rows_max)
     if stopped_at is None:
         _end(connection, mark, now_ms)

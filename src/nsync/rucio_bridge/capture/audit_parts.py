@@ -16,9 +16,21 @@ from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
 from typing import Any, Callable, NamedTuple, Optional
 
-from sqlalchemy import Row, TextClause, func, insert, select, text
+from sqlalchemy import Row, TextClause, func, insert, select, text, tuple_
 
-from nsync.core.namespace.keys import Attribute, Fact, Replica, Rse, Scope, key_of, scope_of
+from nsync.core.namespace.keys import (
+    Attachment,
+    Attribute,
+    Constituent,
+    Did,
+    Fact,
+    Replica,
+    Rse,
+    Scope,
+    did_of,
+    key_of,
+    scope_of,
+)
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.scope_rows import ScopeRows, shown_with_rows_in
 from nsync.rucio_bridge.capture.captured_tables import (
@@ -42,6 +54,8 @@ _ORDER["archive_contents"] = _ORDER["contents"]
 _LINKS = ("contents", "archive_contents")
 _SHOWN, _PACKED, _IN_RUNS = "nsync_entry", "nsync_did", "nsync_about"
 """The tables that name what the catalogue shows."""
+_ABSENT = "absent"
+"""Stands for the DIDs that statements name, and that the catalogue does not show."""
 _BY_NAMES = "shown "
 """Stands before a table that is read in the order of the catalogue's names."""
 
@@ -80,7 +94,10 @@ class AuditPart:
         may_write_in: MayWriteIn,
         mark: Row[Any],
         once_shared: Collection[str],
+        reads_absent: bool,
     ) -> None:
+        self._reads_absent = reads_absent
+        """Whether a full audit also reads the DIDs that have left, whose number only grows."""
         self.catalogue, self.connection = catalogue, catalogue.connection
         self.instance = instance
         self.may_write_in = may_write_in
@@ -117,7 +134,8 @@ class AuditPart:
         """Returns the method that names the next rows of `unit`. It takes a cursor and a count."""
         if unit.table.startswith(_BY_NAMES):
             return self._rows_of_shown
-        return {_SHOWN: self._shown, _PACKED: self._packed, _IN_RUNS: self._in_runs}.get(unit.table, self._rows)
+        readers = {_SHOWN: self._shown, _PACKED: self._packed, _IN_RUNS: self._in_runs, _ABSENT: self._absent}
+        return readers.get(unit.table, self._rows)
 
     def _units(self) -> list[Unit]:
         """Returns the units of this audit, by what its mark names: a scope, RSEs, both, or
@@ -144,6 +162,8 @@ class AuditPart:
         units.append(Unit(_SHOWN, None))
         units += [Unit(_PACKED, scope) for scope in scopes]
         units += [Unit(_IN_RUNS, scope) for scope in self._mirrored]
+        if self._reads_absent:
+            units.append(Unit(_ABSENT, None))
         return units
 
     def _without_private_rows(self, unit: Unit) -> Unit:
@@ -305,6 +325,21 @@ class AuditPart:
         paths = {key: path for _, key, path in self.catalogue.packed.in_runs(self.catalogue.names.packed(dids))}
         self._put_missing(fact for key, path in paths.items() if path and isinstance(fact := key_of(key), Replica))
         return _Passed(len(dids), [dids[-1].name] if len(dids) == room else None)
+
+    def _absent(self, unit: Unit, after: Cursor, room: int) -> _Passed:
+        """Reads the next DIDs that are not shown, and names the links that wait for them in own
+        collections and have no row here."""
+        did, charter = schema.did.c, self.catalogue.charter
+        later = select(did.scope, did.name).where(
+            did.type.is_(None), tuple_(did.scope, did.name) > tuple(after or ("", ""))
+        )
+        dids = [Did(*row) for row in self.connection.execute(later.order_by(did.scope, did.name).limit(room))]
+        me, links = charter.by_name(self.instance), []
+        for about in self.catalogue.about(dids).values():
+            asserted = (key for key, slots in about.slots.items() if not all(slot.retract for slot in slots))
+            links += [key for key in asserted if isinstance(key, (Attachment, Constituent))]
+        self._put_missing(link for link in links if me is not None and charter.is_home(me, did_of(link).scope))
+        return _Passed(len(dids), list(dids[-1].names) if len(dids) == room else None)
 
     def _put_missing(self, facts: Iterable[Fact]) -> None:
         """Puts those facts into the outbox that have no row here. It inserts all, and then lets one

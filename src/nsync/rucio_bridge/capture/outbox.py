@@ -30,6 +30,7 @@ from nsync.rucio_bridge.capture.captured_tables import (
 )
 from nsync.store import schema
 from nsync.store.sql import direct
+from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.watch import BY_KEY
 
@@ -83,6 +84,18 @@ def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) 
         elif kind == RSE and (rse := rses.get(str(a))) is not None:
             facts.add(rse.fact)
     return {fact for fact in facts if can_leave(tx.charter, fact)}
+
+
+def changed_twice(connection: Connection, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that the outbox names more than once, as after a reopening and a
+    close, or after an erasure."""
+    if not dids:
+        return set()
+    row = schema.outbox.c
+    named = select(row.a, row.b).where(row.kind == DID, is_among(connection, row.b, sorted(did.name for did in dids)))
+    return {_did(*names) for names in connection.execute(named.group_by(row.a, row.b).having(func.count() > 1))} & set(
+        dids
+    )
 
 
 def _rse_ids_in(rows: Iterable[Sequence[Optional[str]]]) -> set[str]:

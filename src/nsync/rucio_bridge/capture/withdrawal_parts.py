@@ -116,12 +116,12 @@ def request(session: Session, kind: PartKind, dids: Collection[Did], links_max: 
     size = 0
     for link, content_size in _content(session, dids):
         if links and size + 1 + content_size > links_max:
-            _add(session.connection(), kind, set(map(did_of, links)), links)
+            add(session.connection(), kind, set(map(did_of, links)), links)
             links, size = [], 0
         links.append(link)
         size += 1 + content_size
     if links:
-        _add(session.connection(), kind, set(map(did_of, links)), links)
+        add(session.connection(), kind, set(map(did_of, links)), links)
 
 
 def holding_more(session: Session, dids: Collection[Did], links_max: int) -> set[Did]:
@@ -133,7 +133,7 @@ def holding_more(session: Session, dids: Collection[Did], links_max: int) -> set
 
 def request_last(connection: Connection, kind: PartKind, did: Did) -> None:
     """Adds the last part of a withdrawal or of an undo: EMPTIED or PUBLIC_AGAIN."""
-    _add(connection, kind, [did], [])
+    add(connection, kind, [did], [])
 
 
 def waiting_for(connection: Connection, kind: PartKind) -> set[Did]:
@@ -169,7 +169,8 @@ def finish(connection: Connection, part: WithdrawalPart) -> None:
     connection.execute(delete(schema.audit).where(_MARK.id == part.id))
 
 
-def _add(connection: Connection, kind: PartKind, collections: Collection[Did], links: Sequence[ContentLink]) -> None:
+def add(connection: Connection, kind: PartKind, collections: Collection[Did], links: Sequence[ContentLink]) -> None:
+    """Adds one part."""
     roots = json.dumps(sorted(map(names_of, collections)))
     mark = {"kind": kind.value, "reason": DESCRIPTIONS[kind], "roots": roots, "place": json.dumps(links)}
     connection.execute(insert(schema.audit).values(mark))

@@ -32,13 +32,14 @@ from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
-from nsync.rucio_bridge.capture.outbox import facts_in
+from nsync.rucio_bridge.capture.outbox import changed_twice, facts_in
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
+from nsync.rucio_bridge.drain.differences import stated_values
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
-from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
+from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids, stale_links
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList, as_forbidden, as_late, as_withdrawn
 from nsync.rucio_bridge.runs.finding import RunFinder
@@ -88,6 +89,8 @@ class Drain:
         """The public collections whose inventory is outdated by this changeset."""
         self._corrected: dict[Did, Did] = {}
         """The files whose withdrawal an import has begun or ended, each with its record."""
+        self._ended: set[Key] = set()
+        """The hidden links and the states that are retracted because their rows have gone."""
         self.erased: set[Did] = set()
         """The PUBLIC collections whose rows are gone."""
         self.entered_scopes: set[str] = set()
@@ -115,7 +118,7 @@ class Drain:
         for statement in (*context, *self._outdated_inventories(), *of_imports, *self._plan.statements):
             other_statements[statement.key] = statement
 
-        file_ops = chain(single_file_ops, new_files.ops, runs.ops())
+        file_ops = chain(single_file_ops, new_files.ops, runs.ops(), ops_of(self._before_closes(other_statements)))
         ops = iter(ops_of(other_statements.values(), file_ops))
         first_op = list(islice(ops, 1))  # to tell whether there is any; the others stay a stream
         return Drained(chain(first_op, ops), until, bool(first_op), self._names)
@@ -159,6 +162,21 @@ class Drain:
         self.entered_scopes.update(key.scope for key in asserted if isinstance(key, Did))
         return self._maker.context(statements)
 
+    def _before_closes(self, statements: Mapping[Key, Statement]) -> list[Statement]:
+        """Returns what the closes and reopenings among `statements` need first (R6.5)."""
+        dids = {did_of(key.fact) for key in statements if isinstance(key, Attribute) and key.field == fields.CLOSED}
+        own = {did for did in dids if self.tx.charter.is_home(self.tx.me, did.scope)}
+        # The home accepts a grantee's close of open data only after a reopening, which the row no
+        # longer shows if one drain reads both.
+        closed = [did for did, row in self.tx.rows.read_states(dids - own).items() if row.opendata and row.closed]
+        shown = self.catalogue.entries(changed_twice(self.tx.connection, closed))
+        reopenings = [
+            Assert(Attribute(did, fields.CLOSED), False)
+            for did in shown
+            if fields.OPENDATA in stated_values(shown[did])
+        ]
+        return [*map(Retract, stale_links(self.tx, own) - self._ended), *reopenings]
+
     def _note_private(self, captured: FactSet, shared: FactSet) -> None:
         """Notes the captured facts that are not shared, such as a foreign replica that a local
         daemon has removed. Only a forbidden publication is listed as withheld."""
@@ -192,6 +210,9 @@ class Drain:
         stated_facts = {keys.fact_of(statement.key) for statement in statements}
         self._restated.add(fact for fact in stated_facts if not isinstance(fact, Replica))
         retracted = [statement.key for statement in statements if isinstance(statement, Retract)]
+        for key in unshared.retracted.intersection(retracted).difference(self._plan.hidden_links, unshared_rows):
+            LOG.warning("%s is retracted, since its row has gone", key)
+            self._ended.add(key)
         self._note_losses(retracted, shown, unshared_rows.keys() - self.sharing.recreated)
 
         return self._split_by_file([*statements, *self._context(statements)], {**shown, **rows})

@@ -44,6 +44,7 @@ from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.drain.sheet_files import FilePart, SheetCandidates
 from nsync.rucio_bridge.runs.files import special
+from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks, using_indexes
 
@@ -102,6 +103,8 @@ class NewFiles:
         """The sheets."""
         self.parents: set[Fact] = set()
         """The collections and archives of the files in sheets."""
+        self.attached_files = FactSet()
+        """The new files that have entered by a captured attachment."""
         self._attached: Counter[Did] = Counter()
         """How many files of each dataset are in sheets."""
         self._unchanged: Counter[Did] = Counter()
@@ -133,7 +136,8 @@ class NewFiles:
                 # In a shared scope, a new file was named itself and is done.
                 if named.by_attachments and named.scope not in shared_scopes:
                     parents = in_public(self.candidates.captured_parents(named.scope, until))
-                    self._take(self.candidates.add_attached(named.scope, until, parents) if parents else ())
+                    for part in self.candidates.add_attached(named.scope, until, parents) if parents else ():
+                        self.attached_files.update(Did(named.scope, name) for name in self._make_sheets(part))
         return self.candidates.rest_of_outbox(until)
 
     def take_content(self, collections: set[Did], takes_new: bool) -> None:
@@ -176,9 +180,10 @@ class NewFiles:
     # ---- one part of a scope
 
     @collector_paused()
-    def _make_sheets(self, part: FilePart) -> None:
+    def _make_sheets(self, part: FilePart) -> set[str]:
         """Publishes the new files of one part in sheets, and compares the packed ones with theirs.
-        All other files are taken off the list, and so the drain reads them fact by fact."""
+        All other files are taken off the list, and so the drain reads them fact by fact. Returns
+        the new ones."""
         names, columns = self._read_files(part)
         parents = self._read_parents(part)
         replicas = self._read_replicas(part, sizes=dict(zip(names, columns.get("bytes", ()))))
@@ -204,6 +209,7 @@ class NewFiles:
             count = len(unchanged.intersection(sheet.names))
             self._unchanged.update({parent.did: count for parent in sheet.parents})
         part.keep_only(published | unchanged)
+        return published
 
     def _add(self, sheet: Sheet) -> bool:
         """Adds a sheet to the ops, if this instance may state what is in it, and peers accept it.

@@ -103,6 +103,7 @@ class Sharing:
             self._name_content(whole, named)
         if self.sheets is not None:
             named.update(self.sheets.parents)
+            self.roots.update(chain.from_iterable(self.sheets.attached_files.parts()))
         return FactSet(fact for part in named.parts() for fact in self._to_compare(part))
 
     def unshared(self, facts: Collection[Fact], rows: Collection[Fact], shown: Collection[Fact]) -> Unshared:
@@ -113,7 +114,9 @@ class Sharing:
         unshown = [link for link in links_among(facts) if link not in shown]
         # A link stays late if its child leaves meanwhile: the close will bring that back.
         late = self._late([link for link in unshown if did_of(link) not in out])
-        hidden = self._tx.signed_here([link for link in unshown if link not in rows or link in leaving or link in late])
+        # A late link to a shown child has a conflict, by which `stale_links` finds it in time.
+        unwanted = leaving.union(link for link in late if link.child not in shown)
+        hidden = self._tx.signed_here([link for link in unshown if link not in rows or link in unwanted])
         states = map(open_data_key, self.recreated.intersection(facts))
         return Unshared(leaving | out, late, {*hidden, *states, *leaving.intersection(self._plan.hidden_links)})
 
@@ -285,14 +288,17 @@ class Sharing:
         candidates = FactSet(link.child for link in self._plan.hidden_links)
         for part in facts.parts():
             dids = {fact for fact in part if isinstance(fact, Did) and self._is_own(fact)}
-            self.recreated |= self._without_their_state(dids, is_audit)
+            for did in self.lacking_their_state(dids):
+                # An audit cannot tell whether a state that others have signed has ever had a row.
+                if not is_audit or self._tx.signed_here([open_data_key(did)]):
+                    self.recreated.add(did)
             candidates.update(self.withdrawn(dids))
             candidates.update(
                 map(child_of, self._detached([link for link in links_among(part) if self._may_leave(link.child)]))
             )
             for links in self._links_in_doubt(dids):
                 detached = self._detached(links)
-                dropped.update(detached.union(self._late(links)))
+                dropped.update(detached)
                 candidates.update(map(child_of, detached))
         candidates.update(self.recreated)
         facts.update(chain.from_iterable(dropped.parts()))
@@ -311,14 +317,12 @@ class Sharing:
                         link.child for link in set(links) - self._late(links) if self._may_leave(link.child)
                     )
 
-    def _without_their_state(self, dids: set[Did], is_audit: bool) -> set[Did]:
-        """Returns the open data whose rows have no state. Rucio removes one only with its DID, so
-        these were erased and made again. An audit cannot tell that another's state ever had a
-        row."""
+    def lacking_their_state(self, dids: set[Did]) -> set[Did]:
+        """Returns the open data whose rows have no state, and wait for none. Rucio removes a state
+        only with its DID, so these were erased and made again."""
         rows = self._rows.read_states(self._shown_records(dids))
         lacking = {did for did, row in rows.items() if row.opendata is None}
-        lacking = lacking.difference(self._parked(lacking), waiting_states.among(self._tx.connection, lacking))
-        return {did for did in lacking if not is_audit or self._tx.signed_here([open_data_key(did)])}
+        return lacking.difference(self._parked(lacking), waiting_states.among(self._tx.connection, lacking))
 
     def _links_in_doubt(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
         """Yields the stated links that may have lost their rows unnoticed: those that a close of
@@ -430,6 +434,13 @@ class Sharing:
         if self.sheets is None:
             return self._rows.content_of(dids)
         return self._rows.content_of(dids - self.sheets.whole(dids), self.sheets.candidates.excluded)
+
+
+def stale_links(tx: RucioTransaction, collections: Collection[Did]) -> set[Attachment]:
+    """Returns this instance's hidden links in `collections` that are late or were detached. Earlier
+    releases have left such links standing. A close would accept them, so it retracts them first."""
+    hidden = tx.signed_here(tx.catalogue.tables.attachment_conflicts(collections))
+    return tx.late_among(hidden) | hidden.difference(tx.rows.read(hidden))
 
 
 def _levels(top: FactSet) -> Iterator[tuple[set[Did], FactSet]]:

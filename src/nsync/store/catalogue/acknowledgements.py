@@ -61,7 +61,7 @@ def owes_acknowledgement(state: Catalogue, me: Instance) -> bool:
 def requested_closes(state: Catalogue, me: Instance) -> list[bytes]:
     """Returns the ops by which `me` closes collections of its organisation that others have
     closed, if they are still open here and it has not seen those closes yet (R5.6)."""
-    close_keys = _waiting_closes(state, me)
+    close_keys = waiting_closes(state, me)
     entries = state.entries({key.fact for key in close_keys})
     already_closed = {did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.closed}
     if already_closed:
@@ -69,7 +69,7 @@ def requested_closes(state: Catalogue, me: Instance) -> list[bytes]:
     return [encode_op([Assert(key, True)]) for key in sorted(close_keys) if key.fact not in already_closed]
 
 
-def _waiting_closes(state: Catalogue, me: Instance) -> set[Attribute]:
+def waiting_closes(state: Catalogue, me: Instance) -> set[Attribute]:
     """Returns the key `closed` of each collection of `me` whose close by a grantee waits."""
     # Only the last statement on each branch counts, since the grantee may have reopened it since.
     last_ops: dict[tuple[int, Any], tuple[LogPosition, DecodedOp]] = {}
