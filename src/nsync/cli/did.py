@@ -86,7 +86,7 @@ def withdraw(did: str, undo: bool, reason: Optional[str], json_: bool) -> None:
     leaves too. Members that have a copy, or have attached it, keep their rows and are notified.
     What was signed stays in the logs. 'nsync did withdrawn' shows who still holds the data.
 
-    Exit codes: 0 done, 1 failed.
+    Exit codes: 0 done, 1 failed or DID is still shared.
     """
     if undo and reason:
         raise click.UsageError("--reason cannot be used with --undo")
