@@ -69,6 +69,7 @@ COLLECTION_KINDS = [
     "doi",
     "record",
     "attachable",
+    "mixed",
 ]
 
 
@@ -95,6 +96,8 @@ def said(draw: st.DrawFn, kind: str, scopes: st.SearchStrategy[str]) -> tuple[ke
         return Attachment(did(*collections), did(*TYPES)), True
     if kind == "nest":
         return Attachment(did(*CONTAINER_NAMES), did(*CONTAINER_NAMES)), True
+    if kind == "mixed":
+        return Attribute(did(*collections), fields.MIXED), draw(st.sampled_from([True, True, 1]))
     if kind == "constituent":
         return Constituent(did(*FILE_NAMES, "d1"), did(*FILE_NAMES)), True
     if kind == "close":

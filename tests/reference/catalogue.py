@@ -281,6 +281,8 @@ class Catalogue:
             parent, child_type = self.shown[attachment.parent], self._type(attachment.child)
             if child_type != FILE and child_type not in parent["content"]:
                 parent["content"] += child_type
+        for did in {attachment.parent for attachment in left if self._may_be_mixed(attachment.parent)}:
+            self.shown[did]["content"] = "".join(sorted(self.shown[did]["content"], reverse=True))
         left = self._without(left, self._mixing)
         left = self._without(left, self._closing_a_cycle)
         self.shown.update({attachment: {} for attachment in left})
@@ -326,11 +328,16 @@ class Catalogue:
         return Overruled("closed", self._oldest(attachment), (closes or states)[-1])
 
     def _mixing(self, attachment: Attachment, older: list[Attachment]) -> Optional[Overruled]:
-        """R6.1, row 6: a container holds the type of its oldest attachment."""
+        """R6.1, row 6: a container holds the type of its oldest attachment, unless its home has
+        stated that it is mixed."""
         first = next((other for other in older if other.parent == attachment.parent), attachment)
-        if self._type(first.child) == self._type(attachment.child):
+        if self._type(first.child) == self._type(attachment.child) or self._may_be_mixed(attachment.parent):
             return None
         return Overruled("mixed", self._oldest(attachment), self._oldest(first))
+
+    def _may_be_mixed(self, container: Did) -> bool:
+        current = self._current(Attribute(container, "mixed"))
+        return bool(current) and current[-1].value is True
 
     def _closing_a_cycle(self, attachment: Attachment, older: list[Attachment]) -> Optional[Overruled]:
         """R6.3, row 7: of each cycle, the latest attachment is hidden."""

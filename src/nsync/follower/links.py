@@ -139,7 +139,7 @@ def _rule_above(site: Site, did: Did) -> Optional[str]:
 
 def _attach(site: Site, parent: Did, parent_type: DIDType, children: dict[Did, DidDetails], note: Note) -> None:
     if parent_type == DIDType.CONTAINER:
-        children = _fitting_container(site, parent, children, note)
+        children = _without_cycles(site, parent, children, note)
     if not children:
         return
     needs_judge = parent not in site.created
@@ -157,20 +157,14 @@ def _attach(site: Site, parent: Did, parent_type: DIDType, children: dict[Did, D
     site.resized.add(parent)
 
 
-def _fitting_container(
-    site: Site, container: Did, children: dict[Did, DidDetails], note: Note
-) -> dict[Did, DidDetails]:
-    """Leaves out the children that would make a cycle or a mixed container. The namespace has
-    neither, but old links can stay here for a while, or below a rule."""
-    link = DataIdentifierAssociation
-    content_type = site.session.execute(select(link.child_type).where(*at(link, site.key(container))).limit(1)).scalar()
+def _without_cycles(site: Site, container: Did, children: dict[Did, DidDetails], note: Note) -> dict[Did, DidDetails]:
+    """Leaves out the children that would make a cycle. The namespace has none, but old links can
+    stay here for a while, or below a rule."""
     above = site.with_ancestors([container])
     fitting = {}
     for child, details in children.items():
         if child in above:
             note(child, Code.WAITING, f"it now belongs into {container}, which it still contains here")
-        elif content_type is not None and content_type.name != details.entry.did_type:
-            note(child, Code.WAITING, f"it now belongs into {container}, which still contains other types here")
         else:
             fitting[child] = details
     return fitting

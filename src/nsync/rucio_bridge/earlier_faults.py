@@ -1,4 +1,4 @@
-"""Mends or names what the drain of nsync 0.5.0 and older has left behind (R7.10, ADR 62).
+"""Repairs or names what the drain of nsync 0.5.0 and older has left behind (R7.10, ADR 62).
 
 It runs once, when no log lags: a restored database must first learn what it had done.
 
@@ -33,7 +33,7 @@ from nsync.store.sql.queries import chunks, using_indexes
 LOG = logging.getLogger(__name__)
 
 _STORED = "faults of earlier drains"
-"""The name of the stored list of cases. It exists once the mending is done."""
+"""The name of the stored list of cases. It exists once the repair is done."""
 _CAME_BACK = Search(
     "c.scope, c.name, c.child_scope, c.child_name",
     """
@@ -66,17 +66,17 @@ class Leak(NamedTuple):
     """The DID itself, unless it came back into one."""
 
 
-def is_mended(connection: Connection) -> bool:
+def is_repaired(connection: Connection) -> bool:
     """Tells whether nothing remains to be done."""
     return named_values.read(connection, _STORED) is not None
 
 
 def has_signed(tx: RucioTransaction) -> bool:
-    """Tells whether this database has signed anything. A new one has nothing to mend."""
+    """Tells whether this database has signed anything. A new one has nothing to repair."""
     return any(tx.branches.own_branch(key.author) is not None for key in tx.me.keys)
 
 
-def mend(tx: RucioTransaction, links_max: int) -> None:
+def repair(tx: RucioTransaction, links_max: int) -> None:
     """Stores the cases to name, and requests the parts and the audit that retract the rest."""
     leaks: list[Leak] = []
     if has_signed(tx):
@@ -139,14 +139,14 @@ def _has_ignored_withdrawal(tx: RucioTransaction, did: Did, top: Did, retracted_
     slots = [statement.slot for statement, _ in tx.catalogue.history(did) if statement.slot.stamp.ms >= since_ms]
     is_proven = any(slot.retract or slot.stamp.ms in retracted_ms for slot in slots)
     if is_proven:
-        LOG.warning("%s was shared in spite of the withdrawal of %s, which is completed now", did, top)
+        LOG.warning("%s was shared although %s is withdrawn; it leaves now", did, top)
     elif slots:
         LOG.warning("%s lies in the withdrawn %s, and stays shared; withdraw it too if that is not meant", did, top)
     return is_proven
 
 
 def stored_leaks(connection: Connection) -> list[Leak]:
-    """Returns the cases that the mending has found."""
+    """Returns the cases that `repair` has found."""
     cases = json.loads(named_values.read(connection, _STORED) or b"[]")
     return [Leak(Cause(cause), Did(*did), Did(*collection)) for cause, did, collection in cases]
 

@@ -149,7 +149,7 @@ class Worker:
         self.catching_up = CatchingUp(writer)
         self._may_owe = True
         """Whether statements of grantees may be applied and not acknowledged."""
-        self._may_mend = True
+        self._may_repair = True
         """Whether `earlier_faults` may have work left."""
         self._stuck = _Stuck(0, 0)
         self._retry_documents_at = 0
@@ -205,7 +205,7 @@ class Worker:
             may_gather = only_replicas and self.publisher.gathers_replicas
             drains = has_captured and not may_gather
             publishes = self._upgrader.is_due(tx.connection) or drains or self._is_sweep_due(now_ms)
-            publishes = publishes or self._is_mending_due(tx)
+            publishes = publishes or self._is_repair_due(tx)
             audits_soon = not publishes and self._is_audit_due(tx, soon_ms)
             if audits_soon:
                 publishes = self._is_audit_due(tx, now_ms)
@@ -229,9 +229,9 @@ class Worker:
             self._may_owe = owes_acknowledgement(tx.catalogue, tx.me)
         return self._may_owe and self.publisher.may_sign()
 
-    def _is_mending_due(self, tx: RucioTransaction) -> bool:
-        self._may_mend = self._may_mend and not earlier_faults.is_mended(tx.connection)
-        if not self._may_mend or self.database.unknown_schema is not None:
+    def _is_repair_due(self, tx: RucioTransaction) -> bool:
+        self._may_repair = self._may_repair and not earlier_faults.is_repaired(tx.connection)
+        if not self._may_repair or self.database.unknown_schema is not None:
             return False
         return not earlier_faults.has_signed(tx) or not self.catching_up.is_behind(tx)
 
@@ -254,8 +254,8 @@ class Worker:
             began = time.monotonic()
             failpoint("work-locked")
             self._upgrader.run(tx, UpgradeMoment.BEFORE_PUBLISHING, now_ms, is_polled=poll is not None)
-            if self._is_mending_due(tx):  # before the drain, which would retract what it has to name
-                earlier_faults.mend(tx, self.publisher.links_max)
+            if self._is_repair_due(tx):  # before the drain, which would retract what it has to name
+                earlier_faults.repair(tx, self.publisher.links_max)
             # Where there are no triggers, a sweep fills the outbox.
             sweeper = poll if self._is_sweep_due(now_ms) and self.publisher.may_sign() else None
             sweep_goes_on = False

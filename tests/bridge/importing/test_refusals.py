@@ -39,7 +39,7 @@ def test_each_item_that_does_not_fit_is_refused_and_the_others_are_written(site:
         ("refused content", site.dataset("d12", "good")),
         ("refused content", site.dataset("d13", "d13")),
         ("refused child", site.container("c1", "d1")),
-        ("refused child", site.container("c2", "good", "inner")),
+        ("created", site.container("c2", "good", "inner")),
         ("refused child", site.container("c3", "f")),
         ("refused child", site.container("c4", "nul\0")),
         ("refused child", site.container("inner", "outer")),
@@ -52,8 +52,8 @@ def test_each_item_that_does_not_fit_is_refused_and_the_others_are_written(site:
     outcomes = site.importer().write([item for _, item in cases])
     assert brief(outcomes) == [expected for expected, _ in cases]
     assert messages.SCOPES_BEGIN_WITH.format("atlas", "atlas") in outcomes[7].notes[0][1]
-    assert site.home.names(site.scope) == {"base", "inner", "outer", "good", "f"}
-    assert site.column(site.home, "nsync_imported", "id").keys() == {"base", "inner", "outer", "good"}
+    assert site.home.names(site.scope) == {"base", "inner", "outer", "good", "f", "c2"}
+    assert site.column(site.home, "nsync_imported", "id").keys() == {"base", "inner", "outer", "good", "c2"}
 
 
 def test_values_that_do_not_fit_are_left_out_with_a_note(site: ImportSite) -> None:

@@ -1,4 +1,4 @@
-"""Tests that what the drain of release 0.5.0 has left behind is mended or named, and that nothing
+"""Tests that what the drain of release 0.5.0 has left behind is repaired or named, and that nothing
 else leaves (R7.10). The code of that release makes the faults."""
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ C1, D1, D2, F1, F2, F3 = (Did(SCOPE, name) for name in ("c1", "d1", "d2", "f1", 
 
 @pytest.fixture(scope="module")
 def old():
-    with old_node("c8210b59") as node:
+    with old_node(released.RELEASE_0_5) as node:
         yield node
 
 
@@ -169,6 +169,22 @@ def test_a_signed_late_link_waits_for_the_close_of_its_own_rucio(old, atlas, cms
     atlas.set_open(*D1.names, False)
     settle([atlas, cms])
     assert cms.children(*D1.names) == {"f1", "f2"}
+
+
+def test_a_container_with_both_types_arrives_without_what_was_detached(old, atlas, cms):
+    kept, mistake = (container(atlas, Did(SCOPE, name), []) for name in ("kept", "mistake"))
+    make_public(atlas, mistake)
+    make_public(atlas, container(atlas, Did(SCOPE, "top"), [container(atlas, C1, [D1])]))
+    old(atlas, "run")
+    attach(atlas, C1, [kept, mistake])
+    old(atlas, "run")
+    atlas.detach(*C1.names, [mistake.names])
+    old(atlas, "run")
+    receive(cms, atlas)
+    assert cms.children(*C1.names) == {"d1"}
+    upgrade(atlas, cms)
+    assert cms.children(*C1.names) == {"d1", "kept"}
+    assert cms.conflicts() == {}
 
 
 def test_a_file_that_came_back_is_named_until_it_is_detached_again(old, atlas, cms):

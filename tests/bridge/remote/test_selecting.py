@@ -72,6 +72,19 @@ def test_public_data_reach_a_peer_with_the_addresses_of_the_source(
     assert site.run()["unchanged"] == 6
 
 
+def test_a_container_with_datasets_and_containers_reaches_a_peer_whole(site: RemoteSite) -> None:
+    for name in ("raw", "y2012"):
+        site.dataset(name, 1, state=None)
+    site.container("sim", "y2012", state=None)
+    site.container("tree", "raw", state=None)
+    site.source.set_open(site.scope, "tree", True)
+    site.source.attach(site.scope, "tree", [(site.scope, "sim")])
+    site.close("tree", "PUBLIC")
+    assert site.results() == dict.fromkeys(["raw", "y2012", "sim", "tree"], "created")
+    assert site.at_peer() == {"raw", "raw.f0", "y2012", "y2012.f0", "sim", "tree"}
+    assert site.peer.children(site.scope, "tree") == {"raw", "sim"}
+
+
 def test_data_without_a_state_are_published_only_if_asked_and_never_with_drafts(site: RemoteSite) -> None:
     for name in ("plain", "embargoed"):
         site.dataset(name, 1, None)

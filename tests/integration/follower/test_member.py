@@ -164,7 +164,7 @@ def test_a_site_with_a_sidecar_and_a_follower_is_a_full_member(members):
     def misfits():
         return json.loads(testbeds.run(ska.environment, FOLLOW, "--run-once", "--json").stdout)["misfits"]
 
-    assert [misfit["code"] for misfit in wait_until(misfits, "ska learns of the withdrawal", WAIT_S)] == ["withdrawn"]
+    assert [misfit["code"] for misfit in wait_until(misfits, "a misfit at ska", WAIT_S)] == ["withdrawn"]
     assert public_at_ska() == {"sky"}
     report = json.loads(testbeds.run(server_environment(atlas), "nsync", "did", "withdrawn", "--json").stdout)
     assert [holder["holds"] for holder in report["withdrawn"][0]["holders"]] == ["cannot tell"]

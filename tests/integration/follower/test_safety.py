@@ -271,6 +271,14 @@ def test_links_that_stay_below_a_rule_make_no_cycle(site):
     assert (site.follow(retry=True), site.content("one"), site.content("two")) == ({}, [], ["one"])
 
 
+def test_a_container_gets_both_datasets_and_containers(site):
+    tree, inner = "atlas.open:tree", "atlas.open:inner"
+    site.follow(files("a", 1), nsync.container(tree), nsync.container(inner), nsync.attach(tree, "atlas.open:a"))
+    mixed = Assert(Attribute(Did("atlas.open", "tree"), "mixed"), True)
+    assert site.follow(nsync.attach(tree, inner), [mixed]) == {}
+    assert site.content("tree") == ["a", "inner"]
+
+
 def test_what_local_users_add_stays(site):
     site.follow(public("a"), nsync.set_metadata("atlas.open:a", {"theirs": 1, "large": "x" * 200_000}))
     add_dataset(site, "ska.open:mine")

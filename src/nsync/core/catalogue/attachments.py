@@ -2,7 +2,7 @@
 
 `collections` has each rule, and the order in which they apply. Most rules concern one attachment
 alone. Two rules also read others, but only those that the change can concern. The other attachments
-of a container matter only if it is mixed, becomes so, or may have become empty; the `content`
+of a container matter only if it hides one type, begins to, or may have lost a type; the `content`
 of its entry tells this. Cycles matter only within the component of a changed attachment.
 
 A *slot* is the last statement of one author about one key. An Assert is *standing* if no Retract
@@ -235,32 +235,37 @@ class _Attachments:
         content = self._content(parent)
         if parent in self.complete or content == "":
             return False  # it has no others
-        is_mixed = len(content) > 1
-        becomes_mixed = any(candidates[edge].child_type != content for edge in edges if edge in candidates)
-        if is_mixed or becomes_mixed:
+        types = {*content, *(candidates[edge].child_type for edge in edges if edge in candidates)}
+        if len(types) > 1 and not self._may_be_mixed(parent):
             return True
-        return self._may_become_empty(content, [edge for edge in edges if edge not in candidates])
+        return self._may_lose_a_type(content, [edge for edge in edges if edge not in candidates])
 
-    def _may_become_empty(self, content: str, hidden_edges: Collection[Attachment]) -> bool:
+    def _may_lose_a_type(self, content: str, hidden_edges: Collection[Attachment]) -> bool:
         """Tells whether one of `hidden_edges` may have counted for the content so far: it was
         shown, or it attaches a container, and so may have been hidden only by a cycle."""
         self.update.load_entries(hidden_edges)
-        return any(content == CONTAINER or self.update.entry_before(edge) is not None for edge in hidden_edges)
+        return any(CONTAINER in content or self.update.entry_before(edge) is not None for edge in hidden_edges)
 
     def _choose_content(self, parent: Did, candidates: Mapping[Attachment, Candidate]) -> None:
-        """Records in the entry of a container which types it contains. If it is mixed, hides the
-        attachments of the type that has lost."""
+        """Records in the entry of a container which types it contains. If it has both and may not,
+        hides the attachments of the type that has lost."""
         entry = self.update.did_entry(parent)
         assert entry is not None
         content, deciding = collections.content(candidates.items())
-        if parent not in self.complete:  # its other attachments have the same type, or there are none
-            content = entry.content or content
+        if parent not in self.complete:  # it has lost no type
+            content = "".join(dict.fromkeys(entry.content + content))
+        if len(content) > 1 and self._may_be_mixed(parent):
+            content, deciding = collections.BOTH_TYPES, None
         if content != entry.content:
             self.update.entries[parent] = entry._replace(content=content)
         if len(content) > 1 and deciding is not None:
             for edge, conflict in collections.mixed_conflicts(self.reader, candidates, deciding).items():
                 self.update.put(edge, None, [conflict])
                 del self.candidates[edge]
+
+    def _may_be_mixed(self, container: Did) -> bool:
+        self.update.load_statements([container])
+        return collections.may_be_mixed(self.reader, container, self.update.statements[container].slots)
 
     def _content(self, did: Did) -> str:
         entry = self.update.did_entry(did)

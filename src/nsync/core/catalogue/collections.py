@@ -16,7 +16,8 @@ They apply in this order, each only to what the rules before it have left: both 
   same dataset hide nothing, and nobody else can add anything. An open-data state closes a
   collection too, but does not decide what it contains.
 - **Mixed** (R6.1): the attachment with the smallest key decides whether a container has datasets
-  or containers.
+  or containers. It shows both once its home has stated the field `mixed`. Nodes up to 0.5.0 have
+  left hidden attachments standing that users had detached, and the home retracts these first.
 - **Monotonic** hides nothing, as in Rucio's own core. It does not change who may withdraw an
   attachment.
 
@@ -30,9 +31,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.entries import Conflict
-from nsync.core.catalogue.readings import Side, SlotReader, attachable_key, close_key, open_data_key
+from nsync.core.catalogue.readings import Side, SlotReader, attachable_key, close_key, mixed_key, open_data_key
 from nsync.core.namespace.fields import CONTAINER, DATASET, FILE, Identity
-from nsync.core.namespace.keys import Attachment, Did
+from nsync.core.namespace.keys import Attachment, Did, Key
 from nsync.crdt import Slot
 
 TYPES_RULE = "a dataset holds files, a container holds datasets or containers, an archive holds files"  # R6.1
@@ -43,6 +44,9 @@ CYCLE_RULE = "a container cannot contain itself, directly or through others"  # 
 
 CHILD_TYPES = {DATASET: (FILE,), CONTAINER: (DATASET, CONTAINER), FILE: ()}
 """The types that a DID of each type may contain."""
+
+BOTH_TYPES = DATASET + CONTAINER
+"""The content of a container that shows both."""
 
 _PLURALS = {DATASET: "datasets", CONTAINER: "containers"}
 
@@ -140,6 +144,12 @@ def content(candidates: Iterable[tuple[Attachment, Candidate]]) -> tuple[str, Op
     shown_type = by_edge[oldest].child_type
     hidden_types = {candidate.child_type for candidate in by_edge.values()} - {shown_type}
     return shown_type + "".join(hidden_types), (oldest, by_edge[oldest])
+
+
+def may_be_mixed(reader: SlotReader, did: Did, slots: Mapping[Key, Sequence[Slot]]) -> bool:
+    """Tells whether the home lets a container show both datasets and containers."""
+    stated = reader.value(mixed_key(did), slots.get(mixed_key(did), ()))
+    return stated is not None and stated.value is True
 
 
 def mixed_conflicts(

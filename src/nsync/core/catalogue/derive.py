@@ -44,7 +44,7 @@ from nsync.core.namespace.keys import (
 )
 from nsync.core.namespace.storage import shown_storage
 
-VERSION = 6
+VERSION = 7
 """The version of the rules. A catalogue that was derived by other rules must be derived
 again."""
 
@@ -53,10 +53,11 @@ _CANCELLED_BY_HOME = (*CLOSING_FIELDS, fields.ATTACHABLE)
 """The fields in which, up to version 5, a Retract of the home silenced no other instance."""
 
 UNREAD_FIELDS = {
-    2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES, fields.WITHDRAWN, *_CANCELLED_BY_HOME),
-    3: (*_OF_RSES, fields.WITHDRAWN, *_CANCELLED_BY_HOME),
-    4: (fields.WITHDRAWN, *_CANCELLED_BY_HOME),
-    5: _CANCELLED_BY_HOME,
+    2: (fields.LARGE_PREFIX, fields.INVENTORY, *_OF_RSES, fields.WITHDRAWN, *_CANCELLED_BY_HOME, fields.MIXED),
+    3: (*_OF_RSES, fields.WITHDRAWN, *_CANCELLED_BY_HOME, fields.MIXED),
+    4: (fields.WITHDRAWN, *_CANCELLED_BY_HOME, fields.MIXED),
+    5: (*_CANCELLED_BY_HOME, fields.MIXED),
+    6: (fields.MIXED,),
 }
 """The earlier versions of the rules that differ from this one only by fields that they did
 not read, or read otherwise, with the beginnings of these fields. Only facts with such fields must
@@ -146,6 +147,8 @@ class _Derivation:
         for key in changed_keys:
             if isinstance(key, Did) and _is_file(update.did_entry(key)):
                 ends_changed.add(key)  # a statement about its content can concern its replicas
+            elif isinstance(key, Attribute) and key.field == fields.MIXED and isinstance(did := key.fact, Did):
+                ends_changed.add(did)
         if scopes := self._scopes_with_changed_marks():
             ends_changed.update(self.state.dids_in(scopes))
         return ends_changed

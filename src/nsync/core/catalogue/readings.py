@@ -193,6 +193,11 @@ def close_key(did: Did) -> Attribute:
     return Attribute(did, fields.CLOSED)
 
 
+def mixed_key(did: Did) -> Attribute:
+    """Returns the key of the statements that let a container show both types."""
+    return Attribute(did, fields.MIXED)
+
+
 def open_data_key(did: Did) -> Attribute:
     return Attribute(did, fields.OPENDATA)
 

@@ -52,7 +52,7 @@ def _verb(key: Key, value: Any) -> Optional[str]:
         return None
     if key.field == fields.OPENDATA:
         return "suspend" if value == fields.SUSPENDED else "publish"
-    if key.field in (fields.INVENTORY, fields.WITHDRAWN):
+    if key.field in (fields.INVENTORY, fields.WITHDRAWN, fields.MIXED):
         return None
     return _OF_FIELD.get(fields.OPENDATA_META if key.field.startswith(DOCUMENT_FIELD) else key.field, "meta")
 

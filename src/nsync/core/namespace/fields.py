@@ -88,12 +88,14 @@ LARGE_PREFIX = "large."
 """Prefix of fields of a Did that carry values too large for their own field (`large_values`)."""
 WITHDRAWN = "withdrawn"
 """Field of a Did: its home has taken it back on purpose (`store.catalogue.withdrawals`)."""
+MIXED = "mixed"
+"""Field of a Did: True if its home lets this container show both datasets and containers (R6.1)."""
 INVENTORY = "inventory"
 """Field of a Did: what the Rucio of its home has in this public collection (`Inventory`).
 
-This field, STORAGE, WITHDRAWN and those with LARGE_PREFIX are not checked on arrival. nsync 0.2.0
-accepts any value for them, and all nodes must accept the same logs. A value of another form has no
-effect.
+This field, STORAGE, WITHDRAWN, MIXED and those with LARGE_PREFIX are not checked on arrival. nsync
+0.2.0 accepts any value for them, and all nodes must accept the same logs. A value of another form
+has no effect.
 """
 
 

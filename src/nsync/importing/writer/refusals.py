@@ -128,22 +128,10 @@ class Refusals:
         child_rows = self._tx.rows.read_dids([child for child in item.children if can_be_stored(child)])
         if missing := [child for child in item.children if child not in child_rows]:
             report.refuse("child", f"it holds {fields.show(str(missing[0]))}, which is not here; import that first")
-        added_by_others = look_up(
-            self._tx.session, "c.child_type", _ADDED_BY_OTHERS, AT_ROW, [names_of(item.did)], item=report.id
-        )
-        types = {*(row.identity.type for row in child_rows.values()), *(row.child_type for row in added_by_others)}
-        if len(types) > 1 or fields.FILE in types:
-            report.refuse("child", "a container holds only datasets or only containers, also with what users attached")
+        if any(row.identity.type == fields.FILE for row in child_rows.values()):
+            report.refuse("child", "a container holds no files; import them in a dataset")
         if cycle := {item.did, *self._tx.rows.ancestors_of([item.did])}.intersection(item.children):
             report.refuse("child", f"it would contain itself through {min(cycle)}; detach that first")
-
-
-_ADDED_BY_OTHERS = """
-    contents c JOIN (SELECT 1) o ON (
-        SELECT count(*) FROM nsync_imported_part p
-        WHERE p.scope = c.child_scope AND p.name = c.child_name AND p.item + 0 = :item AND p.is_attached
-    ) = 0
-    """
 
 
 def shared_identities(tx: RucioTransaction, dids: Sequence[Did]) -> dict[Did, Identity]:

@@ -80,6 +80,7 @@ _REOPENED = (
 _SINCE_CLOSE = (
     f"{CONTENTS.name} c JOIN {DIDS.name} d ON d.scope = c.scope AND d.name = c.name AND c.created_at > d.closed_at"
 )
+_IN_DID = f"FROM {CONTENTS.name} c WHERE c.scope = d.scope AND c.name = d.name"
 _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 _EDGE = ", ".join((*_PARENT, *_CHILD))
 
@@ -318,6 +319,12 @@ class Rows:
             rows = self._look_up(_EDGE, source, _PARENT, list(map(names_of, frontier)))
             frontier = {link.child for link in passing([_edge(Attachment, row) for row in rows])} - reached
         return reached
+
+    def with_both_types(self, containers: Collection[Did]) -> set[Did]:
+        """Returns those of `containers` that hold both datasets and containers."""
+        columns = f"d.scope, d.name, (SELECT count(DISTINCT c.child_type) {_IN_DID}) AS types"
+        rows = self._look_up(columns, f"{DIDS.name} d", AT_DID, list(map(names_of, containers)))
+        return {Did(external(scope), name) for scope, name, types in rows if types > 1}
 
     def reopened(self, dids: Collection[Did]) -> set[Did]:
         """Returns those of `dids` that are open data, and were reopened after they were closed."""

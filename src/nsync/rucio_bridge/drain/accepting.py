@@ -1,18 +1,21 @@
-"""Decides the statements by which a changeset accepts the links of a collection (R6.2, R6.5).
+"""Decides the statements by which a changeset accepts the links of a collection (R6.1, R6.2,
+R6.5).
 
 A closed collection shows only the attachments that a close or a reopening of its home has seen. No
-late link is signed, so each signed one is accepted at once. For each collection that a drain
-compares, `sharing` has retracted this instance's hidden links that are late or were detached.
+late link is signed, so each signed one is accepted at once. A container shows both datasets and
+containers only if its home says so. Before any of these statements, the drain retracts the
+`stale_links` of the collection.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from nsync.core.catalogue.collections import may_be_mixed
 from nsync.core.catalogue.entries import DidEntry, Entry
-from nsync.core.catalogue.readings import SlotReader, close_key
+from nsync.core.catalogue.readings import SlotReader, close_key, mixed_key
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Fact, Key, did_of
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, did_of
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.drain.differences import stated_values
@@ -50,3 +53,17 @@ def closes(tx: RucioTransaction, asserted: Sequence[Key]) -> list[Statement]:
         elif (row.closed and did in parents) or (row.closed is False and did in new_records):
             statements.append(Assert(close_key(did), True))
     return statements
+
+
+def mixed_containers(tx: RucioTransaction, attached_types: Mapping[Did, set[str]]) -> list[Statement]:
+    """Returns the statements by which own containers show both types, if their rows have both.
+    `attached_types` has the types of the shared children that each container does not show yet."""
+    own = [did for did in attached_types if tx.charter.is_home(tx.me, did.scope)]
+    contents = {did: entry.content for did, entry in tx.catalogue.entries(own).items() if isinstance(entry, DidEntry)}
+    # Rucio has no index on the types, so its rows are read only if the logs will have both.
+    mixed = [did for did in own if len(attached_types[did].union(contents.get(did, ""))) > 1]
+    if not mixed:
+        return []
+    reader, slots = SlotReader(tx.catalogue.rulings), tx.catalogue.slots(list(map(mixed_key, mixed)))
+    unstated = [did for did in mixed if not may_be_mixed(reader, did, slots)]
+    return [Assert(mixed_key(did), True) for did in tx.rows.with_both_types(unstated)]

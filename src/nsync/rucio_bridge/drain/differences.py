@@ -7,7 +7,7 @@ from typing import Any, Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.opendata import UNIQUE_FIELDS
-from nsync.core.catalogue.readings import close_key, open_data_key
+from nsync.core.catalogue.readings import close_key, mixed_key, open_data_key
 from nsync.core.namespace import fields, keys, storage
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract, Statement
@@ -59,6 +59,8 @@ def _removal(fact: Fact, shown: Entry) -> list[Statement]:
         perhaps_stated = UNIQUE_FIELDS if is_file else (keys.CLOSED, keys.OPENDATA, *UNIQUE_FIELDS, *metadata.FLAGS)
         for field in dict.fromkeys((*perhaps_stated, *stated_values(shown))):
             retracts.append(Retract(Attribute(fact, field)))
+        if isinstance(shown, DidEntry) and shown.identity.type == fields.CONTAINER:
+            retracts.append(Retract(mixed_key(fact)))
         if isinstance(shown, DidEntry) and shown.inventory:
             retracts.append(Retract(Attribute(fact, fields.INVENTORY)))
     if isinstance(shown, ReplicaEntry) and shown.state != fields.AVAILABLE:

@@ -12,6 +12,7 @@ However large this is, the rows are read and compared part by part (`FactSet`).
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from itertools import chain, islice
@@ -29,12 +30,14 @@ from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox import changed_twice, facts_in
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
+from nsync.rucio_bridge.drain import accepting
 from nsync.rucio_bridge.drain.differences import stated_values
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
@@ -55,6 +58,7 @@ LOG = logging.getLogger(__name__)
 
 _NEWEST = select(func.max(schema.outbox.c.id)).suffix_with(BY_KEY)
 _PUBLISHED = delete(schema.outbox).where(schema.outbox.c.id <= bindparam("until")).prefix_with(BY_KEY)
+_ACCEPTING = (fields.CLOSED, fields.MIXED)
 
 
 class NamedBy(Enum):
@@ -91,6 +95,8 @@ class Drain:
         """The files whose withdrawal an import has begun or ended, each with its record."""
         self._ended: set[Key] = set()
         """The hidden links and the states that are retracted because their rows have gone."""
+        self._attached_types: dict[Did, set[str]] = defaultdict(set)
+        """For each container, the types of the shared children that it does not show yet."""
         self.erased: set[Did] = set()
         """The PUBLIC collections whose rows are gone."""
         self.entered_scopes: set[str] = set()
@@ -115,10 +121,11 @@ class Drain:
         self._restated.add(new_files.parents | self._names.with_changed_files)
         context = self._context([*new_files.samples, *runs.samples.values()])
         of_imports = corrections.statements(self.tx, self._corrected)
-        for statement in (*context, *self._outdated_inventories(), *of_imports, *self._plan.statements):
+        mixed = accepting.mixed_containers(self.tx, self._attached_types)
+        for statement in (*context, *mixed, *self._outdated_inventories(), *of_imports, *self._plan.statements):
             other_statements[statement.key] = statement
 
-        file_ops = chain(single_file_ops, new_files.ops, runs.ops(), ops_of(self._before_closes(other_statements)))
+        file_ops = chain(single_file_ops, new_files.ops, runs.ops(), ops_of(self._before_accepting(other_statements)))
         ops = iter(ops_of(other_statements.values(), file_ops))
         first_op = list(islice(ops, 1))  # to tell whether there is any; the others stay a stream
         return Drained(chain(first_op, ops), until, bool(first_op), self._names)
@@ -162,9 +169,9 @@ class Drain:
         self.entered_scopes.update(key.scope for key in asserted if isinstance(key, Did))
         return self._maker.context(statements)
 
-    def _before_closes(self, statements: Mapping[Key, Statement]) -> list[Statement]:
-        """Returns what the closes and reopenings among `statements` need first (R6.5)."""
-        dids = {did_of(key.fact) for key in statements if isinstance(key, Attribute) and key.field == fields.CLOSED}
+    def _before_accepting(self, statements: Mapping[Key, Statement]) -> list[Statement]:
+        """Returns what those of `statements` that accept links need first (R6.1, R6.5)."""
+        dids = {did_of(key.fact) for key in statements if isinstance(key, Attribute) and key.field in _ACCEPTING}
         own = {did for did in dids if self.tx.charter.is_home(self.tx.me, did.scope)}
         # The home accepts a grantee's close of open data only after a reopening, which the row no
         # longer shows if one drain reads both.
@@ -213,6 +220,7 @@ class Drain:
         for key in unshared.retracted.intersection(retracted).difference(self._plan.hidden_links, unshared_rows):
             LOG.warning("%s is retracted, since its row has gone", key)
             self._ended.add(key)
+        self._note_attached_types(rows, shown)
         self._note_losses(retracted, shown, unshared_rows.keys() - self.sharing.recreated)
 
         return self._split_by_file([*statements, *self._context(statements)], {**shown, **rows})
@@ -262,6 +270,15 @@ class Drain:
                 rows[did] = row._replace(opendata=None, doi=None, record=None, opendata_meta=None)
                 postponed.append(as_withdrawn(did))
         return postponed
+
+    def _note_attached_types(self, rows: Mapping[Fact, Entry], shown: Collection[Fact]) -> None:
+        """Notes the types of the collections that `rows` attach, and that are not shown so."""
+        types = {}
+        for link in links_among(rows.keys() - shown):
+            if isinstance(child := rows.get(link.child), DidEntry) and child.identity.type != fields.FILE:
+                types[link] = child.identity.type
+        for link in types.keys() - parked.among(self.session, types):
+            self._attached_types[did_of(link)].add(types[link])
 
     def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
         """Notes what was detached, and the PUBLIC DIDs whose rows are gone. The facts in `staying`

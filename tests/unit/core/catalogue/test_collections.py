@@ -46,6 +46,28 @@ def test_a_container_holds_what_its_oldest_attachment_holds() -> None:
     assert conflict.winner == messages.CONTAINER_HAS_DATASETS.format("atlas", did("c1"), is_in("c1", "d2"))
 
 
+def test_a_container_shows_both_types_while_its_home_says_so() -> None:
+    shared = Federation()
+    shared.begin("c1", "c2", "d1", "d2")
+    mixed = Attribute(did("c1"), fields.MIXED)
+    shared.atlas.say(*attach("c1", "c2"))
+    shared.sync()
+    shared.cms.say(*attach("c1", "d1"), Assert(mixed, True))
+    shared.sync()
+    assert shared.content("c1") == {"c2"}
+
+    shared.atlas.say(Assert(mixed, True))
+    shared.atlas.say(*attach("c1", "d2"))
+    shared.sync()
+    assert shared.content("c1") == {"c2", "d1", "d2"}
+    assert shared.entry("c1").content == "DC"
+    assert shared.atlas.state.conflicts == {}
+
+    shared.atlas.say(Retract(mixed))
+    shared.sync()
+    assert shared.content("c1") == {"c2"}
+
+
 def test_an_attachment_that_several_made_is_as_old_as_the_oldest() -> None:
     for oldest, middle, newest in permutations(range(3)):
         shared = Federation()
