@@ -57,7 +57,7 @@ def test_small_datasets_end_the_same_with_sheets_and_without(
             atlas.attach(scope, "withdrawn", [(scope, "d007.f0")])
             settle([atlas, cms])
             files = {name for number in range(0 if scope == SHARED else 1, 9) for name in files_of(number)}
-            assert packed(cms) == (files - {"d006.f0", "d007.f0", "d008.f1"} if least == 10 else set())
+            assert packed(cms) == (files - {"d006.f0", "d008.f1"} if least == 10 else set())
             assert ("d000" in cms.names(scope)) is (scope == SHARED) and "withdrawn" not in cms.names(scope)
             withheld = sorted(atlas.query("SELECT code, reason FROM nsync_withheld"))
             found.append((cms.rows(), cms.parked(), cms.conflicts().keys(), withheld))

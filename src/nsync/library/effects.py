@@ -180,6 +180,8 @@ def _shows_field(name: str, value: Any, entry: DidEntry) -> bool:
     if name.startswith(fields.LARGE_PREFIX):
         large = large_values.named_by(name, value)  # None for one of its parts
         return large is None or sha256(values.get(large.field, "").encode()).digest() == large.digest
+    if name == fields.MIXED:  # no entry has this field
+        return entry.identity.type == fields.CONTAINER and (value is True or value is None)
     if name == fields.CLOSED and entry.identity.type == fields.FILE:
         return value is not False  # a file is always closed
     return bool(values.get(name) == (None if value is False else value))

@@ -210,6 +210,7 @@ def without_audit(template: Path, directory: Path) -> Path:
     shutil.copyfile(template, path := directory / "template.db")
     with closing(sqlite3.connect(path)) as connection, connection:
         connection.execute("DELETE FROM nsync_audit")
+        connection.execute("INSERT INTO nsync_kept (name, value) VALUES ('faults of earlier drains', ?)", [b"[]"])
     return path
 
 

@@ -87,8 +87,8 @@ def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) 
 
 
 def changed_twice(connection: Connection, dids: Collection[Did]) -> set[Did]:
-    """Returns those of `dids` that the outbox names more than once, as after a reopening and a
-    close, or after an erasure."""
+    """Returns those of `dids` that the outbox names more than once, as after an erasure and a
+    new DID of that name."""
     if not dids:
         return set()
     row = schema.outbox.c

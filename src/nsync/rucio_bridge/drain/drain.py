@@ -12,7 +12,6 @@ However large this is, the rows are read and compared part by part (`FactSet`).
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from itertools import chain, islice
@@ -30,19 +29,17 @@ from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
-from nsync.rucio_bridge.capture.outbox import changed_twice, facts_in
+from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain import accepting
-from nsync.rucio_bridge.drain.differences import stated_values
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
-from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids, stale_links
+from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList, as_forbidden, as_late, as_withdrawn
 from nsync.rucio_bridge.runs.finding import RunFinder
@@ -58,7 +55,6 @@ LOG = logging.getLogger(__name__)
 
 _NEWEST = select(func.max(schema.outbox.c.id)).suffix_with(BY_KEY)
 _PUBLISHED = delete(schema.outbox).where(schema.outbox.c.id <= bindparam("until")).prefix_with(BY_KEY)
-_ACCEPTING = (fields.CLOSED, fields.MIXED)
 
 
 class NamedBy(Enum):
@@ -95,8 +91,7 @@ class Drain:
         """The files whose withdrawal an import has begun or ended, each with its record."""
         self._ended: set[Key] = set()
         """The hidden links and the states that are retracted because their rows have gone."""
-        self._attached_types: dict[Did, set[str]] = defaultdict(set)
-        """For each container, the types of the shared children that it does not show yet."""
+        self._hidden_links = accepting.HiddenLinks(tx)
         self.erased: set[Did] = set()
         """The PUBLIC collections whose rows are gone."""
         self.entered_scopes: set[str] = set()
@@ -121,11 +116,13 @@ class Drain:
         self._restated.add(new_files.parents | self._names.with_changed_files)
         context = self._context([*new_files.samples, *runs.samples.values()])
         of_imports = corrections.statements(self.tx, self._corrected)
-        mixed = accepting.mixed_containers(self.tx, self._attached_types)
-        for statement in (*context, *mixed, *self._outdated_inventories(), *of_imports, *self._plan.statements):
+        accepts = self._hidden_links.statements()
+        for statement in (*context, *accepts, *self._outdated_inventories(), *of_imports, *self._plan.statements):
             other_statements[statement.key] = statement
 
-        file_ops = chain(single_file_ops, new_files.ops, runs.ops(), ops_of(self._before_accepting(other_statements)))
+        before_closes = accepting.needed_first(self.tx, other_statements)
+        first = ops_of(statement for statement in before_closes if statement.key not in self._ended)
+        file_ops = chain(single_file_ops, new_files.ops, runs.ops(), first)
         ops = iter(ops_of(other_statements.values(), file_ops))
         first_op = list(islice(ops, 1))  # to tell whether there is any; the others stay a stream
         return Drained(chain(first_op, ops), until, bool(first_op), self._names)
@@ -169,30 +166,15 @@ class Drain:
         self.entered_scopes.update(key.scope for key in asserted if isinstance(key, Did))
         return self._maker.context(statements)
 
-    def _before_accepting(self, statements: Mapping[Key, Statement]) -> list[Statement]:
-        """Returns what those of `statements` that accept links need first (R6.1, R6.5)."""
-        dids = {did_of(key.fact) for key in statements if isinstance(key, Attribute) and key.field in _ACCEPTING}
-        own = {did for did in dids if self.tx.charter.is_home(self.tx.me, did.scope)}
-        # The home accepts a grantee's close of open data only after a reopening, which the row no
-        # longer shows if one drain reads both.
-        closed = [did for did, row in self.tx.rows.read_states(dids - own).items() if row.opendata and row.closed]
-        shown = self.catalogue.entries(changed_twice(self.tx.connection, closed))
-        reopenings = [
-            Assert(Attribute(did, fields.CLOSED), False)
-            for did in shown
-            if fields.OPENDATA in stated_values(shown[did])
-        ]
-        return [*map(Retract, stale_links(self.tx, own) - self._ended), *reopenings]
-
     def _note_private(self, captured: FactSet, shared: FactSet) -> None:
         """Notes the captured facts that are not shared, such as a foreign replica that a local
         daemon has removed. Only a forbidden publication is listed as withheld."""
         for part in captured.parts():
             private = set(part) - shared.among(part)
-            self._withheld.replace(
-                private, [as_forbidden(self.tx, did, PUBLISH) for did in self.sharing.forbidden & private]
-            )
+            forbidden = self.sharing.forbidden & private
+            self._withheld.replace(private, [as_forbidden(self.tx, did, PUBLISH) for did in forbidden])
             self._names.add_facts(private)
+            self._names.add_public(self.tx.rows.read(forbidden))
 
     @collector_paused()
     def _statements(self, facts: Sequence[Fact]) -> tuple[list[Statement], list[Statement]]:
@@ -220,7 +202,7 @@ class Drain:
         for key in unshared.retracted.intersection(retracted).difference(self._plan.hidden_links, unshared_rows):
             LOG.warning("%s is retracted, since its row has gone", key)
             self._ended.add(key)
-        self._note_attached_types(rows, shown)
+        self._hidden_links.add(rows, shown)
         self._note_losses(retracted, shown, unshared_rows.keys() - self.sharing.recreated)
 
         return self._split_by_file([*statements, *self._context(statements)], {**shown, **rows})
@@ -270,15 +252,6 @@ class Drain:
                 rows[did] = row._replace(opendata=None, doi=None, record=None, opendata_meta=None)
                 postponed.append(as_withdrawn(did))
         return postponed
-
-    def _note_attached_types(self, rows: Mapping[Fact, Entry], shown: Collection[Fact]) -> None:
-        """Notes the types of the collections that `rows` attach, and that are not shown so."""
-        types = {}
-        for link in links_among(rows.keys() - shown):
-            if isinstance(child := rows.get(link.child), DidEntry) and child.identity.type != fields.FILE:
-                types[link] = child.identity.type
-        for link in types.keys() - parked.among(self.session, types):
-            self._attached_types[did_of(link)].add(types[link])
 
     def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
         """Notes what was detached, and the PUBLIC DIDs whose rows are gone. The facts in `staying`

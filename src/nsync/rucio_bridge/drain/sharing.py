@@ -53,8 +53,7 @@ from nsync.rucio_bridge.drain.new_files import NewFiles, SharedParents
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.store import schema, withdrawn, withheld
 from nsync.store.inheritance import PUBLISH, ContentLink, children_by_parent, reached_from
-from nsync.store.sql import direct
-from nsync.store.sql.bound_rows import KEYS_MAX
+from nsync.store.sql import direct, fact_set
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
@@ -426,7 +425,7 @@ class Sharing:
     def _stated_content(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
         """Yields in parts the stated links from `dids` to their content."""
         links = iter(self._catalogue.links_to(dids))
-        while part := list(islice(links, KEYS_MAX)):
+        while part := list(islice(links, fact_set.PART_FACTS)):
             yield links_among(self._stated_in_rows(part))
 
     def _content_rows(self, dids: set[Did]) -> Iterator[list[ContentLink]]:

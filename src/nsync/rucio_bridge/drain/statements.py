@@ -111,6 +111,7 @@ class StatementMaker:
         stated = accepting.with_own_reopenings(self.tx, shown)
         for fact in facts:
             changes += differences(fact, rows.get(fact), stated.get(fact), self.me.name)
+        changes = [change for change in changes if not accepting.is_reopening_of_grantee(self.tx, change, shown)]
         changes += map(Retract, sorted(retracted, key=keys.key_bytes))
         return {change.key: change for change in changes if can_leave(self.charter, keys.fact_of(change.key))}
 
