@@ -21,6 +21,7 @@ from tests.planted.guest_faults import GUEST_FAULTS
 from tests.planted.keeping_faults import KEEPING_FAULTS
 from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.public_faults import PUBLIC_FAULTS
+from tests.planted.sharing_faults import SHARING_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.verify_faults import VERIFY_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
@@ -33,6 +34,7 @@ ALL = [
     *WHOLE_FAULTS,
     *STORAGE_FAULTS,
     *KEEPING_FAULTS,
+    *SHARING_FAULTS,
     *VERIFY_FAULTS,
     *PUBLIC_FAULTS,
     *FOLLOWER_FAULTS,

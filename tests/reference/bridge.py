@@ -172,6 +172,8 @@ class Model(NamedTuple):
         return frozenset(link for link in about(self.late(), self._candidates()) if link.name in names(self.shared))
 
     def for_readers(self) -> Facts:
-        """Returns what readers get, at the home as at a peer (R9.4)."""
-        not_suspended = names(self.shared) - names(self.shared, STATE, SUSPENDED)
-        return about(self.shared, below(names(self.shared, STATE, PUBLIC), self.shared, not_suspended))
+        """Returns what readers get, at the home as at a peer (R9.4). They get an archive as one
+        file."""
+        listed = self.shared - {link for link in links(self.shared) if link.name in names(self.shared, DID, FILE)}
+        not_suspended = names(listed) - names(listed, STATE, SUSPENDED)
+        return about(listed, below(names(listed, STATE, PUBLIC), listed, not_suspended))

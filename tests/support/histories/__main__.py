@@ -40,7 +40,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def failures_of(search: Search, world: str, options: argparse.Namespace) -> Iterator[Failure]:
     if options.command == "replay":
-        search.replay(options.history)
+        yield from filter(None, [search.replay(options.history)])
     elif options.command == "walk":
         yield from filter(None, map(search.walk, range(options.first, options.first + options.count)))
     elif options.resume is None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Optional
 
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Replica, ends_of, fact_of
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.store import withheld
-from tests.reference.bridge import DID, LINK, REPLICA, Fact, Facts, about, links, names
+from tests.reference.bridge import DID, FILE, LINK, OPEN, REPLICA, STATE, Fact, Facts, about, links, names
 from tests.support.databases.instances import Instance
 
 _ROWS = """
@@ -54,12 +55,26 @@ def subject_of(key: Key) -> Optional[Fact]:
     return None
 
 
+def shape_of(catalogue: Mapping[Key, Entry]) -> Facts:
+    """Returns the DIDs, links and states that a catalogue shows."""
+    found = {subject_of(key) for key in catalogue if isinstance(key, (Attachment, Constituent))}
+    for did, entry in catalogue.items():
+        if isinstance(entry, DidEntry):
+            found.add(Fact(DID, str(did), "", entry.identity.type))
+            if entry.opendata is not None:
+                found.add(Fact(STATE, str(did), "", entry.opendata[0]))
+            if entry.closed is False:
+                found.add(Fact(OPEN, str(did)))
+    return frozenset(found)
+
+
 def found_by_readers(instance: Instance, rows: Facts) -> Facts:
     """Returns the DIDs and links among `rows` that nsync gives to readers."""
     with instance.bridge.database.reading() as tx:
         visibility = tx.visibility(Audience.READER)
         found = about(rows, set(map(str, visibility.above_each(map(did_named, names(rows))))))
-        shown = visibility.shown_links([Attachment(did_named(link.name), did_named(link.key)) for link in links(found)])
+        attached = (link for link in links(found) if link.name not in names(rows, DID, FILE))
+        shown = visibility.shown_links([Attachment(did_named(link.name), did_named(link.key)) for link in attached])
     return frozenset(fact for fact in found if fact.kind == DID) | set(map(subject_of, shown))
 
 

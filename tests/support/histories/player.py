@@ -18,7 +18,7 @@ from nsync.core.namespace.keys import Attachment, Attribute
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_op
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.store import withheld
-from tests.reference.bridge import DID, LINK, REPLICA, Fact, Facts, Model
+from tests.reference.bridge import DID, LINK, REPLICA, Fact, Facts, Model, about, as_shared, names
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import REFUSALS, Instance, install, settle
 from tests.support.databases.polled import ask_for_audit
@@ -26,6 +26,7 @@ from tests.support.histories import acts, facts
 from tests.support.histories.acts import HOME, OTHER, OTHER_SCOPE, PEER, SCOPE, SECOND, SHARED_SCOPE, USER_ACTS, Act
 from tests.support.histories.members import start_node
 from tests.support.histories.old_node import OldNode
+from tests.support.histories.situations import situations
 from tests.support.histories.snapshots import Snapshot, Snapshots
 from tests.support.histories.worlds import World
 
@@ -84,6 +85,8 @@ class Player:
         self.now = Progress(Model(files_max=world.files_max), dict.fromkeys(instances, frozenset()))
         self.checked_states: Container[Hashable] = ()
         """The fingerprints of the states that need not be sent to the peer again."""
+        self.situations: set[str] = set()
+        """Takes the situations that the runs reach."""
         self._set_model(in_shared_scope=self._in_shared_scopes([SHARED_SCOPE]))
 
     @property
@@ -254,10 +257,16 @@ class Player:
 
     def audit(self) -> None:
         self._run_if_needed()
+        stated = self._audited()
+        if len(self._writers) > 1 and {getattr(statement.key, "field", "") for statement in stated} == {fields.CLOSED}:
+            stated = self._audited()  # a row is still open although its record was closed for another writer
+        if stated:
+            raise BrokenPromise(f"an audit states {stated}")
+
+    def _audited(self) -> list[Statement]:
         for instance in self._actors:
             ask_for_audit(instance)
-        if stated := self.run():
-            raise BrokenPromise(f"an audit states {stated}")
+        return self.run()
 
     def _run_if_needed(self) -> None:
         if self.now.writer is not None:
@@ -292,6 +301,7 @@ class Player:
 
     def _run_model(self) -> None:
         model, backup = self.model.after_run(), self.now.backup
+        self.situations.update(situations(self.model, model))
         if self.now.writer == SECOND:
             # The home's rows of what another instance takes back are left over (R5.7).
             left = {fact for fact in self.model.shared - model.shared if f"{SCOPE}:f3" not in fact.dids}
@@ -342,6 +352,8 @@ class Player:
 
     def _check_log(self, stated: Sequence[Statement], before: Progress) -> None:
         allowed = {fact for model in (before.model, *before.unfinished) for fact in self.model.may_be_asserted(model)}
+        if self.world.is_polled:  # a poll finds no deleted row, so what has left is shared until the audit
+            allowed |= about(as_shared(self.model.rows - self.model.late()), names(before.model.shared))
         subjects, values = {fact._replace(value="") for fact in allowed}, {fact.value for fact in allowed}
         for statement in stated:
             subject = facts.subject_of(statement.key)

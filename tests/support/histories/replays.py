@@ -27,11 +27,19 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
     "grantee": {
         "a grantee's reopening does not swallow the close": "reopen d1, attach d1 f2, cms: reopen d1, close d1",
         "a grantee's accepted file is not late": "cms: reopen d1, cms: attach d1 f3, cms: close d1, reopen d1",
+        "an audit does not repeat a grantee's close": "cms: reopen d1, run, cms: close d1",
+        "a grantee's close counts though a reopening follows": (
+            "cms: reopen d2, cms: attach d2 f3, cms: close d2, cms: reopen d2"
+        ),
         "a grantee's late link outlives an audit": "cms: reopen d1, cms: attach d1 f3, audit, cms: close d1",
     },
     "heir": {
         "an heir without shared scopes retracts nothing": "detach d1 f1, audit, atlas-2: reopen d2",
         "the links that an heir has received are not late": "reopen d1, attach d1 f2, close d1, atlas-2: reopen d1",
+    },
+    "mixed": {
+        "a container arrives with both types": "reopen c1, attach c1 c2, close c1",
+        "and returns with both": "reopen c1, attach c1 c2, close c1, withdraw c1, undo c1",
     },
     "unshared": {
         "an unshared scope stays": "audit, set f1, suspend c1, run, detach d1 f1",
@@ -47,6 +55,7 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
     "upgrade": {
         "a signed late link stays hidden": "withdraw f1, reopen d1, attach d1 f2, run, upgrade, undo f1",
         "a signed late link shows at the close": "reopen d1, attach d1 f2, run, upgrade, close d1",
+        "a signed link shows though a reopening follows its close": "reopen d1, attach d1 f2, run, close d1, reopen d1",
         "a detached late link stays away": "reopen d1, attach d1 f2, run, detach d1 f2, run, upgrade, close d1",
     },
 }

@@ -4,7 +4,6 @@ found for it."""
 from __future__ import annotations
 
 import random
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -54,8 +53,10 @@ class Search(ExitStack):
         self._start: Any = None
         self.histories = 0
         """How many histories were checked."""
-        self.reached: Counter[str] = Counter()
-        """How often each verb was done."""
+        self.verbs: set[str] = set()
+        """The verbs that were done."""
+        self.situations: set[str] = set()
+        """The situations that were reached."""
 
     def _begin(self) -> Player:
         """Returns a player in the starting state."""
@@ -77,6 +78,7 @@ class Search(ExitStack):
         self._player = Player(self._world, instances, snapshots, self._old_node)
         for act in (*self._world.start.split(", "), "run"):
             assert self._player.do(act), f"the start of {self._name} cannot {act}"
+        self._player.situations = self.situations
         if snapshots:
             self._start = self._player.save()
         return self._player
@@ -87,15 +89,18 @@ class Search(ExitStack):
 
     # ---- one history
 
-    def replay(self, history: str) -> Player:
-        """Plays a history of which each act must be possible. Raises BrokenPromise."""
+    def replay(self, history: str) -> Optional[Failure]:
+        """Plays a history. Raises ValueError if one of its acts is not possible."""
         self.histories += 1
-        player = self._begin()
-        for act in filter(None, history.split(", ")):
-            if not player.do(act):
-                raise ValueError(f"'{act}' is not possible in '{history}'")
-        player.finish()
-        return player
+        player, acts = self._begin(), list(filter(None, history.split(", ")))
+        try:
+            for act in acts:
+                if not player.do(act):
+                    raise ValueError(f"'{act}' is not possible in '{history}'")
+            player.finish()
+        except BrokenPromise as error:
+            return self._failure(acts, error)
+        return None
 
     def _attempt(self, history: Iterable[str]) -> Optional[Failure]:
         """Plays those acts that are possible."""
@@ -104,7 +109,7 @@ class Search(ExitStack):
             for act in history:
                 done.append(act)
                 if player.do(act):
-                    self.reached[parse(act).verb] += 1
+                    self.verbs.add(parse(act).verb)
                 else:
                     done.pop()
             player.finish()
@@ -188,7 +193,7 @@ class Search(ExitStack):
         player, states = self._player, {}
         if not player.do(history[-1]):
             return states
-        self.reached[parse(history[-1]).verb] += 1
+        self.verbs.add(parse(history[-1]).verb)
         before_run = None
         if player.now.writer is not None:
             before_run = player.fingerprint()

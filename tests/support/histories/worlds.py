@@ -83,6 +83,7 @@ _BESIDE_A_WRITER = without("c1", SHAPE) + each("withdraw undo", "f1") + each("se
 _PUBLISHING = each("publish suspend", "d1, d2", OTHER)
 _FOREIGN_CONTAINER = each(LINKING, "x1 d1, x1 d2", OTHER) + each(STATES, "x1", OTHER)
 _OF_THE_HEIR = _writing(SECOND) + each("publish suspend", "d1, d2", SECOND)
+_OF_A_TREE = each(LINKING, "c1 d1, c1 c2, c1 d2, c2 d1, c2 d2, c2 c1, d2 f2") + each(STATES, "c1, c2")
 _WRITE, _PUBLISH = VERB_SETS["write"], VERB_SETS["publish"]
 
 WALKED: Mapping[str, World] = {
@@ -116,6 +117,10 @@ WALKED: Mapping[str, World] = {
         + each("attach", "a1.zip f1, a1.zip f2")
         + each(LINKING, "d1 a1.zip")
         + each("withdraw undo erase create", "a1.zip"),
+    ),
+    "mixed": World(
+        f"{CONTAINER}, create c2, attach c2 d2, attach d2 f2",
+        _OF_A_TREE + each("withdraw undo erase create", "c1, c2, d1"),
     ),
     "documents": World(
         f"{CONTAINER}, draft d1",

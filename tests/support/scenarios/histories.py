@@ -71,6 +71,9 @@ FIRST_STEPS: Sequence[Step] = (
     act("atlas", "draft", Did("atlas.shared", "c1")),
     act("cms", "dataset", Did("cms", "d1"), ("f1", "f2")),
     act("cms", "dataset", Did("cms.private", "d2"), ("f3",)),
+    act("cms", "publish", Did("cms.private", "d1"), ("f1",)),
+    act("belle2", "nest", Did("belle2.private", "c1"), Did("belle2.private", "d1")),
+    *(act("belle2", what, Did("belle2.private", "c1")) for what in ("close", "draft", "public")),
     act("cms", "pack", Did("cms", "a1.zip"), Did("cms", "f3")),
     act("belle2", "tape", Did("belle2", "f1"), 1),
     act("belle2", "dataset", Did("belle2", "d2"), ("f2",)),
@@ -100,7 +103,7 @@ class Chooser:
         return [("run", who, self.rng.choice(sorted(DAEMONS)))]
 
     def make(self, who: str) -> list[Step]:
-        scope = self.rng.choice([*["atlas.shared"] * 6, *[who] * 3, f"{who}.private"])
+        scope = self.rng.choice([*["atlas.shared"] * 6, *[who] * 3, *[f"{who}.private"] * 3])
         files = tuple(self.rng.sample(FILES, self.rng.randint(1, 3)))
         what, names, other = self.rng.choice(
             [

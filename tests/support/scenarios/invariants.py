@@ -3,6 +3,7 @@ one function for each promise.
 
 Users may have changed rows that they have no right to change. Only there the rows of an instance
 may differ from the catalogue (R7.5). `Changes` notes these rows, and the checks leave them out.
+What must be in the catalogue is said by the model of the bridge (`own_scopes`).
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from nsync.store import schema
 from nsync.store.sql.long_keys import key_in
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.databases.prepared import SHARED
-from tests.support.fixed_keys import CHARTER, NAMES
+from tests.support.fixed_keys import CHARTER
+from tests.support.histories.facts import shape_of
 from tests.support.scenarios.steps import Story, dids_of, names_of, rows_of
 from tests.support.stores.database import contents
 
@@ -45,7 +47,7 @@ def check_equal_conflicts(story: Story) -> None:
 def _decides(story: Story, name: str, fact: Fact) -> bool:
     """Tells whether only the statements of this instance are valid for `fact`. This is so for a DID
     in a scope of its own, if there is no conflict about it."""
-    if not isinstance(fact, Did) or fact.scope not in SHARED[name]:
+    if not isinstance(fact, Did):
         return False
     home = CHARTER.home(fact.scope)
     return home is not None and home.name == name and fact not in story.instances[name].conflicts()
@@ -83,7 +85,8 @@ def check_rows_are_the_catalogue(story: Story) -> None:
                 excused = fact in changes.changed | changes.added and not _decides(story, name, fact)
                 assert excused, f"{name}: {fact} is {written[fact]}, not {entry}"
         for fact in rows_of(instance).keys() - catalogue.keys() - parked.keys():
-            is_local = fact[1] == KEPT_SCOPE or (fact in changes.added and not _decides(story, name, fact))
+            must_be_shared = fact[1] in SHARED[name] and _decides(story, name, fact)  # or else the model says it
+            is_local = fact[1] == KEPT_SCOPE or (fact in changes.added and not must_be_shared)
             assert is_local, f"{name} still has {fact}"
 
 
@@ -133,6 +136,10 @@ def check_paths_are_those_at_home(story: Story) -> None:
 
 
 _FOREIGN = "JOIN rse_attr_map a ON a.rse_id = r.rse_id AND a.key = 'nsync_origin'"
+_DECLARED_BAD = (
+    "EXISTS (SELECT 1 FROM bad_replicas b WHERE b.scope = r.scope AND b.name = r.name AND b.rse_id = r.rse_id)"
+)
+"""A local user's declaration is drift (R7.5), and so is what Rucio's necromancer makes of it."""
 _NEVER = {
     "an attachment has no parent": (
         "SELECT c.name FROM contents c LEFT JOIN dids d ON d.scope = c.scope AND d.name = c.name WHERE d.name IS NULL"
@@ -166,13 +173,15 @@ _NEVER = {
         "SELECT r.name, r.lock_cnt FROM replicas r WHERE r.lock_cnt <> "
         "(SELECT count(*) FROM locks l WHERE l.scope = r.scope AND l.name = r.name AND l.rse_id = r.rse_id)"
     ),
-    "a foreign replica could be deleted": f"SELECT r.name FROM replicas r {_FOREIGN} WHERE r.tombstone IS NOT NULL",
+    "a foreign replica could be deleted": (
+        f"SELECT r.name FROM replicas r {_FOREIGN} WHERE r.tombstone IS NOT NULL AND NOT {_DECLARED_BAD}"
+    ),
     "a foreign replica differs from its file": (
         f"SELECT r.name FROM replicas r {_FOREIGN} "
         "JOIN dids d ON d.scope = r.scope AND d.name = r.name WHERE r.bytes <> d.bytes OR r.adler32 <> d.adler32"
     ),
     "a foreign replica has a state that is not shared": (
-        f"SELECT r.name, r.state FROM replicas r {_FOREIGN} WHERE r.state NOT IN ('A', 'D', 'T')"
+        f"SELECT r.name, r.state FROM replicas r {_FOREIGN} WHERE r.state NOT IN ('A', 'D', 'T') AND NOT {_DECLARED_BAD}"
     ),
     "an attachment has another size or checksum than its file": (
         "SELECT c.child_name FROM contents c JOIN dids d ON d.scope = c.child_scope AND d.name = c.child_name "
@@ -249,7 +258,7 @@ def check_counters(story: Story) -> None:
 
 
 def check_private_names_stay(story: Story) -> None:
-    """No segment may name a private DID, unless it was once below open data (R7.2)."""
+    """No segment may name a private DID, unless it was once below a PUBLIC row (R7.2)."""
     atlas, *_ = story.instances.values()
     said = {
         s.key
@@ -258,12 +267,17 @@ def check_private_names_stay(story: Story) -> None:
         for s in decode_op(op)
         if isinstance(s, (Assert, Retract))
     }
-    named = {did for key in said for did in dids_of(fact_of(key))}
-    for name in NAMES:
-        private = {did for did in named if did.scope == f"{name}.private"}
-        assert private <= story.changes[name].reachable, (
-            f"{name} published the private names {private - story.changes[name].reachable}"
-        )
+    named = frozenset(str(did) for key in said for did in dids_of(fact_of(key)))
+    for own_scopes in story.own_scopes.values():
+        own_scopes.check_named(named)
+
+
+def check_what_is_shared_is_the_model(story: Story) -> None:
+    """All catalogues are equal, so one stands for all."""
+    atlas, *_ = story.instances.values()
+    shown = shape_of(atlas.catalogue())
+    for own_scopes in story.own_scopes.values():
+        own_scopes.check_shared(shown)
 
 
 def check_a_further_cycle_writes_nothing(story: Story) -> None:
@@ -288,6 +302,7 @@ PROMISES: Sequence[Callable[[Story], None]] = (
     check_sizes_of_closed_collections,
     check_counters,
     check_private_names_stay,
+    check_what_is_shared_is_the_model,
     check_a_further_cycle_writes_nothing,
 )
 

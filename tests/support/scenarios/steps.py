@@ -21,6 +21,7 @@ from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from tests.support.databases.instances import EXPRESSION, Instance, settle
 from tests.support.fixed_keys import CHARTER, KEYS, NAMES
+from tests.support.scenarios.own_scopes import OwnScopes
 from tests.support.scenarios.user_actions import DAEMONS, TAPE, Act, do
 
 # ---- local rows, which no bridge may change (R7.4)
@@ -73,20 +74,11 @@ class Changes:
         self.added: set[Fact] = set()
         self.removed: set[Fact] = set()
         self.changed: set[Fact] = set()
-        self.reachable: set[Did] = set()
-        """All DIDs that were published, and all that were below them."""
 
     def note(self, before: Mapping[Fact, object], after: Mapping[Fact, object]) -> None:
         self.added |= after.keys() - before.keys()
         self.removed |= before.keys() - after.keys()
         self.changed |= {fact for fact in before.keys() & after.keys() if before[fact] != after[fact]}
-
-    def note_reachable(self, instance: Instance) -> None:
-        found = {Did(*row) for row in instance.query("SELECT scope, name FROM dids_opendata WHERE state <> 'D'")}
-        edges = [fact for fact in rows_of(instance) if isinstance(fact, (Attachment, Constituent))]
-        while more := {Did(*edge[3:5]) for edge in edges if Did(*edge[1:3]) in found} - found:
-            found |= more
-        self.reachable |= found
 
 
 _METADATA = ", ".join(f"d.{name}" for name in (*sorted(fields.METADATA), "monotonic", "hidden", "obsolete"))
@@ -140,6 +132,7 @@ class Story:
             instance.now_ms += 10_000 + (0, 9_000, -9_000)[index]  # the clocks of the instances differ
             add_tape(instance)
         self.changes = {name: Changes() for name in NAMES}
+        self.own_scopes = {name: OwnScopes(instance) for name, instance in self.instances.items()}
         self._own: dict[str, dict[str, Any]] = {}
         self.done: Counter[str] = Counter()
         """How often Rucio did each action that users asked for."""
@@ -156,7 +149,7 @@ class Story:
         before = rows_of(instance)
         what(instance)
         self.changes[who].note(before, rows_of(instance))
-        self.changes[who].note_reachable(instance)
+        self.own_scopes[who].note_users()
         self._own.pop(who, None)
 
     def work(self, who: str) -> int:
@@ -167,7 +160,7 @@ class Story:
         done = instance.work()
         self._own[who] = local_rows(instance) if done else before
         check_local_rows(who, before, self._own[who])
-        self.changes[who].note_reachable(instance)
+        self.own_scopes[who].note_run()
         return done
 
     def fetch(self, who: str, source: str, seed: int = 0) -> None:
@@ -204,7 +197,7 @@ class Story:
         for name, instance in self.instances.items():
             self._own[name] = local_rows(instance)
             check_local_rows(name, before[name], self._own[name])
-            self.changes[name].note_reachable(instance)
+            self.own_scopes[name].note_run()
 
 
 def add_tape(instance: Instance) -> None:

@@ -1,0 +1,95 @@
+"""Tests that short histories end as the model of the bridge says (R7.2, R7.10).
+
+A failure prints the command that replays its shortest history. Add that history to
+tests/support/histories/replays.py.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.histories.acts import parse
+from tests.support.histories.members import template_for
+from tests.support.histories.replays import REPLAYS
+from tests.support.histories.search import Search
+from tests.support.histories.situations import SITUATIONS
+from tests.support.histories.worlds import STARTS, WALKED, WORLDS
+from tests.support.plugins.repetitions import times
+
+EACH_ENCODING = pytest.mark.parametrize("is_bulk", [False, True], ids=["singly", "bulk"])
+WALKS = times(2, 14)
+"""How many walks visit each world, with each encoding."""
+LONG = pytest.mark.long
+ALONE = {
+    **{world: {"world": world, "is_bulk": False} for world in REPLAYS},
+    "container to depth 2": {"world": "container", "depth": 2, "is_bulk": True},
+    "two to depth 2": {"world": "two", "depth": 2, "is_bulk": False},
+}
+"""The cases that tests/planted runs."""
+
+
+def search_in(world, request, is_bulk=False):
+    return Search(world, template_for(WORLDS[world], request), is_bulk)
+
+
+def require_none(failures):
+    """Fails at the first failure. A search yields the shortest one first."""
+    for failure in failures:
+        assert failure is None, str(failure)
+
+
+def verbs_of(*worlds):
+    return {parse(act).verb for world in worlds for act in WORLDS[world].all_acts}
+
+
+@EACH_ENCODING
+@pytest.mark.parametrize("world", REPLAYS)
+def test_the_known_histories_end_as_the_model_says(world, is_bulk, request):
+    with search_in(world, request, is_bulk) as search:
+        require_none(map(search.replay, REPLAYS[world].values()))
+
+
+@EACH_ENCODING
+@pytest.mark.parametrize("world", [*STARTS, *WALKED])
+def test_random_walks_end_as_the_model_says(world, is_bulk, request):
+    first_seed = WALKS if is_bulk else 0
+    with search_in(world, request, is_bulk) as search:
+        require_none(map(search.walk, range(first_seed, first_seed + WALKS)))
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize(
+    ("world", "depth", "is_bulk"),
+    [
+        ("container", 2, True),
+        ("two", 2, False),
+        pytest.param("container", 2, False, marks=LONG),
+        pytest.param("two", 2, True, marks=LONG),
+        *(
+            pytest.param(world, 2, is_bulk, marks=LONG)
+            for world in ("private", "dataset", "shared-container", "shared-two")
+            for is_bulk in (False, True)
+        ),
+        pytest.param("shape", 3, False, marks=LONG),
+        pytest.param("taking-back", 3, True, marks=LONG),
+        pytest.param("moving", 4, False, marks=LONG),
+    ],
+)
+def test_all_short_histories_end_as_the_model_says(world, depth, is_bulk, request):
+    with search_in(world, request, is_bulk) as search:
+        require_none(search.explore(depth))
+        assert search.histories > 100
+
+
+@pytest.mark.long
+def test_the_walks_reach_each_act_and_each_situation(request):
+    situations = set()
+    for world in (*STARTS, *WALKED):
+        with search_in(world, request) as search:
+            for seed in range(1000, 1100):
+                require_none([search.walk(seed)])
+                if search.verbs >= verbs_of(world):
+                    break
+            assert verbs_of(world) - search.verbs == set(), world
+            situations |= search.situations
+    assert situations == set(SITUATIONS)
