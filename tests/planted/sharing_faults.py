@@ -12,9 +12,7 @@ _REPLAYS = "bridge.test_short_histories::test_the_known_histories_end_as_the_mod
 SHARING_FAULTS = [
     Fault(
         "a DID enters on the word of the catalogue",
-        wrapped(
-            Sharing, "_public_rows", lambda right: lambda self, dids: right(self, dids) | self._stated_public(dids)
-        ),
+        wrapped(Sharing, "_public_rows", lambda real: lambda self, dids: real(self, dids) | self._stated_public(dids)),
         f"{_SEARCH}[container to depth 2]",
     ),
     Fault(

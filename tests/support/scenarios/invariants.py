@@ -181,7 +181,7 @@ _NEVER = {
         "JOIN dids d ON d.scope = r.scope AND d.name = r.name WHERE r.bytes <> d.bytes OR r.adler32 <> d.adler32"
     ),
     "a foreign replica has a state that is not shared": (
-        f"SELECT r.name, r.state FROM replicas r {_FOREIGN} WHERE r.state NOT IN ('A', 'D', 'T') AND NOT {_DECLARED_BAD}"
+        f"SELECT r.name FROM replicas r {_FOREIGN} WHERE r.state NOT IN ('A', 'D', 'T') AND NOT {_DECLARED_BAD}"
     ),
     "an attachment has another size or checksum than its file": (
         "SELECT c.child_name FROM contents c JOIN dids d ON d.scope = c.child_scope AND d.name = c.child_name "
