@@ -12,8 +12,7 @@ from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.changed_fields import ChangedFields
 from nsync.rucio_bridge.completeness.inspection import _Inspection
-from nsync.rucio_bridge.drain import withholding
-from nsync.rucio_bridge.drain.statements import StatementMaker
+from nsync.rucio_bridge.drain import statements, withholding
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from tests.planted.faults import Fault, function, method, whole_entry, wrapped
 
@@ -61,7 +60,7 @@ WHOLE_FAULTS = [
     ),
     Fault(
         "a file outside the prefixes is left out in silence",
-        method(StatementMaker, "_withheld_links", lambda *_: {}),
+        function(statements._withheld_listing, lambda *_: []),
         f"{KNOWN}[a file outside]",
     ),
     Fault(

@@ -156,9 +156,8 @@ def unsettled(tx: RucioTransaction, leaks: Collection[Leak]) -> list[Leak]:
     sharing = Sharing(tx)
     dids = {leak.did for leak in leaks}
     dids -= sharing.withdrawn(dids)
-    private = {did for did, row in tx.rows.read_states(dids).items() if row.opendata is None} - tx.catalogue.entries(
-        dids
-    ).keys()
+    shown = tx.catalogue.entries(dids)
+    private = {did for did, row in tx.rows.read_states(dids).items() if row.opendata is None and did not in shown}
     lacking = sharing.lacking_their_state(dids)
     links = _came_back(tx, {leak.collection for leak in leaks})
     present = {Leak(Cause.CAME_BACK, link.child, link.parent) for link in links}

@@ -29,7 +29,8 @@ from tests.support.histories.worlds import World
 from tests.support.programs.postgres import Server
 from tests.support.scenarios.steps import add_tape
 
-KEYS = {**fixed_keys.KEYS, SECOND: SigningKey(bytes([77]) * 32)}
+SECOND_SEED = bytes([77]) * 32
+KEYS = {**fixed_keys.KEYS, SECOND: SigningKey(SECOND_SEED)}
 
 _THRESHOLDS = [
     (module, name, getattr(module, name))  # read at import, before a fixture lowers it

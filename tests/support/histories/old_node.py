@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import pickle
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -10,24 +11,27 @@ from contextlib import contextmanager
 
 from tests.support import released
 from tests.support.databases.instances import Instance
+from tests.support.histories.members import SECOND_SEED
 
 OldNode = Callable[..., None]
 """Takes an instance, one of install, run, withdraw and undo, and the scope and name of a DID."""
 
 _PROGRAM = """
-import json, logging, sys
+import json, logging, pickle, sys
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.signing import verify
+from nsync.signing import SigningKey, verify
 from tests.support.bridge.taking_back import withdraw
-from tests.support.databases.instances import CHARTER, EXPRESSION, KEYS, Instance, engine_of, install
+from tests.support.databases.instances import EXPRESSION, KEYS, Instance, engine_of, install
 
 logging.disable(logging.WARNING)
 for line in sys.stdin:
     home = Instance.__new__(Instance)
-    path, name, home.now_ms, verb, *did = json.loads(line)
+    path, name, pickled, home.now_ms, verb, *did = json.loads(line)
+    charter, second_seed = pickle.loads(bytes.fromhex(pickled))
+    key = KEYS.get(name) or SigningKey(second_seed)
     home.engine = engine_of(path, durable=False)
-    home.bridge = Bridge(home.engine, CHARTER, CHARTER.by_name(name), KEYS[name].sign, verify, EXPRESSION)
+    home.bridge = Bridge(home.engine, charter, charter.by_name(name), key.sign, verify, EXPRESSION)
     if verb == "install":
         install(path)
         home.bridge.share([])
@@ -51,7 +55,8 @@ def old_node(commit: str) -> Iterator[OldNode]:
     ) as process:
 
         def ask(instance: Instance, *words: str) -> None:
-            request = [str(instance.path), instance.name, instance.now_ms, *words]
+            pickled = pickle.dumps((instance.bridge.charter, SECOND_SEED)).hex()
+            request = [str(instance.path), instance.name, pickled, instance.now_ms, *words]
             print(json.dumps(request), file=process.stdin, flush=True)
             instance.now_ms = int(process.stdout.readline())
 

@@ -93,9 +93,8 @@ def changed_twice(connection: Connection, dids: Collection[Did]) -> set[Did]:
         return set()
     row = schema.outbox.c
     named = select(row.a, row.b).where(row.kind == DID, is_among(connection, row.b, sorted(did.name for did in dids)))
-    return {_did(*names) for names in connection.execute(named.group_by(row.a, row.b).having(func.count() > 1))} & set(
-        dids
-    )
+    twice = connection.execute(named.group_by(row.a, row.b).having(func.count() > 1))
+    return {_did(*names) for names in twice}.intersection(dids)
 
 
 def _rse_ids_in(rows: Iterable[Sequence[Optional[str]]]) -> set[str]:

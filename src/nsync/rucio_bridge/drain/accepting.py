@@ -22,7 +22,7 @@ from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, did
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.drain.sharing import stale_links
+from nsync.rucio_bridge.drain.sharing import shown_records, stale_links
 
 
 class HiddenLinks:
@@ -72,7 +72,7 @@ def closes(tx: RucioTransaction, asserted: Sequence[Key]) -> list[Statement]:
     reopening."""
     parents = {key.parent for key in asserted if isinstance(key, Attachment)}
     records = _with_field(asserted, fields.OPENDATA)
-    new_records = records - _shown_records(tx, records)
+    new_records = records - shown_records(tx, records)
     statements: list[Statement] = []
     for did, row in tx.rows.read_states(parents | new_records).items():
         if row.closed is False and row.opendata is not None:
@@ -87,7 +87,7 @@ def needed_first(tx: RucioTransaction, stated: Mapping[Key, Statement]) -> list[
     of stale links at the home, and the reopenings of a grantee."""
     dids = _with_field(stated, fields.CLOSED, fields.MIXED)
     own = _own(tx, dids)
-    records = _shown_records(tx, dids - own)
+    records = shown_records(tx, dids - own)
     reopenings = [Assert(close_key(did), False) for did in records if isinstance(stated[close_key(did)], Assert)]
     return [*map(Retract, stale_links(tx, own)), *reopenings]
 
@@ -104,7 +104,8 @@ def with_own_reopenings(tx: RucioTransaction, shown: Mapping[Fact, Entry]) -> di
     """Returns `shown`, in which the open data are open that this instance has reopened.
 
     The catalogue shows them closed all the time. Compared with this, each reopening and each close
-    of a row is stated once, whatever other instances have stated in between.
+    of a row is stated once, whatever other instances have stated in between. A reopening that has
+    come back from the own log has opened no row, so a closed row is no close after it.
     """
     records = {close_key(did_of(did)): entry for did, entry in shown.items() if _is_record(entry)}
     entries = dict(shown)
@@ -113,9 +114,7 @@ def with_own_reopenings(tx: RucioTransaction, shown: Mapping[Fact, Entry]) -> di
         own = [slot for slot in reader.standing(key, slots.get(key, ())) if reader.name(slot.dot.author) == tx.me.name]
         if isinstance(entry, DidEntry) and {slot.value for slot in own} == {False}:
             # A grantee's close is only a request to the home (R5.6), and so is in no slot.
-            last = tx.catalogue.statements.last_statements(tx.me, [key]).get(key)
-            if last is None or last.order <= max(slot.order for slot in own):
-                entries[key.fact] = entry._replace(closed=False)
+            entries[key.fact] = entry._replace(closed=not tx.signed_here([key]))
     return entries
 
 
@@ -125,11 +124,6 @@ def _with_field(keys: Iterable[Key], *names: str) -> set[Did]:
 
 def _own(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
     return {did for did in dids if tx.charter.is_home(tx.me, did.scope)}
-
-
-def _shown_records(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
-    entries = tx.catalogue.entries(dids) if dids else {}
-    return {did for did in dids if _is_record(entries.get(did))}
 
 
 def _is_record(entry: object) -> bool:

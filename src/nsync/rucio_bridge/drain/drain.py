@@ -114,7 +114,7 @@ class Drain:
 
         # Only now is it known which collections this changeset changes.
         self._restated.add(new_files.parents | self._names.with_changed_files)
-        context = self._context([*new_files.samples, *runs.samples.values()])
+        context = self._context([*new_files.samples.values(), *runs.samples.values()])
         of_imports = corrections.statements(self.tx, self._corrected)
         accepts = self._hidden_links.statements()
         for statement in (*context, *accepts, *self._outdated_inventories(), *of_imports, *self._plan.statements):

@@ -22,7 +22,7 @@ A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`)
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple, Optional
@@ -109,14 +109,10 @@ class NewFiles:
         """How many files of each dataset are in sheets."""
         self._unchanged: Counter[Did] = Counter()
         """How many packed files of each dataset agree with their rows."""
-        self._samples: dict[Wire, Statement] = {}
+        self.samples: dict[Wire, Statement] = {}
+        """One statement of the sheets for each scope, parent and RSE that they name. What must be
+        stated with these must be stated with all."""
         self.candidates = SheetCandidates(tx.session)
-
-    @property
-    def samples(self) -> list[Statement]:
-        """Returns one statement of the sheets for each scope, parent and RSE that they name. What
-        must be stated with these must be stated with all."""
-        return list(self._samples.values())
 
     def take_captured(
         self, until: int, shared_scopes: Collection[str], in_public: Callable[[set[Did]], set[Did]]
@@ -128,8 +124,8 @@ class NewFiles:
         with using_indexes(self.session.connection()):
             for named in scopes:
                 if not named.by_attachments:
-                    takes_new = named.scope in shared_scopes
-                    self._take(self.candidates.add_captured(named, until, takes_new))
+                    for part in self.candidates.add_captured(named, until, takes_new=named.scope in shared_scopes):
+                        self._make_sheets(part)
             # The index must be there now, so that no file is listed a second time for its links.
             self.candidates.end_captured()
             for named in scopes:
@@ -145,7 +141,8 @@ class NewFiles:
         publishes the new ones, whatever their scopes are."""
         for scope, parents in self.candidates.scopes_in(collections - self.whole(collections), FILES_MIN).items():
             if self._is_own(scope):
-                self._take(self.candidates.add_content(scope, parents, takes_new))
+                for part in self.candidates.add_content(scope, parents, takes_new):
+                    self._make_sheets(part)
 
     def whole(self, dids: Collection[Did]) -> set[Did]:
         """Returns large datasets among `dids` whose files are all in the sheets of this drain.
@@ -168,10 +165,6 @@ class NewFiles:
             return set(facts)
         taken = self.candidates.among({did for did in map(anchor_of, facts) if isinstance(did, Did)}, packed_too)
         return {fact for fact in facts if anchor_of(fact) not in taken}
-
-    def _take(self, parts: Iterable[FilePart]) -> None:
-        for part in parts:
-            self._make_sheets(part)
 
     def _is_own(self, scope: str) -> bool:
         """Tells whether this organisation is the home of `scope`, and `scope_map` lets it leave."""
@@ -221,7 +214,7 @@ class NewFiles:
             self.ops.append(encode_sheet(sheet))
         except RejectedSegment:
             return False  # `drain` finds out which file it is
-        self._samples.update(samples)
+        self.samples.update(samples)
         for parent in sheet.parents:
             self.parents.add(parent.did)
             if parent.kind == fields.ATTACHMENT:

@@ -210,7 +210,7 @@ class Sharing:
         """Returns the DIDs that share their content as PUBLIC ones do, and are stated as open data
         only after it (`withdrawal_parts`). A suspension or a reopening ends that."""
         dids = withdrawal_parts.waiting_for(self._tx.connection, withdrawal_parts.PUBLIC_AGAIN)
-        rows = self._rows.read_states(dids - self.withdrawn(dids) - self._shown_records(dids)) if dids else {}
+        rows = self._rows.read_states(dids - self.withdrawn(dids) - shown_records(self._tx, dids)) if dids else {}
         return {did for did, row in rows.items() if is_public(row) and row.closed is not False}
 
     def _counting(self, links: Collection[ContentLink]) -> set[ContentLink]:
@@ -319,7 +319,7 @@ class Sharing:
     def lacking_their_state(self, dids: set[Did]) -> set[Did]:
         """Returns the open data whose rows have no state, and wait for none. Rucio removes a state
         only with its DID, so these were erased and made again."""
-        rows = self._rows.read_states(self._shown_records(dids))
+        rows = self._rows.read_states(shown_records(self._tx, dids))
         lacking = {did for did, row in rows.items() if row.opendata is None}
         return lacking.difference(self._parked(lacking), waiting_states.among(self._tx.connection, lacking))
 
@@ -343,7 +343,7 @@ class Sharing:
     def _not_held(self, dids: set[Did]) -> set[Did]:
         """Returns the DIDs that neither their scope, their state nor a shared parent holds."""
         dids = {did for did in dids if self._may_leave(did)}
-        dids -= self._shown_records(dids) - self.recreated
+        dids -= shown_records(self._tx, dids) - self.recreated
         dids -= {did for did, row in self._rows.read_states(dids).items() if row.opendata is not None}
         holding = self._counting(links_among(self._rows.links_of(dids)))
         if self._has_parked:  # a stated link also holds while its row waits
@@ -362,7 +362,7 @@ class Sharing:
         for did in sorted(withdrawal_parts.holding_more(session, leaving, links_max)):
             # Only open data can be suspended meanwhile. Any other collection leaves at once if
             # readers can reach it through that of another organisation.
-            if self._shown_records({did}) or all(self._is_own(did_of(fact)) for fact in self._stated_about({did})):
+            if shown_records(self._tx, {did}) or all(self._is_own(did_of(fact)) for fact in self._stated_about({did})):
                 withdrawal_parts.request_last(self._tx.connection, withdrawal_parts.EMPTIED, did)
                 self.emptying.add(did)
         return True
@@ -397,10 +397,6 @@ class Sharing:
 
     def _shown(self, facts: Collection[Fact]) -> set[Fact]:
         return set(self._catalogue.entries(facts)) if facts else set()
-
-    def _shown_records(self, dids: set[Did]) -> set[Did]:
-        entries = self._catalogue.entries(dids)
-        return {did for did in dids if isinstance(entry := entries.get(did), DidEntry) and entry.opendata is not None}
 
     def _stated(self, facts: Collection[Fact]) -> set[Fact]:
         """Returns the facts that are shown, or were signed from the rows here. Another hidden link
@@ -440,6 +436,12 @@ def stale_links(tx: RucioTransaction, collections: Collection[Did]) -> set[Attac
     releases have left such links standing. A close would accept them, so it retracts them first."""
     hidden = tx.signed_here(tx.catalogue.tables.attachment_conflicts(collections))
     return tx.late_among(hidden) | hidden.difference(tx.rows.read(hidden))
+
+
+def shown_records(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
+    """Returns those of `dids` that the catalogue shows as open data."""
+    entries = tx.catalogue.entries(dids) if dids else {}
+    return {did for did in dids if isinstance(entry := entries.get(did), DidEntry) and entry.opendata is not None}
 
 
 def _levels(top: FactSet) -> Iterator[tuple[set[Did], FactSet]]:

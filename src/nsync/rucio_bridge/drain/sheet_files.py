@@ -59,14 +59,13 @@ class SheetCandidates:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._is_made = False
         self._parts = 0
         """How many parts were added."""
 
     @property
     def excluded(self) -> Excluded:
         """Returns the table for `Rows` to leave its files out; None while there is none."""
-        return _TABLE.name if self._is_made else None
+        return _TABLE.name if self._parts else None
 
     # ---- files that the outbox names
 
@@ -170,7 +169,6 @@ class SheetCandidates:
     def _make(self) -> None:
         self._session.execute(text(f"DROP TABLE IF EXISTS {_TABLE.name}"))
         _TABLE.create(self._session.connection(), checkfirst=False)
-        self._is_made = True
 
     def _index(self) -> None:
         self._session.execute(text("CREATE UNIQUE INDEX nsync_in_sheet_file ON nsync_in_sheet (scope, name)"))

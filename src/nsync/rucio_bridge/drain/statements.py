@@ -83,11 +83,9 @@ class StatementMaker:
         outdated_replicas = self._replicas_changed_without_grant(forbidden, public_rows, shown)
         candidates = self._without_false_copies(permitted, public_rows, shown)
 
-        # Each of these needs the one before: a refused identity keeps a new DID out of the
-        # namespace, and such a DID takes the links to it along.
+        # A refused identity keeps a new DID out of the namespace, with the links to it.
         refused = self._refused_by_peers(candidates, shown)
         unshared_dids = self._unshared_dids(candidates, public_rows, shown, refused)
-        withheld_links = self._withheld_links(candidates, public_rows, unshared_dids)
 
         acceptable = [
             statement
@@ -96,7 +94,7 @@ class StatementMaker:
         ]
         statements = self.new_statements(acceptable, unshared.retracted.union(unshared.leaving))
         withheld_values = [
-            *_withheld_listing(public_rows, refused, unshared_dids, withheld_links),
+            *_withheld_listing(candidates, public_rows, refused, unshared_dids),
             *self._changed_content(public_rows, shown),
             *outdated_replicas,
         ]
@@ -242,13 +240,6 @@ class StatementMaker:
             if isinstance(did, Did) and did not in shown and (did in refused or did not in permitted_keys):
                 unshared[did] = refused.get(did) or withholding.as_forbidden(self.tx, did, "create")
         return unshared
-
-    def _withheld_links(
-        self, statements: Sequence[Statement], rows: Entries, unshared_dids: Mapping[Fact, Withheld]
-    ) -> dict[Fact, Withheld]:
-        """Returns the new links whose children cannot enter the namespace, with the reasons."""
-        links = links_among(statement.key for statement in statements if statement.key in rows)
-        return {link: unshared_dids[link.child]._replace(fact=link) for link in links if link.child in unshared_dids}
 
     def _changed_content(self, rows: Entries, shown: Entries) -> Iterable[Withheld]:
         """Lists the changed types, sizes and checksums of DIDs in own scopes. Others keep what was
@@ -445,10 +436,7 @@ def _clears_a_field(key: Key, retracted: Collection[Key]) -> bool:
 
 
 def _withheld_listing(
-    rows: Entries,
-    refused: Mapping[Key, Withheld],
-    unshared_dids: Mapping[Fact, Withheld],
-    withheld_links: Mapping[Fact, Withheld],
+    statements: Sequence[Statement], rows: Entries, refused: Mapping[Key, Withheld], unshared_dids: dict[Fact, Withheld]
 ) -> list[Withheld]:
     """Returns the rows that tell the operator about refused keys, unshared DIDs and withheld links.
     A DID that is not shared is listed without its fields."""
@@ -460,7 +448,9 @@ def _withheld_listing(
                 of_fields.append(refusal)
         elif not isinstance(key, Did):
             of_other_facts[key] = refusal
-    of_other_facts.update(withheld_links)
+    for link in links_among(statement.key for statement in statements):
+        if link in rows and link.child in unshared_dids:
+            of_other_facts[link] = unshared_dids[link.child]._replace(fact=link)
 
     # No trigger reports a DID that is not shared, so it is listed by its links where it can be.
     listed_by_a_link = {refusal.did for refusal in of_other_facts.values()}
