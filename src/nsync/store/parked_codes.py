@@ -45,6 +45,8 @@ class ReasonCode(Enum):
     """A foreign RSE could reach the storage of this site."""
     WITHDRAWN = "withdrawn"
     """Its home has withdrawn it, and its row stays here."""
+    LOCKED = "locked"
+    """Other transactions were using its rows or tables. The node writes it once they are free."""
 
 
 class ReasonPolicy(NamedTuple):
@@ -61,6 +63,7 @@ POLICIES = {
     ReasonCode.WAITS: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
     ReasonCode.HIDDEN: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
     ReasonCode.WITHDRAWN: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
+    ReasonCode.LOCKED: ReasonPolicy(is_public=True, operator_acts=True, author_acts=False),
     ReasonCode.ERROR: ReasonPolicy(is_public=True, operator_acts=True, author_acts=False),
     ReasonCode.BAD_VALUE: ReasonPolicy(is_public=True, operator_acts=False, author_acts=True),
     ReasonCode.BAD_NAME: ReasonPolicy(is_public=True, operator_acts=True, author_acts=True),

@@ -39,8 +39,8 @@ from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_viol
 
 LOG = logging.getLogger(__name__)
 
-IN_USE = Reason(ReasonCode.LOCAL, "Rucio was using the rows; the node writes them within a minute")
-IMPORTING = Reason(ReasonCode.LOCAL, "an import or a dry run was using the rows; the node writes them after its end")
+IN_USE = Reason(ReasonCode.LOCKED, "Rucio was using the rows; the node writes them within a minute")
+IMPORTING = Reason(ReasonCode.LOCKED, "an import or a dry run was using the rows; the node writes them after its end")
 
 
 class Materialise:
