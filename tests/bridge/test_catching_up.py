@@ -1,16 +1,17 @@
 """Tests that a node which is behind shows the present, and writes its rows once (R7.3, R7.21)."""
 
 import json
+from contextlib import suppress
 
 import pytest
 from sqlalchemy import event
 
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
+from nsync.failpoints import watched
 from nsync.preservation.mirrors import rules
-from nsync.rucio_bridge import catching_up, waiting_states
+from nsync.rucio_bridge import applier, catching_up, waiting_states
 from nsync.store import backlog, feed
-from tests.support import messages as phrases
 from tests.support.bridge.backlogs import announce, lacking_frames, receive, states
 from tests.support.bridge.curating import columns_of, set_meta, settle_and_compare, signed
 from tests.support.bridge.foreign_links import (
@@ -26,10 +27,13 @@ from tests.support.bridge.foreign_links import (
     read,
     suspend,
 )
+from tests.support.bridge.kept_copies import found
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.instances import common_rows, settle
 from tests.support.fixed_keys import AUTHOR
 from tests.support.scenarios import daemons
+from tests.support.web.doors import codes
+from tests.support.web.guest_server import serving
 
 pytestmark = pytest.mark.usefixtures("untimed_turns")
 
@@ -181,6 +185,37 @@ def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_
     assert stated_ms - 5000 <= cms.now_ms - began_ms <= stated_ms * 1.2 and states(cms) == {"good": "P"}
 
 
+@pytest.mark.parametrize("cause", ["an error", "no database", "a full disk"])
+def test_the_wait_is_not_given_up_for_a_local_cause(federation, cause):
+    atlas, cms, _ = federation
+    publish(atlas, MISTAKE)
+    withdraw(atlas, MISTAKE)
+    announce(cms, atlas)
+    first, *rest = lacking_frames(cms, atlas)
+    receive(cms, [first])
+    cms.work()
+    if cause == "an error":
+        receive(cms, rest)
+
+    def fail(point):
+        if (cause, point) in (("an error", "apply-state-moved"), ("no database", "work-locked")):
+            raise ZeroDivisionError
+
+    for _ in range(2 * catching_up.WAITED_MS_MAX // 25_000):
+        cms.now_ms += 25_000
+        if cause == "a full disk":
+            cms.bridge.note_storing_failure()
+        with watched(fail), suppress(ZeroDivisionError):
+            cms.work()
+    if cause == "an error":
+        assert "retried-changeset" in found(cms, federation)
+    cms.work()
+    assert states(cms) == {}
+    cms.now_ms += applier.SKIP_MS
+    settle(federation)
+    assert cms.names(SCOPE) == set()
+
+
 def test_states_wait_across_a_restart_and_are_written_in_parts(federation, monkeypatch):
     atlas, cms, _ = federation
     monkeypatch.setattr(catching_up, "RELEASED_MAX", 2)
@@ -234,9 +269,9 @@ def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a
     receive(cms, lacking_frames(cms, atlas)[:-1])
     cms.work()
     assert cms.children(*TOP.names) == {"good", "mistake"} and read(cms, "record", MISTAKE) is None
-    for path in ("files", "rucio"):
-        assert dids_in(read(cms, path, TOP)["files"]) == {Did(SCOPE, "good.f")}
-    assert phrases.MEMBER_CATCHING_UP.format("cms") in read(cms, "record", TOP)["incomplete"]
+    with serving(cms) as client:
+        assert codes(client, TOP) == {503}
+    assert dids_in(read(cms, "files", GOOD)["files"]) == {Did(SCOPE, "good.f")}
     with cms.bridge.database.quick_read() as tx:
         assert rules.settled(tx, [GOOD, MISTAKE]) == [GOOD]
 

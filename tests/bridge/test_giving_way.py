@@ -5,10 +5,8 @@ transaction asks for all other rows, and must get them although nsync has not en
 """
 
 import re
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import pytest
 from rucio.db.sqla.constants import DIDType
@@ -18,16 +16,14 @@ from nsync.cli.main import user_text
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
 from nsync.importing.writer.items import OpenDataValues
-from nsync.rucio_access.failures import RowsInUse
 from nsync.rucio_access.host.schema_version import unknown_schema
-from nsync.rucio_bridge.materialise import row_locks
 from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import StillLocked, retry_conflicts, writing
 from tests.support import messages
 from tests.support.bridge.curating import set_meta
 from tests.support.bridge.drift import diff
 from tests.support.bridge.importing import EOS, ImportSite
-from tests.support.databases.crossing import crossed
+from tests.support.databases.crossing import crossed, never_free_together
 from tests.support.databases.instances import settle
 from tests.support.waiting import wait_until
 
@@ -102,11 +98,12 @@ def test_a_changeset_does_not_wait_with_the_rows_of_the_one_before(members, monk
     assert corrected(cms) == {"d.f0", "d.f1"}
 
 
-def test_a_changeset_waits_only_once_for_a_table_whose_index_is_being_made(members):
+def test_a_changeset_waits_only_once_for_a_table_whose_index_is_being_made(members, monkeypatch):
     """During each such wait, PostgreSQL would end a migration that asks for the whole table."""
     atlas, cms = members
     atlas.attach("atlas", "d", [FILES[3].names])
     send(atlas, cms)
+    monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 15)
     failed = []
 
     def note(context):
@@ -146,44 +143,13 @@ def test_a_changeset_that_waits_for_a_row_lets_a_migration_have_the_tables_that_
     assert cms.children("atlas", "d") == {"d.f1", "d.f2"}
 
 
-@contextmanager
-def never_free_together(cms, take):
-    """Lets two users take turns at two files. Each ends when the other has begun, or cannot."""
-    stop = threading.Event()
-
-    def take_turns():
-        with cms.engine.connect() as holder, cms.engine.connect() as waiter, ThreadPoolExecutor(1) as thread:
-            name, other = "d.f0", "d.f1"
-            holder.execute(text(take.format(name)))
-            begun.set()
-            while not stop.wait(0.02):
-                if cms.query("SELECT 1 FROM pg_locks WHERE NOT granted"):
-                    taking = thread.submit(waiter.execute, text(take.format(other)))
-                    queued = "SELECT 1 FROM pg_locks WHERE NOT granted AND mode IN ('RowExclusiveLock', 'RowShareLock')"
-                    wait_until(lambda: taking.done() or cms.query(queued), "the next user begins")  # noqa: B023
-                    holder.commit()
-                    taking.result()
-                    holder, waiter, name, other = waiter, holder, other, name
-
-    begun = threading.Event()
-    with ThreadPoolExecutor(1) as users:
-        running = users.submit(take_turns)
-        assert begun.wait(30)
-        try:
-            yield
-        finally:
-            stop.set()
-        running.result()
-
-
 @pytest.mark.parametrize(
     ("take", "keeps_table"),
     [(TOUCH, False), ("SELECT FROM dids WHERE name = '{0}' FOR UPDATE; " + TOUCH.format("{0}"), True)],
     ids=["users who write", "users who lock first"],
 )
-def test_a_changeset_whose_rows_are_never_free_together_arrives(members, monkeypatch, caplog, take, keeps_table):
+def test_a_changeset_whose_rows_are_never_free_together_arrives(members, caplog, take, keeps_table):
     atlas, cms = members
-    monkeypatch.setattr(row_locks, "TABLE_AFTER_S", 0)
     atlas.edit("UPDATE dids SET project = 'new' WHERE did_type = 'F'")
     send(atlas, cms)
     strong = "SELECT 1 FROM pg_locks WHERE relation = 'dids'::regclass AND mode IN ('ShareLock', 'ExclusiveLock')"
@@ -195,18 +161,21 @@ def test_a_changeset_whose_rows_are_never_free_together_arrives(members, monkeyp
 
     with never_free_together(cms, take), watched(look):
         cms.work()
+        assert cms.parked() and messages.RUCIO_WRITES_WAIT not in caplog.text
+        wait_until(lambda: cms.bridge.retry_parked(cms.now_ms).released, "a retry")
     assert len(corrected(cms)) == len(FILES) and messages.RUCIO_WRITES_WAIT in caplog.text
     assert bool(while_writing) == keeps_table
 
 
 def test_one_long_transaction_is_no_reason_to_lock_a_table(members, monkeypatch, caplog):
     atlas, cms = members
-    for name, value in (("TABLE_AFTER_S", 0), ("ROW_WAIT_MS", 10), ("WAIT_S_MAX", 1)):
-        monkeypatch.setattr(row_locks, name, value)
+    monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 0.2)
     correct(atlas, cms, FILES[0])
-    with cms.engine.connect() as user, pytest.raises(RowsInUse):
-        user.execute(text(TOUCH.format("d.f0")))
-        cms.work()
+    for attempt in (cms.work, lambda: cms.bridge.retry_parked(cms.now_ms)):
+        with cms.engine.connect() as user:
+            user.execute(text(TOUCH.format("d.f0")))
+            attempt()
+        assert cms.parked().keys() == {FILES[0]}
     assert messages.TABLES_NEVER_FREE not in caplog.text
 
 

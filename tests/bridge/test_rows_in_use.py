@@ -19,9 +19,7 @@ from sqlalchemy.orm.exc import StaleDataError
 
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
-from nsync.rucio_access.failures import RowsInUse
-from nsync.rucio_bridge import applier
-from nsync.rucio_bridge.materialise import materialise, row_locks
+from nsync.rucio_bridge.materialise import materialise
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.worker import Turn
@@ -31,7 +29,7 @@ from nsync.store.sql.transactions import retry_conflicts
 from nsync.testbed.programs.rounds import ROUNDS
 from tests.support.bridge.curating import compare, key, set_meta
 from tests.support.bridge.drift import diff
-from tests.support.bridge.kept_copies import found, kept, mirror
+from tests.support.bridge.kept_copies import kept, mirror
 from tests.support.databases.instances import REFUSALS, ROOT, settle
 from tests.support.databases.killed_processes import at, failpoint
 from tests.support.databases.polled import ask_for_audit, poll
@@ -345,16 +343,19 @@ def test_a_change_that_cannot_be_signed_yet_is_not_overwritten(members):
         set_meta(member, FILES[0], {"project": member.name})
     send(atlas, cms)
     cms.bridge.publisher.why_blocked = "the clock is wrong"
-    with pytest.raises(RowsInUse, match=r"d\.f0"):
-        cms.work()
-    assert value(cms, FILES[0], "project") == "cms"
+    cms.work()
+    cms.bridge.retry_parked(cms.now_ms)
+    assert value(cms, FILES[0], "project") == "cms" and cms.parked().keys() == {FILES[0]}
+    cms.bridge.publisher.why_blocked = None
+    settle([atlas, cms])
+    assert value(atlas, FILES[0], "project") == value(cms, FILES[0], "project") == "cms" and cms.parked() == {}
 
 
 @with_triggers
 @pytest.mark.parametrize("cause", ["not published yet", "locked the rows"])
-def test_a_changeset_that_is_retried_is_a_problem_and_others_go_on(members, monkeypatch, cause):
+def test_a_changeset_whose_rows_stay_in_use_is_parked_and_others_go_on(members, monkeypatch, cause):
     atlas, cms, belle2 = members
-    monkeypatch.setattr(row_locks, "WAIT_S_MAX", 0)
+    monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 0)
     atlas.edit("UPDATE dids SET project = 'theirs' WHERE did_type = 'F'")
     send(atlas, cms)
     belle2.add_did("belle2", "other")
@@ -367,15 +368,14 @@ def test_a_changeset_that_is_retried_is_a_problem_and_others_go_on(members, monk
                 if cause == "not published yet":
                     user.commit()
 
-        with watched(write), pytest.raises(RowsInUse):
+        with watched(write):
             cms.work()
         send(belle2, cms)
         cms.work()
         assert cms.names("belle2") == {"other"}
-        assert cause in found(cms, members)["retried-changeset"]
-    cms.now_ms += 10 * applier.IN_USE_SKIP_MS
-    cms.work()
-    assert value(cms, FILES[-1], "project") == "theirs" and "retried-changeset" not in found(cms, members)
+        assert materialise.IN_USE.text in cms.parked().values()
+    cms.bridge.retry_parked(cms.now_ms)
+    assert value(cms, FILES[-1], "project") == "theirs" and cms.parked() == {}
 
 
 @with_triggers
@@ -483,13 +483,13 @@ def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
             change_at_random(atlas, rng, number)
             send(atlas, cms)
             for _ in range(20):
-                cms.now_ms += applier.IN_USE_SKIP_MS
-                with suppress(RowsInUse):
-                    cms.bridge.work(cms.now_ms)
+                cms.now_ms += 15_000
+                cms.bridge.work(cms.now_ms)
                 if not cms.query("SELECT 1 FROM nsync_branch WHERE applied < last"):
                     break
             else:
                 pytest.fail(f"changeset {number} has not arrived")
+    cms.bridge.retry_parked(cms.now_ms)
     atlas.now_ms = cms.now_ms
     settle([cms, atlas])
     assert users.done.keys() == {"download", "judge", "curate"}

@@ -22,10 +22,8 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm.exc import StaleDataError
 
-from nsync.rucio_access.failures import RowsInUse
-from nsync.rucio_bridge import applier
+from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.worker import Turn
-from nsync.store.sql.transactions import StillLocked
 from nsync.testbed.programs.rounds import ROUNDS
 from tests.support.bridge.drift import diff
 from tests.support.databases.bulk_rows import load_datasets
@@ -143,17 +141,18 @@ def arrives(atlas, cms):
     cms.fetch(atlas)
     failures = 0
     while cms.query("SELECT 1 FROM nsync_branch WHERE applied < last"):
-        cms.now_ms = max(cms.now_ms, atlas.now_ms) + 10 * applier.IN_USE_SKIP_MS
-        atlas.now_ms = cms.now_ms
-        try:
-            cms.bridge.work(cms.now_ms, turn=Turn.LONG)
-        except (RowsInUse, StillLocked):
-            failures += 1
-            assert failures < STEPS_MAX, "a changeset starves"
+        atlas.now_ms = cms.now_ms = max(cms.now_ms, atlas.now_ms) + 10_000
+        cms.bridge.work(cms.now_ms, turn=Turn.LONG)
+    while cms.bridge.count_parked():
+        failures += 1
+        assert failures < STEPS_MAX, "a changeset starves"
+        time.sleep(1)
+        cms.bridge.retry_parked(cms.now_ms)
     return failures
 
 
-def test_all_changesets_arrive_and_rucio_loses_no_deadlock_to_them(prepared_postgresql, tmp_path):
+def test_all_changesets_arrive_and_rucio_loses_no_deadlock_to_them(prepared_postgresql, tmp_path, monkeypatch):
+    monkeypatch.setattr(row_locks, "IMPATIENT_S", 0)  # the retries of a node are further apart
     with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
         load_datasets(atlas, "atlas", "load", FILES)
         atlas.add_did("atlas", "record", DIDType.CONTAINER)

@@ -21,7 +21,7 @@ from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.completeness import RowDigester
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.sums import Renewed, Sums, save_renewed
-from nsync.store.sql import query_cache
+from nsync.store.sql import lock_waits, query_cache
 from nsync.store.sql.transactions import retried
 
 
@@ -73,6 +73,7 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
     return results if results.compared or results.has_numbers else None
 
 
+@lock_waits.hurried()
 def record(bridge: Bridge, results: FollowUp, now_ms: int) -> WorkReport:
     """Stores what `read` has computed, and publishes the inventories and hold states that have
     changed."""

@@ -77,6 +77,7 @@ class Working:
         self._publish_only = False
         self._is_stopping = False
         self._next_upkeep_s = -math.inf
+        self._has_retries_left = False
 
     def job(self) -> Job:
         """Returns the job."""
@@ -115,6 +116,8 @@ class Working:
         heads = progress.believed_heads(self._gossip.records(), self._bridge.charter)
         self._bridge.note_announced([*heads, *self._gossip.announced()])
         self._bridge.publisher.gathers_replicas = self.gathers_replicas()
+        if self._attempts.failure(Activity.STORING):
+            self._bridge.note_storing_failure()
         worked = await self._threads.write(transaction)
         for listener in self.listeners:
             listener(worked)
@@ -147,6 +150,8 @@ class Working:
         await self._update_grants()
         if time.monotonic() >= self._next_upkeep_s:
             await self._upkeep()
+        elif self._has_retries_left:
+            await self._retry(self._bridge.retry_locked)
 
         if self._publish_only:  # such a step does not show that changesets can be applied again
             self._publish_only = False
@@ -156,7 +161,7 @@ class Working:
         self.pace.is_behind = worked.is_behind or self._received.is_set()
 
         await self._leave_lock_free(worked)
-        if worked.is_behind:
+        if worked.is_behind or self._has_retries_left:
             return Pause()
         if self.pace.is_waiting:  # the watch reports these rows again and again
             await wait_for_event(self._received, self.pace.wait_s(time.monotonic()))
@@ -213,10 +218,14 @@ class Working:
     async def _upkeep(self) -> None:
         self._next_upkeep_s = time.monotonic() + UPKEEP_S  # first, so that its failure does not fail each step
         await self._threads.write(self._check_sequences)
-        await self.transact(lambda: self._bridge.retry_parked(wall_ms(), HOLD_MS_MAX))
+        await self._retry(self._bridge.retry_parked)
         database_metrics.PARKED_FACTS.set(await self._threads.write(self._bridge.count_parked))
         await self._threads.write(self.check_token_key_and_partitions)
         await self._threads.write(self._end_left_uploads)
+
+    async def _retry(self, retry: Callable[[int, float], WorkReport]) -> None:
+        worked = await self.transact(lambda: retry(wall_ms(), HOLD_MS_MAX))
+        self._has_retries_left = worked.is_behind
 
     async def _retry_all_parked(self) -> None:
         await self.transact(lambda: self._bridge.retry_parked(wall_ms()))

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import NamedTuple, Optional, TypeVar
 
-from sqlalchemy import Engine
+from sqlalchemy import Engine, select
 from sqlalchemy.orm import Session, sessionmaker
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -29,12 +29,16 @@ from nsync.rucio_access.tables import private_values, scope_names
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.visibility import Audience, Visibility
+from nsync.store import schema
 from nsync.store.backlog import StoredBacklog
 from nsync.store.backlog import load as load_backlog
 from nsync.store.inheritance import AnyLink, Inheritance
 from nsync.store.peer_log import require_charter
 from nsync.store.sql import lock_waits
+from nsync.store.sql.bound_rows import is_among
+from nsync.store.sql.long_keys import key_column, key_in
 from nsync.store.sql.own_connection import OwnConnection
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import begin_writing, reading
 from nsync.store.transaction import Transaction
 
@@ -42,19 +46,9 @@ LOG = logging.getLogger(__name__)
 
 AnyKey = TypeVar("AnyKey", bound=Key)
 
-_BEGIN_UNLOCKED = (
-    "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB';"
-    " SET LOCAL lock_timeout = 0; LOCK TABLE nsync_imported IN {mode} MODE; {limit}"
-)
-"""Begins a transaction that writes Rucio's rows without the write lock. Its lock on the table shows
-it to writers. Imports wait for each other by it, and a preview waits for nobody."""
-_IMPORT, _PREVIEW = "SHARE ROW EXCLUSIVE", "ROW SHARE"
-_IS_BESIDE_IMPORT = """
-    SELECT EXISTS (
-        SELECT FROM pg_locks WHERE relation = 'nsync_imported'::regclass AND pid <> pg_backend_pid()
-        AND granted AND mode IN ('ShareRowExclusiveLock', 'RowShareLock')
-        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-    )"""
+_BEGIN_UNLOCKED = "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom_plan; SET LOCAL work_mem = '32MB'"
+"""Begins a transaction that writes Rucio's rows without the write lock."""
+_WAIT_FOR_IMPORTS = "SET LOCAL lock_timeout = 0; LOCK TABLE nsync_imported IN SHARE ROW EXCLUSIVE MODE"
 
 
 class Merging(NamedTuple):
@@ -63,6 +57,8 @@ class Merging(NamedTuple):
     has_triggers: bool
     examined: Mapping[Fact, Optional[Entry]]
     """Rows as a drain has just read them. All that can be published of them is published."""
+    is_last_try: bool = False
+    """Whether a batch that meets an unpublished change is parked."""
 
 
 class RucioTransaction(Transaction):
@@ -101,10 +97,21 @@ class RucioTransaction(Transaction):
         return Visibility(self.session, audience, self.inheritance.passing)
 
     def passing_for_readers(self, links: Collection[AnyLink]) -> set[AnyLink]:
-        """Returns the links that pass a state on (R5.9), without those that the rest of a lagging
-        log may take back (R7.21)."""
+        """Returns the links that pass a state on (R5.9), without those whose removal is parked, or
+        that the rest of a lagging log may take back (R7.21)."""
         passing = self.inheritance.passing(links)
-        return passing - self.backlog.new_links(self.catalogue, passing) if passing else passing
+        if not passing:
+            return passing
+        if self._has_parked:
+            row = schema.parked.c
+            for keys in chunks(list(map(key_column, passing))):
+                query = select(row.key, row.whole).where(is_among(self.connection, row.key, keys), row.had_row)
+                passing = passing.difference(map(key_in, self.connection.execute(query)))
+        return passing - self.backlog.new_links(self.catalogue, passing)
+
+    @cached_property
+    def _has_parked(self) -> bool:
+        return self.connection.execute(select(schema.parked.c.key).limit(1)).first() is not None
 
     def late_among(self, facts: Collection[Fact]) -> set[Attachment]:
         """Returns the attachments that users have made to reopened open data, and that wait for the
@@ -152,11 +159,6 @@ class RucioTransaction(Transaction):
         if self._private is None:
             self._private = private_values.stored(self.connection)
         return self._private
-
-    def is_beside_import(self) -> bool:
-        """Tells whether an import or a preview has a transaction open on PostgreSQL. Unlike those
-        of Rucio, it can hold rows for minutes."""
-        return bool(self.connection.exec_driver_sql(_IS_BESIDE_IMPORT).scalar_one())
 
     def forget(self) -> None:
         super().forget()
@@ -225,7 +227,7 @@ class RucioDatabase:
         write lock. It waits for other imports, and then sees one snapshot. An error rolls it back.
         """
         with self._in_one_moment() as session:
-            session.connection().exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_IMPORT, limit=lock_waits.limit()))
+            session.connection().exec_driver_sql(f"{_BEGIN_UNLOCKED}; {_WAIT_FOR_IMPORTS}; {lock_waits.limit()}")
             tx = self._transaction(session)
             self.require_known(tx, "nothing was imported")
             yield tx
@@ -237,7 +239,7 @@ class RucioDatabase:
         with self._in_one_moment() as session:
             connection = session.connection()
             if connection.dialect.name == "postgresql":
-                connection.exec_driver_sql(_BEGIN_UNLOCKED.format(mode=_PREVIEW, limit=lock_waits.limit()))
+                connection.exec_driver_sql(f"{_BEGIN_UNLOCKED}; {lock_waits.limit()}")
             else:
                 begin_writing(connection)
             require_charter(connection, self.charter)

@@ -24,8 +24,6 @@ SKIP_MS = 60_000
 """How long an author is skipped after its changeset failed for an unknown reason. An error
 while rows are written is none: it parks the changeset."""
 
-IN_USE_SKIP_MS = 15_000
-"""How long an author is skipped while users are at work on the rows of its changeset."""
 FAILURES_MIN = 3
 """After how many failures in a row a changeset is a problem in `nsync status`."""
 
@@ -47,7 +45,6 @@ class Applier:
         self._skipped_until: dict[bytes, int] = {}
         """The authors whose next changeset failed, and until when (ms) they are skipped."""
         self._failures: Counter[bytes] = Counter()
-        self._last_failed: Optional[bytes] = None
         self._singly = 0
         """How many of the next changesets are applied singly, since their net result has failed."""
         self.unreported: dict[bytes, str] = {}
@@ -106,7 +103,7 @@ class Applier:
 
     def apply_one(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
         """Applies the next changeset that can be applied. Returns None if there is none."""
-        tx.applying = self._last_failed = None
+        tx.applying = None
         try:
             applied = self._apply_next(tx, now_ms)
         except Exception as error:
@@ -120,11 +117,10 @@ class Applier:
             retries.forget(tx.connection, applied.author)
         return applied
 
-    def postpone(self, error: Exception, now_ms: int) -> None:
-        """Lets the changesets of others go first, after all tries of the last one have failed."""
-        if self._last_failed is not None:
-            self._skipped_until[self._last_failed] = now_ms + IN_USE_SKIP_MS
-            self.unreported[self._last_failed] = failures.first_line(error)
+    @property
+    def is_failing(self) -> bool:
+        """Tells whether a changeset that could be applied has failed here."""
+        return bool(self._failures)
 
     def report_failures(self, tx: RucioTransaction) -> None:
         """Stores `unreported`. Call it in a transaction of its own."""
@@ -134,7 +130,6 @@ class Applier:
 
     def _count_failure(self, author: bytes, error: Exception, now_ms: int) -> None:
         self._failures[author] += 1
-        self._last_failed = author
         if not failures.is_passing(error):  # so that the changesets of other authors go on
             self._skipped_until[author] = now_ms + SKIP_MS
         if self._failures[author] >= FAILURES_MIN:

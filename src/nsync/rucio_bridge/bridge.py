@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import Optional
 
 from sqlalchemy import Engine
@@ -21,6 +22,7 @@ from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.failures import RowsInUse
 from nsync.rucio_bridge import comparer, parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
@@ -43,8 +45,8 @@ from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkReport, count_ops
 from nsync.store import documents
 from nsync.store.peer_log import PeerLog
-from nsync.store.sql import single_statements
-from nsync.store.sql.transactions import retried
+from nsync.store.sql import lock_waits, single_statements
+from nsync.store.sql.transactions import StillLocked, retried
 from nsync.store.transaction import Applied
 
 __all__ = ["HOLD_MS_MAX", "Bridge", "Publisher", "RowWriter", "Turn", "WorkReport", "count_ops"]
@@ -107,6 +109,8 @@ class Bridge:
         self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
         self._retried = ""
         """The parked batch that was tried last."""
+        self._locked_left: list[parked.Batch] = []
+        """The batches that wait for a lock, and have not had their turn in this round."""
         self.grants = GrantUpkeep(self.database, self.publisher, mirrors)
 
     @property
@@ -146,6 +150,7 @@ class Bridge:
             if not is_known or OwnStorage(tx.rows).reaching():
                 shared_rses.request_renewal(tx.connection)
 
+    @lock_waits.hurried()
     @retried
     def update_grants(self, shared_scopes: Sequence[str], now_ms: int) -> WorkReport:
         """Follows the grants that this instance has got, revokes those of its organisation whose
@@ -222,6 +227,11 @@ class Bridge:
         """Notes the heads that peers have reported. New PUBLIC states wait for them (R7.21)."""
         self._worker.catching_up.announced = heads
 
+    def note_storing_failure(self) -> None:
+        """Notes that this database takes no segments, so that no lagging log is to blame
+        (R7.21)."""
+        self._worker.catching_up.note_local_failure()
+
     def can_rest(self, now_ms: int) -> bool:
         """Tells whether `work` and `update_grants` would do nothing, unless the tables have changed
         since they ran. It reads nothing, and does not block."""
@@ -255,34 +265,50 @@ class Bridge:
         ends the containers that keep nothing any more. Before each batch it publishes what was
         captured.
 
-        After `ms_max` it stops. The next call goes on from there.
+        After `ms_max` it stops. The next call goes on from there. If the report `is_behind`,
+        `retry_locked` has work to do.
         """
         with self.database.quick_read() as tx:
             batches = parked.batches(tx.session)
+            locked = parked.locked_batches(tx.session) if batches else set()
             if without_their_record_id(tx.connection):
                 batches.append(parked.Batch(RECORD_IDS))
             if containers.keepings(tx.connection):
                 batches.append(parked.Batch(KEEPINGS))
-        began, released = time.monotonic(), 0
-        mine: list[Applied] = []
         # By name, beginning after the one that was tried last, so that each batch gets its turn.
-        for batch in sorted(batches, key=lambda batch: (batch.name <= self._retried, batch.name)):
-            if (time.monotonic() - began) * 1000 > ms_max:
-                break
-            self._retried = batch.name
-            published, is_released = self._retry(batch, now_ms)
-            mine += published
-            if is_released:
-                released += 1
-        return WorkReport(count_ops(mine), tuple(mine), (time.monotonic() - began) * 1000 if batches else 0.0, released)
+        batches.sort(key=lambda batch: (batch.name <= self._retried, batch.name))
+        left = list(batches)
+        report = self._retry_first(left, now_ms, ms_max)
+        if tried := batches[: len(batches) - len(left)]:
+            self._retried = tried[-1].name
+        self._locked_left = [batch for batch in left if batch.name in locked]
+        return report._replace(is_behind=bool(self._locked_left))
+
+    def retry_locked(self, now_ms: int, ms_max: float) -> WorkReport:
+        """Goes on with the batches that wait for a lock, for which `retry_parked` has had no
+        time."""
+        return self._retry_first(self._locked_left, now_ms, ms_max)._replace(is_behind=bool(self._locked_left))
+
+    @lock_waits.hurried()
+    def _retry_first(self, batches: list[parked.Batch], now_ms: int, ms_max: float) -> WorkReport:
+        """Takes batches out of the list and tries them, until `ms_max` is over."""
+        began, took_ms, released = time.monotonic(), 0.0, 0
+        mine: list[Applied] = []
+        while batches and took_ms <= ms_max:
+            with suppress(RowsInUse, StillLocked):  # it stays parked
+                if self._retry(batches.pop(0), now_ms, mine):
+                    released += 1
+            took_ms = (time.monotonic() - began) * 1000
+        return WorkReport(count_ops(mine), tuple(mine), took_ms, released)
 
     @retried
-    def _retry(self, batch: parked.Batch, now_ms: int) -> tuple[Sequence[Applied], bool]:
+    def _retry(self, batch: parked.Batch, now_ms: int, mine: list[Applied]) -> bool:
         with self.database.writing_rucio() as tx:
             if not self.database.is_known(tx) or not self._commands.is_worth_a_retry(tx, batch, now_ms):
-                return (), False
-            mine = self.publisher.publish(tx, now_ms)
-        return mine, self.publisher.merge(lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine)
+                return False
+            published = self.publisher.publish(tx, now_ms)
+        mine += published
+        return self.publisher.merge(lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine)
 
     # ---- what an operator asks for (`operations.commands`)
 

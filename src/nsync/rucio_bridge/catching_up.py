@@ -2,7 +2,8 @@
 
     known ops ──noticed──► a lag with a fixed target ──applied, or out of patience──► states written
 
-A target does not move, so a steady writer does not prolong the wait.
+A target does not move, so a steady writer does not prolong the wait. Patience runs out only for
+what others owe: ops, their dependencies, or a right clock. Time that is lost here does not count.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import NamedTuple, Optional
 
 from nsync.core.log.heads import Head
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import waiting_rules, waiting_states
+from nsync.rucio_bridge import outdated, waiting_rules, waiting_states
 from nsync.rucio_bridge.materialise.collections import evaluate_attached
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -88,12 +89,17 @@ class CatchingUp:
                 return True
         return bool(tx.backlog.lags)
 
-    def begin(self, tx: RucioTransaction, now_ms: int) -> None:
-        """Notes the logs that lag now. That is stored only if they still do at the end."""
+    def note_local_failure(self) -> None:
+        """Notes that this node could not store or apply segments since its last transaction."""
+        self._idle_since_ms = None
+
+    def begin(self, tx: RucioTransaction, now_ms: int, is_failing: bool = False) -> None:
+        """Notes the logs that lag now. That is stored only if they still do at the end.
+        `is_failing`: a changeset has failed here, on which any stored one may depend."""
         self._is_known = False  # until `committed`
         stored, positions = tx.backlog, _positions(tx.branches)
         lags = stored.lagging(tx.branches)
-        self._count_idle_time(tx, positions, now_ms)
+        self._count_idle_time(tx, positions, now_ms, is_failing)
         for author, target in _known_seqs(positions, self.announced).items():
             position = positions.get(author, _Position())
             if position.applied >= target or self._given_up.get(author) == position:
@@ -113,6 +119,7 @@ class CatchingUp:
         lags, positions = tx.backlog.lagging(tx.branches), _positions(tx.branches)
         tx.backlog = tx.backlog._replace(lags=lags)
         backlog.save(tx.connection, tx.backlog)
+        outdated.end_replayed(tx)
         self._patience = {author: self._patience_at(author, positions) for author in lags}
         self._idle_since_ms = None if is_busy else now_ms
         self._due_ms = now_ms + min((patience.left_ms for patience in self._patience.values()), default=math.inf)
@@ -136,12 +143,17 @@ class CatchingUp:
         """Notes that the transaction has been committed."""
         self._is_starting, self._is_known = False, True
 
-    def _count_idle_time(self, tx: RucioTransaction, positions: Mapping[bytes, _Position], now_ms: int) -> None:
+    def _count_idle_time(
+        self, tx: RucioTransaction, positions: Mapping[bytes, _Position], now_ms: int, is_failing: bool
+    ) -> None:
         """Gives up on the logs for which the node has waited too long. The time in which it applies
         other logs does not count."""
         idle_ms = 0 if self._idle_since_ms is None else max(0, now_ms - self._idle_since_ms)
         self._idle_since_ms = None
         for author, before in self._patience.items():
+            position = positions.get(author, _Position())
+            if is_failing and position.applied < position.stored:
+                continue
             waited = before._replace(stalled_ms=before.stalled_ms + idle_ms, waited_ms=before.waited_ms + idle_ms)
             self._patience[author] = waited
             patience = self._patience[author] = self._patience_at(author, positions)

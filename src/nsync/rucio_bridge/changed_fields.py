@@ -4,29 +4,33 @@ All other fields stay as local users have left them. At the origin of a change, 
 instance has stated is written.
 
 The catalogue goes on while a row waits. So the changed fields of a parked DID are stored in
-`nsync_unwritten`, and so is a record id that a local DID has.
+`nsync_unwritten`, and so is a record id that a local DID has. Each has a hash of its old value. By
+that a drain tells an outdated value from one that users have set since (`without_outdated`).
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import Optional
+from typing import Any, Optional
 
-from sqlalchemy import Connection, delete, insert, select
+from sqlalchemy import ColumnElement, Connection, delete, insert, select
 
 from nsync.core.catalogue.entries import DidEntry, Entry, changeable_values, row_values
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
+from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.crdt import Slot, maximal
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables.metadata import was_stated
+from nsync.rucio_access.tables.metadata import is_json, was_stated
 from nsync.rucio_access.tables.rows import matches
 from nsync.rucio_bridge import parked, waiting_states
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import is_among
+from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import key_column, key_columns, key_in
 from nsync.store.sql.queries import chunks
 
@@ -57,6 +61,8 @@ class ChangedFields:
         """The changed fields among _LATER, for each DID that had a row."""
         self.unpublished_suspensions: set[Did] = set()
         """The DIDs that stay SUSPENDED, and whose rows the next drain must read."""
+        self.unpublished: Collection[Fact] = ()
+        """The facts whose rows users have changed, if the batch is parked for that."""
 
     def targets(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, Optional[Entry]]:
         """Returns the facts whose rows must be written, each with what its row is to be."""
@@ -192,17 +198,41 @@ class ChangedFields:
         """Stores the changed fields of those DIDs in `part` that are about to be parked and have a
         row. Nothing is stored of one that has left: any field may differ when it comes back."""
         self.note_written([did for did in waiting if isinstance(did, Did) and part[did] is None])
-        for did, names in self._to_write(part, {did: rows[did] for did in waiting if did in rows}).items():
-            self.note(did, dict.fromkeys(names))
+        unwritten = self._to_write(part, {did: rows[did] for did in waiting if did in rows})
+        # The entry comes first, since the holder of a lock may just have committed a change.
+        before = {did: rows[did] for did in unwritten if did not in self.unpublished}
+        self._store(unwritten, {**before, **part.before})
 
-    def note(self, did: Fact, reasons: Mapping[str, Optional[str]]) -> None:
-        """Stores these fields as all that is not written of `did`, each with its reason."""
-        if fields_of(self._tx.connection, [did]).get(did, {}) == reasons:
-            return
-        forget(self._tx.connection, [did])
+    def note_unread(self, part: ChangedEntries) -> None:
+        """Does the same for all DIDs in `part`, without their rows."""
+        self.note_written([did for did, entry in part.items() if entry is None])
+        stored, unwritten = fields_of(self._tx.connection, part.before), {}
+        for did, was in part.before.items():
+            if isinstance(was, DidEntry) and isinstance(entry := part[did], DidEntry):
+                unwritten[did] = different_fields(was, entry).union(stored.get(did, ()))
+        self._store(unwritten, part.before)
+
+    def _store(self, unwritten: Mapping[Fact, set[str]], before: Mapping[Fact, Entry]) -> None:
+        """Stores these as all unwritten fields of their DIDs. One that has waited before keeps its
+        old value."""
+        connection = self._tx.connection
+        stored = fields_of(connection, unwritten, _UNWRITTEN.old_value)
+        changed = [did for did, names in unwritten.items() if names != stored.get(did, {}).keys()]
+        rows = []
+        for did in changed:
+            old_values = {**_hashes(before.get(did), unwritten[did]), **stored.get(did, {})}
+            rows += [(*key_columns(did), field, old_values[field]) for field in sorted(unwritten[did])]
+        forget(connection, changed)
+        bulk_insert(connection, schema.unwritten.name, ("key", "whole", "field", "old_value"), rows)
+
+    def note_record_id(self, did: Fact, reason: Optional[str]) -> None:
+        """Stores that the record id of `did` is not written."""
         key, whole = key_columns(did)
-        if rows := [{"key": key, "whole": whole, "field": field, "reason": why} for field, why in reasons.items()]:
-            self._tx.connection.execute(insert(schema.unwritten), rows)
+        self._tx.connection.execute(
+            delete(schema.unwritten).where(_UNWRITTEN.key == key, _UNWRITTEN.field == fields.RECORD)
+        )
+        row = {"key": key, "whole": whole, "field": fields.RECORD, "reason": reason}
+        self._tx.connection.execute(insert(schema.unwritten), row)
 
     def note_written(self, dids: Collection[Fact]) -> None:
         """Forgets the fields that waited of `dids`."""
@@ -210,13 +240,41 @@ class ChangedFields:
             forget(self._tx.connection, dids)
 
 
-def fields_of(connection: Connection, dids: Collection[Fact]) -> dict[Fact, dict[str, Optional[str]]]:
-    """Returns the fields of `dids` that are not written, each with its reason if it has one."""
-    unwritten: dict[Fact, dict[str, Optional[str]]] = {}
+def without_outdated(
+    tx: RucioTransaction, rows: Mapping[Fact, Entry], shown: Mapping[Fact, Entry]
+) -> dict[Fact, Entry]:
+    """Returns the rows of parked DIDs as they will be, apart from what users have changed since. If
+    an old value is not known, it cannot be told from such a change, and counts as outdated."""
+    waiting = parked.among(tx.session, [did for did in rows if isinstance(did, Did)], had_row=(True,))
+    current: dict[Fact, Entry] = {}
+    for did, old_values in fields_of(tx.connection, rows.keys() & waiting, _UNWRITTEN.old_value).items():
+        if isinstance(row := rows[did], DidEntry) and isinstance(entry := shown.get(did), DidEntry):
+            hashes, stated = _hashes(row, old_values), entry.stated()
+            outdated = [field for field, old_value in old_values.items() if old_value in (None, hashes[field])]
+            current[did] = row.with_values({field: stated.get(field) for field in outdated})
+    return current
+
+
+def _hashes(entry: Optional[Entry], names: Collection[str]) -> dict[str, bytes]:
+    """Returns a hash of each of these fields, which is the same for an entry and its row."""
+    stated, hashes = entry.stated() if isinstance(entry, DidEntry) else {}, {}
+    for field in names:
+        value = stated.get(field)
+        if value is not None and is_json(field):
+            value = normal_json(value)
+        hashes[field] = hashlib.blake2b(ascii(value).encode(), digest_size=16).digest()
+    return hashes
+
+
+def fields_of(
+    connection: Connection, dids: Collection[Fact], column: ColumnElement[Any] = _UNWRITTEN.reason
+) -> dict[Fact, dict[str, Any]]:
+    """Returns the fields of `dids` that are not written, each with its reason or another column."""
+    unwritten: dict[Fact, dict[str, Any]] = {}
     by_key = {key_column(did): did for did in dids}
     for some in chunks(sorted(by_key)):
         for row in connection.execute(select(schema.unwritten).where(is_among(connection, _UNWRITTEN.key, some))):
-            unwritten.setdefault(by_key[row.key], {})[row.field] = row.reason
+            unwritten.setdefault(by_key[row.key], {})[row.field] = row._mapping[column]
     return unwritten
 
 

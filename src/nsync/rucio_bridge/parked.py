@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, insert, select, update
+from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, select, update
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, key_bytes
@@ -21,6 +21,7 @@ from nsync.store.catalogue.changes import PART_FACTS, Changes
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode
 from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import is_among
+from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
 from nsync.store.sql.queries import chunks
 
@@ -184,12 +185,19 @@ def count(session: Session, batch: str) -> int:
     return session.execute(select(func.count()).where(_PARKED.batch == batch)).scalar_one()
 
 
-def batches_with(session: Session, wanted: Collection[Fact]) -> set[str]:
-    """Returns the names of the batches in which one of `wanted` is parked."""
-    found: set[str] = set()
+def batches_with(session: Session, wanted: Collection[Fact]) -> set[Batch]:
+    """Returns the batches in which one of `wanted` is parked."""
+    found: set[Batch] = set()
     for chunk in chunks(sorted(map(key_column, wanted))):
-        found |= set(session.execute(select(_PARKED.batch).where(_among(session, chunk))).scalars())
+        found.update(
+            map(Batch.in_row, session.execute(select(*BATCH_COLUMNS).where(_among(session, chunk)).distinct()))
+        )
     return found
+
+
+def locked_batches(session: Session) -> set[str]:
+    """Returns the names of the batches that wait for a lock."""
+    return set(session.execute(select(_PARKED.batch).where(_PARKED.code == ReasonCode.LOCKED.value)).scalars())
 
 
 def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:
@@ -220,11 +228,20 @@ def waiting_rse(session: Session, batch: Batch) -> Optional[ParkedFact]:
 
 def list_batch(session: Session, batch: str, changes: Changes) -> int:
     """Adds the facts of `batch` to `changes`. Returns how many they are."""
-    query, after, count = select(_PARKED.key, _PARKED.whole).where(_PARKED.batch == batch).order_by(_PARKED.key), b"", 0
-    while rows := session.execute(query.where(_PARKED.key > after).limit(PART_FACTS)).all():
-        changes.add(map(_fact, rows))
-        after, count = rows[-1].key, count + len(rows)
+    count = 0
+    for facts in in_batch(session, batch):
+        changes.add(facts)
+        count += len(facts)
     return count
+
+
+def in_batch(session: Session, batch: str) -> Iterator[dict[Fact, bool]]:
+    """Yields the facts of `batch` in parts, each with whether it had a row."""
+    query = select(_PARKED.key, _PARKED.whole, _PARKED.had_row).where(_PARKED.batch == batch).order_by(_PARKED.key)
+    after = b""
+    while rows := session.execute(query.where(_PARKED.key > after).limit(PART_FACTS)).all():
+        yield {_fact(row): row.had_row for row in rows}
+        after = rows[-1].key
 
 
 def listing(session: Session, batch: Optional[str] = None, causes: Optional[bool] = None) -> Iterator[ParkedFact]:
@@ -418,7 +435,7 @@ def _put(
     causes: Collection[Fact],
 ) -> None:
     release(session, reason_of.keys())
-    rows = [
+    rows: list[dict[str, object]] = [
         {
             **dict(zip(("key", "whole"), key_columns(fact))),
             "scope": fact.scope if isinstance(fact, Did) else None,
@@ -436,7 +453,7 @@ def _put(
         }
         for fact in sorted(reason_of, key=key_bytes)
     ]
-    session.execute(insert(schema.parked), rows)
+    bulk_insert(session.connection(), schema.parked.name, tuple(rows[0]), [tuple(row.values()) for row in rows])
 
 
 def change_reason(session: Session, facts: Collection[Fact], reason: Reason) -> None:

@@ -35,7 +35,7 @@ from nsync.rucio_bridge.drain.sharing import stale_links
 from nsync.rucio_bridge.drain.withdraw import next_withdrawal
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import dataset_replicas, offers, own_storage, settings, transfers
+from nsync.rucio_bridge.storage import offers, own_storage, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.store import schema, withheld
@@ -167,8 +167,6 @@ class Publisher:
             chain(_before_requested_closes(tx), ops), tx.me.author, self._sign, now_ms, catalogue
         ):
             failpoint("publish-logged")
-            if is_captured:  # own datasets may hold files at foreign RSEs
-                dataset_replicas.remove_gone(tx)
             self._writer.write(tx, Batch.of(tx, applied), now_ms, is_captured)
             published.append(applied)
         return published
@@ -238,18 +236,21 @@ class Publisher:
         """Lets `write` change the catalogue and Rucio's rows, in a transaction without a snapshot.
 
         If that would overwrite what users have changed, it is undone and repeated after their
-        changes are published (R7.1). These changesets are added to `mine`. Raises RowsInUse.
+        changes are published (R7.1). These changesets are added to `mine`. The last try parks the
+        batch.
         """
         examined: dict[Fact, Optional[Entry]] = {}
+        is_last_try = False
         for tries_left in reversed(range(MERGE_TRIES)):
             try:
                 with self._database.writing_rucio(changes_charter, snapshot=False) as tx:
-                    tx.merging = Merging(self.poll is None, examined)
+                    tx.merging = Merging(self.poll is None, examined, is_last_try)
                     return write(tx)
             except UnpublishedChanges as unpublished:
-                if not tries_left or self.why_blocked is not None:
-                    raise
                 facts = {*unpublished.facts, *examined}
+            is_last_try = tries_left == 1
+            if self.why_blocked is not None:
+                continue
             # Only now that the transaction is rolled back, since a drain needs a snapshot.
             published, examined = self._examine(facts, now_ms)
             mine += published

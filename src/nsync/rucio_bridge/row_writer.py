@@ -9,9 +9,11 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import rows_release
 from nsync.rucio_bridge.capture import outbox, triggers
 from nsync.rucio_bridge.keeping import own_withdrawals
-from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.materialise.materialise import IN_USE, Materialise
+from nsync.rucio_bridge.materialise.row_locks import Patience
 from nsync.rucio_bridge.parked import Batch
 from nsync.store.parked_codes import Reason
+from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import StaleSnapshot
 
 LOG = logging.getLogger(__name__)
@@ -30,17 +32,31 @@ class RowWriter:
         self._failed: dict[Batch, Reason] = {}
         """The batches that could not even be parked, with the reasons. The next try parks
         them without reading a row."""
+        self._patience, self._patience_of_retries = Patience(), Patience(is_retry=True)
+        self._obstacles: dict[Batch, str] = {}
+        """The batches that have met a lock, each with the SQL condition that it is still there."""
 
-    def write(self, tx: RucioTransaction, batch: Batch, now_ms: int, is_captured: bool = False) -> bool:
+    def is_still_locked(self, tx: RucioTransaction, batch: Batch) -> bool:
+        """Tells whether a retry would meet the same lock again. Unlike a retry, it does not
+        wait."""
+        obstacle = self._obstacles.get(batch)
+        return obstacle is not None and bool(tx.connection.exec_driver_sql(f"SELECT {obstacle}").scalar())
+
+    def write(
+        self, tx: RucioTransaction, batch: Batch, now_ms: int, is_captured: bool = False, is_retry: bool = False
+    ) -> bool:
         """Writes the rows of all changed entries, and tells whether all of them are written.
 
         `is_captured`: the changes were just read from the rows here. Raises StaleSnapshot, once for
         each batch, if rows that Rucio committed since this transaction began may prevent it, or if
-        an error has made this transaction useless.
+        an error has made this transaction useless. `is_retry`: the changes are the facts of this
+        parked batch. Then it raises RowsInUse in place of parking them for a lock.
         """
         rows_release.note_writing(tx.connection)
         sees_all = batch in self._clashed
-        materialise = Materialise(tx, self._is_new, sees_all, is_captured)
+        patience = self._patience_of_retries if is_retry else self._patience
+        patience.obstacle = None
+        materialise = Materialise(tx, self._is_new, sees_all, is_captured, patience=patience)
         with triggers.not_captured(tx.connection):
             earlier_failure = self._failed.pop(batch, None)
             try:
@@ -53,11 +69,19 @@ class RowWriter:
                 self._clashed.add(batch)
                 raise
             except Exception as error:
-                if earlier_failure is not None or failures.is_passing(error):
+                cannot_read = lock_waits.is_lock_timeout(error) and lock_waits.present().has_waited_long
+                if cannot_read and earlier_failure is None and not (is_retry or is_captured):
+                    self._failed[batch] = IN_USE
+                elif earlier_failure is not None or failures.is_passing(error):
                     raise
-                LOG.exception("changeset %s cannot be written here", batch.name)
-                self._failed[batch] = failures.reason_for(error)
+                else:
+                    LOG.exception("changeset %s cannot be written here", batch.name)
+                    self._failed[batch] = failures.reason_for(error)
                 raise StaleSnapshot(f"changeset {batch.name} is parked by the next transaction") from error
+            finally:
+                self._obstacles.pop(batch, None)
+                if patience.obstacle is not None:
+                    self._obstacles[batch] = patience.obstacle
             # After the rows, or a suspension would look like an unpublished change of a user.
             own_withdrawals.follow_logs(tx)
         # Not before: on SQLite, `not_captured` deletes all that came into the outbox meanwhile.
@@ -69,7 +93,7 @@ class RowWriter:
         """Writes the net result of several changesets. If any row does not fit or must stay, it
         raises, and the caller must undo all."""
         rows_release.note_writing(tx.connection)
-        materialise = Materialise(tx, self._is_new, is_net=True)
+        materialise = Materialise(tx, self._is_new, is_net=True, patience=self._patience)
         with triggers.not_captured(tx.connection):
             materialise.run(last_changeset, now_ms)
             own_withdrawals.follow_logs(tx)

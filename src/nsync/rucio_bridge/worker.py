@@ -27,7 +27,6 @@ from nsync.errors import DamagedSegment
 from nsync.failpoints import failpoint
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
-from nsync.rucio_access.failures import RowsInUse
 from nsync.rucio_bridge import earlier_faults, stale
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, outbox
@@ -39,8 +38,8 @@ from nsync.rucio_bridge.upgrades import UpgradeMoment, Upgrader
 from nsync.store import documents, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.peer_log import PeerLog, require_charter
-from nsync.store.sql import direct, query_cache
-from nsync.store.sql.transactions import retried, retry_conflicts
+from nsync.store.sql import direct, lock_waits, query_cache
+from nsync.store.sql.transactions import StillLocked, retried, retry_conflicts
 from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
@@ -161,9 +160,17 @@ class Worker:
         """Tells whether a step would do nothing, unless the tables have changed since the last."""
         return now_ms in self._resting_ms and not self._is_sweep_due(now_ms)
 
+    @lock_waits.hurried()
     def step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
         """Does what is due (`Bridge.work`). It takes the write lock only if there is something to
         do."""
+        try:
+            return self._step(now_ms, publish_only, turn)
+        except Exception:
+            self.catching_up.note_local_failure()
+            raise
+
+    def _step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
         self._resting_ms = range(0)
         due = self._read_due(now_ms)
         leaves_captured = False
@@ -180,7 +187,12 @@ class Worker:
             return IDLE
         try:
             # Publishing comes first: a changeset that meets an unpublished change is applied twice.
-            report = self._publish(now_ms) if due.publishes and not leaves_captured else IDLE
+            try:
+                report = self._publish(now_ms) if due.publishes and not leaves_captured else IDLE
+            except StillLocked:
+                if due.applies:  # the changesets of others do not wait for that lock
+                    self._apply(IDLE, now_ms, due.newest, turn)
+                raise
             if due.applies and not publish_only:
                 report = self._apply(report, now_ms, due.newest, turn)
             return report._replace(
@@ -279,10 +291,6 @@ class Worker:
         write = partial(self._apply_some, now_ms=now_ms, turn=turn)
         try:
             done = retry_conflicts(lambda: self.publisher.merge(write, now_ms, mine))
-        except (RowsInUse, DBAPIError) as error:
-            if failures.is_in_use(error):
-                self._applier.postpone(error, now_ms + int(publishing.held_ms + _ms_since(began)))
-            raise
         finally:
             self._report_failures()
         failpoint("work-after-commit")
@@ -310,10 +318,11 @@ class Worker:
     def _apply_some(self, tx: RucioTransaction, now_ms: int, turn: Turn) -> WorkReport:
         """Does the work of the second transaction."""
         if not self.database.is_known(tx):
+            self.catching_up.note_local_failure()
             return IDLE
         began = time.monotonic()
         failpoint("work-locked")
-        self.catching_up.begin(tx, now_ms)
+        self.catching_up.begin(tx, now_ms, self._applier.is_failing)
         theirs, is_behind = self._apply_changesets(tx, now_ms, turn, began)
         # After them, so that one acknowledgement has them all in its past.
         mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))

@@ -14,7 +14,7 @@ from sqlalchemy import Connection, delete
 
 from nsync.core.log.heads import Head
 from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Did, did_of
+from nsync.core.namespace.keys import Did, did_of, fact_of
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.inheritance import AnyLink
@@ -82,10 +82,11 @@ class StoredBacklog(NamedTuple):
         return grown
 
     def has_changed(self, catalogue: Catalogue, did: Did) -> bool:
-        """Tells whether a lagging log has said anything about a DID since it lags."""
+        """Tells whether a lagging log has stated a value of a DID since it lags."""
         lagging = self.lagging(catalogue.branches)
         abouts = catalogue.about([did]).values() if lagging else ()
-        dots = (slot.dot for about in abouts for slots in about.slots.values() for slot in slots)
+        by_key = (pair for about in abouts for pair in about.slots.items())
+        dots = (slot.dot for key, slots in by_key if fact_of(key) == did for slot in slots)
         return any(_is_new(lagging, dot.author, dot.seq) for dot in dots)
 
     def new_links(self, catalogue: Catalogue, links: Collection[AnyLink]) -> set[AnyLink]:

@@ -54,9 +54,10 @@ def blueprint() -> Blueprint:
     turns.shares()  # a wrong option is logged at the start
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
     made.before_app_request(request_filter.enter)
+    made.before_app_request(rucio_listing.ask_gate)
     made.before_app_request(listing_cache.refresh)
     made.after_app_request(request_filter.leave)
-    made.after_app_request(rucio_listing.leave_out_hidden_files)
+    made.after_app_request(rucio_listing.filter_answer)
     made.teardown_app_request(turns.end)
     made.after_request(_rucio_headers)
     made.register_error_handler(SQLAlchemyError, request_filter.failure)

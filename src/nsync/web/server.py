@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 
-from flask import Blueprint, Flask, Response, jsonify
+from flask import Blueprint, Flask, Response, jsonify, request
 
 LOG = logging.getLogger(__name__)
 
@@ -21,7 +21,7 @@ _NOT_LOADED = {
 
 def blueprint() -> Blueprint:
     """Returns the Flask blueprint that Rucio's server registers. If nsync cannot be set up, this
-    logs why, and leaves Rucio as it was."""
+    logs why, and leaves Rucio as it was, apart from its public route."""
     try:
         from nsync.web import routes
 
@@ -31,7 +31,8 @@ def blueprint() -> Blueprint:
     except Exception:
         LOG.exception(
             "nsync cannot be loaded, so this server runs as Rucio alone: it refuses users of other instances, and the"
-            " paths below /nsync answer 503. Install releases of nsync and Rucio that fit together, and restart it"
+            " paths below /nsync and /opendata/public answer 503. Install releases of nsync and Rucio that fit"
+            " together, and restart it"
         )
         return _unavailable()
     return made
@@ -39,11 +40,13 @@ def blueprint() -> Blueprint:
 
 def _unavailable() -> Blueprint:
     """Returns a blueprint that answers nsync's paths with 503. After 404, a client would say that
-    the data do not exist, or that nsync is not configured."""
+    the data do not exist, or that nsync is not configured. Rucio's public route answers so too,
+    since nothing filters it."""
 
     def answer(rest: str) -> tuple[Response, int, dict[str, str]]:
         return jsonify(_NOT_LOADED), 503, {**_NOT_LOADED, "Cache-Control": "no-store"}
 
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
     made.add_url_rule("/<path:rest>", methods=["GET", "POST", "PUT"], view_func=answer)
+    made.before_app_request(lambda: answer("") if request.blueprint == "opendata_public" else None)
     return made

@@ -19,7 +19,7 @@ from nsync import failpoints
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import ImportedRse, OpenDataValues
 from nsync.rucio_bridge.dry_run import dry_run
-from nsync.rucio_bridge.materialise.materialise import IMPORTING
+from nsync.rucio_bridge.materialise.materialise import IN_USE
 from nsync.store.sql import giving_way, lock_waits, transactions
 from nsync.store.sql.transactions import writing
 from tests.support import messages
@@ -155,7 +155,7 @@ def test_a_changeset_that_needs_the_rows_of_an_import_does_not_hold_up_its_log(s
     with paused(site.home, lambda: both_ways(site)):
         run()
     open_data = "SELECT name FROM dids_opendata WHERE scope = :scope"
-    assert IMPORTING.text in site.home.parked().values() and not site.home.query(open_data, scope=scope)
+    assert IN_USE.text in site.home.parked().values() and not site.home.query(open_data, scope=scope)
     site.home.bridge.retry_parked(site.home.now_ms)
     assert not site.home.parked() and site.home.query(open_data, scope=scope) == [("list",)]
     site.settle()

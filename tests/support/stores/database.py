@@ -163,4 +163,6 @@ def set_back_to_0012(engine: Engine) -> None:
     with engine.begin() as connection:
         for table, column, _, _ in added:
             connection.exec_driver_sql(f"ALTER TABLE {table} DROP COLUMN {column}")
+        connection.exec_driver_sql("ALTER TABLE nsync_unwritten DROP COLUMN old_value")
+        connection.exec_driver_sql("DROP TABLE nsync_outdated")
         connection.exec_driver_sql("UPDATE nsync_alembic_version SET version_num = '0012'")

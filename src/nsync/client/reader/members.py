@@ -89,7 +89,10 @@ class Members:
                 try:
                     if must_be_whole:
                         self._check_current(member, _scope_in(query), is_substitute=bool(_lacked(failures)))
-                    return self._ask_one(member, route, query, must_exist)
+                    answer = self._ask_one(member, route, query, must_exist)
+                    if must_be_whole and route == "records" and answer.get("changes_pending"):
+                        raise _MemberLags(frozenset(answer["changes_pending"]))
+                    return answer
                 except MemberFailed as failure:
                     failures[member] = failure
             # All have failed. Only those that are busy get another try.

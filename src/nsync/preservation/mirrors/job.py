@@ -20,7 +20,7 @@ from nsync.preservation.mirrors import moves, plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.tables import Mirror
 from nsync.rucio_access.database import RucioDatabase
-from nsync.store.sql import single_statements
+from nsync.store.sql import lock_waits, single_statements
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 
@@ -170,6 +170,7 @@ class Mirroring:
     async def _write(self, call: Callable[..., T], *arguments: Any) -> T:
         """Runs a transaction, and then leaves the write lock free for as long as it took."""
 
+        @lock_waits.hurried()
         def timed() -> tuple[T, float]:
             began = time.monotonic()
             return call(*arguments), time.monotonic() - began

@@ -30,7 +30,7 @@ from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata, replica_marks
-from nsync.rucio_bridge import parked, waiting_states
+from nsync.rucio_bridge import changed_fields, parked, waiting_states
 from nsync.rucio_bridge.capture.outbox import can_leave
 from nsync.rucio_bridge.drain import accepting, granted_removals, withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
@@ -76,6 +76,8 @@ class StatementMaker:
         written_rows = {**rows, **waiting_states.as_if_written(self.tx.connection, rows, shown)}
         # Private values go before the comparison, so that no later step can state one.
         public_rows = {**written_rows, **self.without_private(written_rows, shown)}
+        # A parked row still has old values. To state them would undo the change that waits.
+        public_rows.update(changed_fields.without_outdated(self.tx, public_rows, shown))
 
         changes = self._changes_in(facts, public_rows, shown, unshared.retracted)
         permitted = self.catalogue.allowed_statements(self.me, changes.values())
@@ -358,6 +360,7 @@ class StatementMaker:
         never_written = parked.among(self.session, facts, had_row=(False,))
         # What left the namespace and stays in this Rucio is not shared any more (R5.7).
         leftover = parked_facts - self.catalogue.entries(facts).keys()
+        with_known_fields = changed_fields.fields_of(self.tx.connection, facts & parked_facts).keys() - never_written
 
         retracted = {statement.key for statement in allowed if isinstance(statement, Retract)}
         removable = self._removable(retracted, slots)
@@ -367,7 +370,7 @@ class StatementMaker:
             key, fact = statement.key, keys.fact_of(statement.key)
             if fact in leftover:
                 return False
-            if fact in parked_facts and _clears_a_field(key, retracted):
+            if fact in parked_facts and fact not in with_known_fields and _clears_a_field(key, retracted):
                 return False  # a field that is missing here may never have been written
             if isinstance(statement, Assert):
                 own = waiting.get(key) or reader.own_statement(self.me.name, slots.get(key, ()))

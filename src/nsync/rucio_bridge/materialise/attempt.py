@@ -24,7 +24,7 @@ from rucio.core.message import add_message
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse, did_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
 from nsync.failpoints import failpoint
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
@@ -45,6 +45,7 @@ from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
+from nsync.store import withdrawn
 from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.gc_pause import collector_paused
@@ -96,9 +97,6 @@ class Attempt:
         self.to_read_again: set[Fact] = set()
         """The drafts here that others have made open data, the suspensions that were never
         captured, and the own replicas that have changed while their files were not shown."""
-        self.resumed: set[Did] = set()
-        """The collections whose rows were parked or postponed, or were here before their
-        entries."""
         self._added: dict[Fact, DidEntry] = {}
         """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
@@ -172,6 +170,9 @@ class Attempt:
             if not self.is_captured:
                 made_here = self.removal.made_here(self._read(set(dids) - leaving))
             self.removal.suspend_restored(_of(Did, made_here))
+            if self.parking.was_locked:  # then `own_withdrawals` may have left them PUBLIC
+                states = self.rows.read_states(withdrawn.among(self.tx.connection, _of(Did, made_here)))
+                opendata.suspend(self.session, [did for did, row in states.items() if row.opendata is not None])
             still_used = self.removal.dids(leaving)
             self.parking.note_leftovers({**still_used, **made_here}, dids)
 
@@ -198,13 +199,10 @@ class Attempt:
             return
 
         # What is gone is released by its writer, which alone knows whether the row stays.
-        self.parking.release(part.keys() - set(gone))
+        self.parking.release_part(part, actual, but=gone)
         if kind == fields.DID:
             new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
             LocalChanges(self.tx).require_not_new(new_but_with_rows)
-            for did, row in actual.items():
-                if isinstance(row, DidEntry) and row.closed is not None and part.before.get(did) is None:
-                    self.resumed.add(did_of(did))
             self.changed.note_written(part)
             self.to_read_again |= self.changed.unpublished_suspensions
         _WRITERS[kind](self, desired, gone, actual)
@@ -431,7 +429,7 @@ class Attempt:
             waiting_states.postpone(self.tx, shown, rows)
             # A record id that a local DID has delays only that id, and parks nothing (R7.6).
             for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
-                self.changed.note(did, {fields.RECORD: reason.text})
+                self.changed.note_record_id(did, reason.text)
                 shown[did] = shown[did]._replace(record=None)
             if not self.parking.reasons:
                 opendata.write(self.session, shown, rows)

@@ -7,6 +7,7 @@ which this instance may not write.
 
 A row may also differ for good, as when its value is withheld. So `Publisher.merge` lets a drain
 examine the rows that were found, and tries again. Those that have not changed since are written.
+If users go on changing them, the batch is parked.
 """
 
 from __future__ import annotations
@@ -92,7 +93,10 @@ class LocalChanges:
 
     def _in_part(self, part: ChangedEntries) -> Iterator[Fact]:
         """Yields the facts of one part whose rows users may have changed, added or deleted."""
-        facts = [fact for fact in part if self._may_state(fact) and not has_same_row(part.before.get(fact), part[fact])]
+        # A parked row is older than the last entry, so the batch writes more than has just changed.
+        waiting = self._parked([did for did in part.before if part[did] is not None], had_row=True)
+        before = {did: was for did, was in part.before.items() if did not in waiting}
+        facts = [fact for fact in part if self._may_state(fact) and not has_same_row(before.get(fact), part[fact])]
         if not facts:
             return
         rows = self._tx.rows.read(facts)
@@ -102,7 +106,7 @@ class LocalChanges:
             entry, row = part[fact], rows.get(fact)
             if fact in never_written and not is_row_of(row, entry):
                 continue  # a row of that name is another DID, perhaps a private one, and stays
-            if self._is_unpublished(fact, part.before.get(fact), entry, row, fact in deleted_while_parked):
+            if self._is_unpublished(fact, before.get(fact), entry, row, fact in deleted_while_parked):
                 yield fact
 
     def _is_unpublished(

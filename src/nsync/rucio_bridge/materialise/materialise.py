@@ -8,7 +8,7 @@ within a savepoint. If it fails, the first of these steps that applies is taken:
     the misfits may wait alone         try again without them
     otherwise                          park all that differs (`parking`)
 
-Rows that an import has locked are parked too, so that the rest of the log need not wait for it.
+A batch whose rows stay in use is parked too, so that the catalogue never waits long for Rucio.
 
 A second call writes nothing, so whatever waits can simply be tried again.
 """
@@ -22,7 +22,8 @@ from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did, Fact, key_of
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import stale
+from nsync.rucio_access.failures import RowsInUse, UnpublishedChanges
+from nsync.rucio_bridge import outdated, stale
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTarget
 from nsync.rucio_bridge.materialise import private_content, row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
@@ -39,8 +40,11 @@ from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_viol
 
 LOG = logging.getLogger(__name__)
 
-IN_USE = Reason(ReasonCode.LOCKED, "Rucio was using the rows; the node writes them within a minute")
-IMPORTING = Reason(ReasonCode.LOCKED, "an import or a dry run was using the rows; the node writes them after its end")
+IN_USE = Reason(ReasonCode.LOCKED, "other transactions were using the rows; the node tries again every 30 s")
+
+
+class _StaysInUse(Exception):
+    """The rows of a batch are not waited for any longer."""
 
 
 class Materialise:
@@ -54,6 +58,7 @@ class Materialise:
         is_captured: bool = False,
         repairs: Optional[RowTarget] = None,
         is_net: bool = False,
+        patience: Optional[row_locks.Patience] = None,
     ) -> None:
         """Prepares to write within `tx`.
 
@@ -69,6 +74,7 @@ class Materialise:
         """
         self.tx, self.catalogue = tx, tx.catalogue
         self.is_net = is_net
+        self.patience = patience or row_locks.Patience()
         self.is_new = is_new
         self.sees_all = sees_all
         self.is_captured = is_captured
@@ -83,46 +89,66 @@ class Materialise:
         written. Raises StaleSnapshot and RowsInUse."""
         self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
         writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
-        self.parking.join_batches()
-        last_attempt, outdated = self._write_or_park()
-        self.parking.report()
-        self._follow_up(last_attempt, outdated)
+        self.parking.join_batches(is_listed=self.patience.is_retry)
+        last_attempt, to_read_again = self._write_or_park()
+        self.parking.finish()
+        if not self.is_captured:
+            outdated.add_replayed(self.tx)
+        self._follow_up(last_attempt, to_read_again)
         self.catalogue.changes.clear()  # last, since the follow-up reads them
         return self.parking.is_whole
 
     def _write_or_park(self) -> tuple[Attempt, set[Fact]]:
         """Makes attempts until the changes are written or parked. Returns the last one, and the
         facts that any of them has asked the next drain to read."""
-        outdated: set[Fact] = set()
+        to_read_again: set[Fact] = set()
         while True:
-            # Before each try, since one that fails may list more facts. The locks come first, so
-            # that no user changes a row between the check and the write (ADR 34).
-            is_locked = row_locks.lock_changed(self.tx)
-            LocalChanges(self.tx).require_published()
             attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured)
-            is_settled = self._try(attempt) if is_locked else self._park_beside_import()
-            outdated |= attempt.to_read_again
+            try:
+                self._take_rows()  # before each try, since one that fails may list more facts
+                is_settled = self._try(attempt)
+            except UnpublishedChanges as unpublished:
+                if self.tx.merging is None or not self.tx.merging.is_last_try:
+                    raise
+                self.changed.unpublished = unpublished.facts
+                break
+            except _StaysInUse:
+                break
+            to_read_again |= attempt.to_read_again
             if is_settled:
-                return attempt, outdated
+                return attempt, to_read_again
+        self._park_in_use()
+        return attempt, {*to_read_again, *self.changed.unpublished, *self.changed.unpublished_suspensions}
 
-    def _follow_up(self, attempt: Attempt, outdated: set[Fact]) -> None:
+    def _take_rows(self) -> None:
+        """Raises unless the rows may be written. The locks come first, so that no user changes a
+        row between the check and the write (ADR 34)."""
+        if self.is_captured and self.parking.was_locked:
+            raise _StaysInUse  # only a retry looks for what the holder of the lock has changed
+        is_locked = row_locks.lock_changed(self.tx, self.patience)
+        if is_locked or not self.patience.is_retry:
+            LocalChanges(self.tx).require_published()
+        if not is_locked:
+            raise _StaysInUse
+
+    def _follow_up(self, attempt: Attempt, to_read_again: set[Fact]) -> None:
         """Marks the derived results as stale, and fills `to_read_again`."""
-        drain_has_followed_up = self.is_captured and not attempt.has_changed_rows
+        drain_has_followed_up = self.is_captured and not attempt.has_changed_rows and not self.parking.resumed
         if drain_has_followed_up or self.parking.is_as_before:
             # No entry of a retry has changed, but a row that stays may have been suspended.
             stale.mark_facts(self.tx, attempt.removal.suspended)
             return
         stale.mark_changes(self.tx)
-        self.to_read_again = outdated | self._unpublished()
-        if not self.is_captured:
-            self.to_read_again |= private_content.links_to_read(self.tx, attempt.resumed)
+        self.to_read_again = to_read_again | self._unpublished()
+        if not self.is_captured or self.parking.resumed:
+            self.to_read_again |= private_content.links_to_read(self.tx, self.parking.resumed)
 
     def park_unread(self, batch: Batch, now_ms: int, why: Reason) -> None:
         """Parks all that changed without reading a row, after `run` has failed even to park it."""
         self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
         self._take_sheets_apart()
         self.parking.park_unread(why, self.is_captured)
-        self.parking.report()
+        self.parking.finish(can_read_rows=False)
         stale.mark_all(self.tx)
         self.catalogue.changes.clear()
 
@@ -173,11 +199,11 @@ class Materialise:
         """Parks all that differs, while an error of Rucio or the database is being handled. Returns
         False if another attempt must come first. Raises if the whole transaction is to be
         repeated."""
-        stays_locked = lock_waits.is_lock_timeout(error) and lock_waits.present().has_waited_long
-        if stays_locked and self.tx.is_beside_import():
-            return self._park_beside_import()
+        if lock_waits.is_lock_timeout(error) and (lock_waits.present().has_waited_long or not self.patience.may_wait):
+            self.patience.give_up(f"EXISTS ({lock_waits.LOCKED_TABLES})")
+            raise _StaysInUse
         # A snapshot may never get to write such rows. Parked ones are written without one.
-        is_in_use = self.tx.has_snapshot and (stays_locked or is_conflict(error))
+        is_in_use = self.tx.has_snapshot and is_conflict(error)
         if failures.is_passing(error) and not is_in_use:
             raise error
         if self._take_sheets_apart():
@@ -192,15 +218,16 @@ class Materialise:
         self.parking.park_failed(reason)
         return True
 
-    def _park_beside_import(self) -> bool:
-        """Parks all that differs, since an import has locked its rows. Returns False if another
-        attempt must come first."""
+    def _park_in_use(self) -> None:
+        """Parks all that differs, since others are at work on its rows."""
         if self.is_net:
             raise DoesNotFit
+        if self.patience.is_retry:
+            raise RowsInUse(IN_USE.text)  # it stays parked as it is
         if self._take_sheets_apart():
-            return False
-        self.parking.park_because(IMPORTING)
-        return True
+            self.parking.join_batches()
+        self.parking.begin()
+        self.parking.park_all(IN_USE)
 
     def _take_sheets_apart(self) -> bool:
         """Lets the next try write the files of sheets and runs fact by fact, so that each fact that

@@ -13,7 +13,7 @@ Each parked fact is stored with `had_row`, which says whether its own row was in
 not, a row that local users have made with that name must stay when the fact leaves the namespace.
 
 A removal waits like any other change, and is made with its batch. Only a suspension never waits: it
-needs no other row, and deletes nothing.
+needs no other row, and deletes nothing. If its own row is locked, only `web.public.gate` hides it.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from typing import Any, Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, ends_of, key_bytes
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, did_of, ends_of, key_bytes
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import outdated, parked
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
+from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.parked import Batch
@@ -55,6 +55,7 @@ class Parking:
     def __init__(
         self, tx: RucioTransaction, checks: EntryChecks, changed: ChangedFields, batch: Batch, now_ms: int
     ) -> None:
+        self._tx = tx
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
         self.checks, self.changed, self._instance = checks, changed, tx.me.name
         self.batch, self.now_ms = batch, now_ms
@@ -72,6 +73,12 @@ class Parking:
         either."""
         self._parked_before = parked.count(tx.session, batch.name) if self._has_parked else 0
         """How many facts of the batch were parked before."""
+        self._joined: set[Batch] = set()
+        self.was_locked = False
+        """Whether a batch that waits for a lock is tried with this one."""
+        self.resumed: set[Did] = set()
+        """The collections whose rows were parked or postponed, or were here before their
+        entries."""
         self.begin()
 
     def begin(self) -> None:
@@ -97,15 +104,21 @@ class Parking:
             and parked.count(self.session, self.batch.name) == self._parked_before
         )
 
-    def report(self) -> None:
-        """Logs what is newly parked."""
+    def finish(self, can_read_rows: bool = True) -> None:
+        """Brings the list of outdated DIDs up to date, and logs what is newly parked."""
+        changesets = {batch.changeset for batch in self._joined}
+        if not self.is_whole:
+            changesets.add(self.batch.changeset)
+        if self.is_as_before and outdated.is_listed(self._tx.connection, self.batch.changeset):
+            changesets.discard(self.batch.changeset)
+        outdated.follow_parked(self._tx, changesets, can_read_rows)
         if self._new_count:
             reasons = "; ".join(sorted(self._new_reasons)[:3])
             LOG.warning("parked %d facts of changeset %s: %s", self._new_count, self.batch.name, reasons)
 
-    def join_batches(self) -> None:
+    def join_batches(self, is_listed: bool = False) -> None:
         """Adds the parked batches that contain something that changed or that a change needs: they
-        are tried together.
+        are tried together. `is_listed`: the changes have all facts of this batch already.
 
         A batch that does not fit does not block an RSE that does. So the RSE of a replica does not
         count as needed here.
@@ -113,13 +126,15 @@ class Parking:
         if not self._has_parked:
             return
         changes = self.catalogue.changes
-        joined: set[str] = set()
         for kind in FACTS:
             for part in changes.parts(kind):
                 needed = {need for fact in part for need in ends_of(fact) if not isinstance(need, Rse)}
-                for name in parked.batches_with(self.session, part.keys() | needed) - joined:
-                    joined.add(name)
-                    parked.list_batch(self.session, name, changes)
+                for batch in parked.batches_with(self.session, part.keys() | needed) - self._joined:
+                    self._joined.add(batch)
+                    if batch != self.batch or not is_listed:
+                        parked.list_batch(self.session, batch.name, changes)
+        if self._joined:
+            self.was_locked = not parked.locked_batches(self.session).isdisjoint(batch.name for batch in self._joined)
 
     def were_here(self, gone: list[Fact]) -> list[Fact]:
         """Returns those of the facts that left the namespace whose rows may be removed.
@@ -263,15 +278,21 @@ class Parking:
         if self._has_parked:
             parked.release(self.session, facts)
 
-    def park_because(self, why: Reason) -> None:
-        """Parks all that differs, for a reason that concerns no single fact."""
-        self.reasons = {self._first_fact(): why}
-        self.park_all()
+    def release_part(self, part: ChangedEntries, actual: Mapping[Fact, Entry], but: Collection[Fact]) -> None:
+        """Releases the other facts of `part`, and notes the collections that are `resumed`."""
+        released = part.keys() - set(but)
+        collections = {did_of(did) for did in released if getattr(actual.get(did), "closed", None) is not None}
+        if self._has_parked:
+            self.resumed |= collections & parked.among(self.session, collections)
+        if not self._is_captured:
+            self.resumed |= collections - part.before.keys()
+        self.release(released)
 
     def park_failed(self, why: Reason) -> None:
         """Parks all that differs, because of the error that is being handled. The log gets its
         traceback once."""
-        self.park_because(why)
+        self.reasons = {self._first_fact(): why}
+        self.park_all()
         if self._new_count:
             LOG.exception("changeset %s cannot be written here", self.batch.name)
 
@@ -280,6 +301,8 @@ class Parking:
         self.reasons = {self._first_fact(): why}
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
+                self._joined |= parked.batches_with(self.session, part.keys())
+                self.changed.note_unread(part)
                 self._park(part.keys(), self.reasons, self.batch, self._assumed_to_have_rows(part, is_captured))
 
     def _assumed_to_have_rows(self, part: ChangedEntries, is_captured: bool) -> set[Fact]:
@@ -298,9 +321,10 @@ class Parking:
         """Returns the changed fact that gets a reason which concerns all of them."""
         return next(min(part, key=key_bytes) for kind in FACTS for part in self.catalogue.changes.parts(kind) if part)
 
-    def park_all(self) -> None:
+    def park_all(self, why: Optional[Reason] = None) -> None:
         """Parks what differs from its row, with the reasons. What agrees is released, and what
-        waits alone goes on waiting alone."""
+        waits alone goes on waiting alone. If no fact was refused, the first one that waits gets
+        the reason `why`."""
         self.rows.forget_rses()  # the failed try may have made some, which are undone now
         # A fact that is parked in a PARTIAL batch thereby waits alone. Those that do so already go
         # on doing so, but the others must wait together, so they get a WHOLE batch.
@@ -309,9 +333,9 @@ class Parking:
             whole_batch = whole_batch.as_kind(BatchKind.WHOLE)
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
-                self._park_part(part, whole_batch)
+                self._park_part(part, whole_batch, why)
 
-    def _park_part(self, part: ChangedEntries, whole_batch: Batch) -> None:
+    def _park_part(self, part: ChangedEntries, whole_batch: Batch, why: Optional[Reason]) -> None:
         """Parks the facts of `part` that differ from their rows, and releases the others. Those
         that do not wait alone go into `whole_batch`."""
         self.take_out_alone(part, of_rses=True)
@@ -332,9 +356,13 @@ class Parking:
         had_row |= {fact for fact, entry in targets.items() if entry is None}  # these wait for their removal
 
         self.changed.note_waiting(part, actual, waiting)
-        self.release(part.keys() - waiting)
+        agreeing = actual.keys() - waiting
+        self.changed.note_written(agreeing & parked.among(self.session, agreeing))
+        self.release_part(part, actual, but=waiting)
         alone = parked.waiting_alone(self.session, waiting) if self._has_parked else set()
         self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
+        if why is not None and not self.reasons and waiting - alone:
+            self.reasons = {min(waiting - alone, key=key_bytes): why}
         self._park(waiting - alone, self.reasons, whole_batch, had_row)
 
     def _to_write(self, part: ChangedEntries, actual: Mapping[Fact, Entry], private: Collection[Fact]) -> RowTargets:
@@ -364,8 +392,7 @@ class Parking:
             elif _state(target) == fields.SUSPENDED and is_row_of(actual[did], target):
                 to_suspend.append(did)
         to_suspend += self._removal.removable(gone)
-        opendata.suspend(self.session, to_suspend)
-        return to_suspend
+        return row_locks.suspend_free(self._tx, to_suspend)
 
     def _park(
         self, facts: Collection[Fact], reasons: Mapping[Fact, Reason], batch: Batch, had_row: Collection[Fact] = ()

@@ -8,10 +8,10 @@ another risks a deadlock (ADR 49). This step never does: it passes over a row th
 looks once more. Then it releases all, waits for that row alone, and begins again, which repeats no
 other work. If the transaction holds rows from before, all of it gives way (`lock_waits`).
 
-Users who never pause would keep a large batch from ever having all its rows. So as a last resort it
-blocks the writers of their table (`_try_without_writers`).
+All later changesets wait meanwhile. So it gives up after a few seconds, and the batch is parked.
 
-An import keeps its rows for minutes, and for ever if it is stopped. Nothing waits for that.
+Users who never pause would keep a large batch from ever having all its rows. So as a last resort a
+retry blocks the writers of their table (`_try_without_writers`).
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.failures import RowsInUse
-from nsync.rucio_access.tables import metadata
-from nsync.rucio_access.tables.lookup import Names, internal, names_of
+from nsync.rucio_access.tables import metadata, opendata
+from nsync.rucio_access.tables.lookup import Names, external, internal, names_of
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
 from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.materialise.collections import CLOSED_ABOVE
@@ -45,14 +45,15 @@ from nsync.store.sql.queries import chunks
 
 LOG = logging.getLogger(__name__)
 
-WAIT_S_MAX = 15.0
-"""How long the tries take together: half of the time that others wait for nsync's write lock."""
+IMPATIENT_S = 10.0
+"""For how long nothing is waited for, after a wait in vain. Otherwise the waits of many changesets
+would add up."""
 ROW_WAIT_MS = 500
 """How long it waits for a row at a time. A migration that waits meanwhile for a table which this
 transaction has read gets it before PostgreSQL's usual `deadlock_timeout` of 1 s."""
-TABLE_AFTER_S, TABLE_AFTER_TRIES = 8.0, 5
-"""After how many seconds it locks a table, and after how many tries that had got the row which they
-waited for, and failed at another one. So one long transaction of Rucio is no reason."""
+TABLE_AFTER_TRIES = 3
+"""After how many tries a retry locks a table, if each had got the row which it waited for, and
+failed at another one. So one long transaction of Rucio is no reason."""
 TABLE_WAIT_MS = 2000
 """How long it waits for that table. Rucio's writers queue behind it. An autovacuum gives the table
 up after `deadlock_timeout`."""
@@ -86,6 +87,33 @@ class _LockedRow(NamedTuple):
     address: str
     """The condition that finds this row alone."""
     strength: str
+
+    @property
+    def lock(self) -> str:
+        """Returns the SQL that locks it."""
+        return f"SELECT FROM {self.table} WHERE {self.address} FOR {self.strength}"
+
+
+class Patience:
+    """Says whether the batches of one writer may wait for a lock, and what the last one has met."""
+
+    def __init__(self, is_retry: bool = False) -> None:
+        self.is_retry = is_retry
+        """Whether the catalogue does not change, so that a batch which fails need not be parked."""
+        self.obstacle: Optional[str] = None
+        """An SQL condition that holds while the last lock in the way is there, if one is known."""
+        self._impatient_until_s = 0.0
+
+    @property
+    def may_wait(self) -> bool:
+        """Tells whether no wait has been in vain recently."""
+        return time.monotonic() >= self._impatient_until_s
+
+    def give_up(self, obstacle: Optional[str]) -> None:
+        """Notes that a batch has not got its locks."""
+        self.obstacle = obstacle
+        if self.may_wait:
+            self._impatient_until_s = time.monotonic() + IMPATIENT_S
 
 
 class _Locks:
@@ -127,55 +155,67 @@ class _Locks:
 _LockRequests = Iterator[tuple[_Locks, Sequence[Names]]]
 
 
-def lock_changed(tx: RucioTransaction) -> bool:
+def lock_changed(tx: RucioTransaction, patience: Patience) -> bool:
     """Locks the rows of the catalogue's changes until the transaction ends. Returns False, and
-    locks nothing, if an import may be holding them. Raises RowsInUse if others do."""
+    locks nothing, if others keep them."""
     if tx.has_snapshot:  # the rows stay as they were read anyway
         return True
-    began_s = time.monotonic()
-    busy = _try(tx)
+    may_wait = patience.may_wait
+    if not may_wait and locked_tables(tx):  # to wait for one again and again may end its migration
+        return False
+    began_s = waits_since_s = time.monotonic() - lock_waits.present().paused_s
     failures_by_table: Counter[str] = Counter()
-    may_lock_table = True
+    busy = _try(tx)
     while busy is not None:
-        waited_s = time.monotonic() - began_s
-        if waited_s + lock_waits.present().paused_s >= lock_waits.LONG_WAIT_S and tx.is_beside_import():
+        if not may_wait or time.monotonic() - waits_since_s >= lock_waits.LONG_WAIT_S:
+            patience.give_up(_while_held(tx, busy))
             return False
-        _require_may_wait(tx, busy, waited_s)
+        if tx.connection.exec_driver_sql(_MUST_NOT_WAIT).scalar_one():
+            raise _MustGiveWay(f"another transaction holds the row of {busy.table} with {busy.address}")
 
-        is_starving = waited_s >= TABLE_AFTER_S and sum(failures_by_table.values()) >= TABLE_AFTER_TRIES
-        if is_starving and may_lock_table:
+        is_starving = sum(failures_by_table.values()) >= TABLE_AFTER_TRIES
+        if is_starving and time.monotonic() - began_s >= lock_waits.LONG_WAIT_S:
+            patience.give_up(None)  # this blocks Rucio's writers, so the next batch does not do it too
             ((busiest_table, _),) = failures_by_table.most_common(1)
-            if _try_without_writers(tx, busiest_table):
-                return True
-            may_lock_table = False  # it blocks Rucio's writers, so it is tried only once
-            continue
+            return _try_without_writers(tx, busiest_table)
 
         # No row is locked at this point, so waiting for this one cannot make a deadlock.
-        lock_one_row = f"SELECT FROM {busy.table} WHERE {busy.address} FOR {busy.strength}"
-        if _wait_for(tx.connection, lock_one_row, ROW_WAIT_MS):
+        if _wait_for(tx.connection, busy.lock, ROW_WAIT_MS):
             busy = _try(tx, has_savepoint=True)
-            if busy is not None:
+            if busy is not None and patience.is_retry:
                 failures_by_table[busy.table] += 1
+                waits_since_s = time.monotonic()
     return True
 
 
-def _require_may_wait(tx: RucioTransaction, busy: _LockedRow, waited_s: float) -> None:
-    """Raises RowsInUse if the time is over, or if waiting for a row could make a deadlock."""
-    if waited_s >= WAIT_S_MAX:
-        raise RowsInUse(
-            f"other transactions have locked the rows of a changeset for {WAIT_S_MAX:g} s; pg_stat_activity shows them"
-        )
-    if tx.connection.exec_driver_sql(_MUST_NOT_WAIT).scalar_one():
-        raise _MustGiveWay(f"another transaction holds the row of {busy.table} with {busy.address}")
+def _while_held(tx: RucioTransaction, busy: _LockedRow) -> str:
+    """Returns the condition that the same transactions still hold a row."""
+    row = f"FROM {busy.table} WHERE {busy.address}"
+    holders = tx.connection.exec_driver_sql(f"SELECT CAST(xmax AS TEXT) {row}").scalar()
+    return f"EXISTS (SELECT {row} AND CAST(xmax AS TEXT) = '{holders}') AND NOT EXISTS ({busy.lock} SKIP LOCKED)"
+
+
+def locked_tables(tx: RucioTransaction) -> set[str]:
+    """Returns the tables of Rucio that cannot be written now, as during CREATE INDEX."""
+    return set(tx.connection.exec_driver_sql(lock_waits.LOCKED_TABLES).scalars())
 
 
 def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
     """Locks the rows of `facts` for an operator's command, which changes rows and not the
     catalogue. Raises RowsInUse."""
     tx.catalogue.changes.add(facts)
-    if not lock_changed(tx):
-        raise RowsInUse("an import is at work, and these rows are locked; run this again when it has ended")
+    if not lock_changed(tx, Patience(is_retry=True)):
+        raise RowsInUse("an import or another transaction keeps these rows locked; run this again when it has ended")
     tx.catalogue.changes.clear()
+
+
+def suspend_free(tx: RucioTransaction, dids: list[Did]) -> list[Did]:
+    """Suspends those of some open data whose states nobody has locked, and returns them."""
+    if dids and tx.connection.dialect.name == "postgresql":
+        names = [] if "dids_opendata" in locked_tables(tx) else list(map(names_of, dids))
+        dids = [Did(external(scope), name) for scope, name in _FREE_STATES.rows(tx.connection, names)]
+    opendata.suspend(tx.session, dids)
+    return dids
 
 
 def _try_without_writers(tx: RucioTransaction, table: str) -> bool:
@@ -349,3 +389,10 @@ _REPLICAS = _Locks((*_DID, "rse_id"), AT_REPLICA, "UPDATE", "replicas")
 _BESIDE_DIDS = [captured.table for captured in CAPTURED if captured.kind == DID and captured.table != "dids"]
 _OF_DIDS = _Locks(_DID, _AT_DID, "UPDATE", *_BESIDE_DIDS)
 """Locks the JSON and the open data of DIDs. Once the DIDs are locked, nobody can add such rows."""
+_FREE_STATES = BoundQuery(
+    _DID,
+    lambda sql: (
+        f"SELECT s.scope, s.name FROM {sql.rows}"
+        f" WHERE EXISTS (SELECT FROM dids_opendata t WHERE {_AT_DID} FOR NO KEY UPDATE SKIP LOCKED)"
+    ),
+)

@@ -119,6 +119,8 @@ class Commands:
 
     def is_worth_a_retry(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
         """Tells whether a parked batch is to be tried now."""
+        if self._writer.is_still_locked(tx, batch):
+            return False
         return batch.name == KEEPINGS or not (_waits_for_its_rse(tx, batch) or self._is_resting(tx, batch, now_ms))
 
     def retry(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
@@ -128,7 +130,7 @@ class Commands:
             return False
         if not _list_batch(tx, batch.name):
             return batch.name != RECORD_IDS
-        released = self._writer.write(tx, batch, now_ms)
+        released = self._writer.write(tx, batch, now_ms, is_retry=True)
         if released and batch.name != RECORD_IDS:
             granted_scopes.audit_unparked(tx)
             # The shared DID may have replaced an erased one. Only a drain takes the claim of that

@@ -11,7 +11,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import archives, metadata
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge import parked, stale
+from nsync.rucio_bridge import outdated, parked, stale
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
@@ -38,7 +38,9 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
     replicas_in_use = removal.replicas([link for link in links if isinstance(link, Replica)])
     _delete_did(tx, removal, did, has_replicas_in_use=bool(replicas_in_use))
     collections.recount()
+    batches = parked.batches_with(tx.session, {did, *links})
     parked.hide(tx.session, did, links, now_ms)
+    outdated.follow_parked(tx, {batch.changeset for batch in batches})
 
 
 def _detach(tx: RucioTransaction, removal: Removal, collections: CollectionWriter, did: Did, links: set[Fact]) -> None:

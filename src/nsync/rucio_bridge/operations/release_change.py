@@ -15,7 +15,6 @@ from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release, rows_release
@@ -102,5 +101,5 @@ def _list_record_ids(tx: RucioTransaction, dids: list[Did]) -> None:
     waiting = parked.among(tx.session, to_write)
     for did in to_write:
         if did not in waiting or did in unwritten:  # otherwise all its fields are written when it fits
-            changed.note(did, {**unwritten.get(did, {}), fields.RECORD: None})
+            changed.note_record_id(did, None)
     tx.catalogue.changes.add(did for did in to_write if did not in waiting)

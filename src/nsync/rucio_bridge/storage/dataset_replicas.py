@@ -17,7 +17,7 @@ from rucio.db.sqla import models
 from sqlalchemy import text
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, did_of
+from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import Names, names_of
 from nsync.rucio_access.tables.rse_names import ORIGIN
@@ -37,12 +37,6 @@ class _Counts(NamedTuple):
     available_length: int
     available_bytes: int
     state: str
-
-
-def remove_gone(tx: RucioTransaction) -> None:
-    """Deletes the foreign dataset replicas of the DIDs that have just left the catalogue."""
-    for part in tx.catalogue.changes.parts(fields.DID):
-        remove(tx, [did_of(did) for did, entry in part.items() if entry is None])
 
 
 def remove(tx: RucioTransaction, dids: Collection[Did]) -> None:

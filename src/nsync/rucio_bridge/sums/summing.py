@@ -284,7 +284,8 @@ def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
 
 
 def save_renewed(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Did, list[RangeSums]]:
-    """Stores what the node has read. Returns the new sums of the datasets among it.
+    """Stores what the node has read. Returns the new sums of the datasets among it, and none for
+    what is not shared any more.
 
     Only shared parents have rows, since the changes of others are not captured.
     """
@@ -292,11 +293,11 @@ def save_renewed(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Di
     types = shared_types(tx, parents)
     table.remove(tx.connection, parents - types.keys())
     saved = table.save(tx.connection, {did: ranges for did, ranges in renewed.ranges.items() if did in types}, now_ms)
-    return {
-        did: [summed.sums for summed in renewed.ranges[did] if summed.sums is not None]
-        for did in saved
-        if types[did] == fields.DATASET
-    }
+    sums: dict[Did, list[RangeSums]] = {did: [] for did in parents - types.keys()}
+    for did in saved:
+        if types[did] == fields.DATASET:
+            sums[did] = [summed.sums for summed in renewed.ranges[did] if summed.sums is not None]
+    return sums
 
 
 def shared_types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:

@@ -153,11 +153,25 @@ unwritten = Table(
     Column("whole", LargeBinary),
     Column("field", Text, nullable=False),
     Column("reason", Text),
+    Column("old_value", LargeBinary),
     Index("nsync_unwritten_key", "key"),
 )
 """The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
 `reason`, the field waits because its DID is parked (rucio_bridge.changed_fields), or with its
-PUBLIC state (rucio_bridge.waiting_states)."""
+PUBLIC state (rucio_bridge.waiting_states). `old_value` is a hash of the value that is to be
+replaced, if that is known."""
+
+outdated = Table(
+    "nsync_outdated",
+    metadata,
+    Column("scope", by_bytes(255), primary_key=True),
+    Column("name", by_bytes(1024), primary_key=True),
+    Column("cause", Text, primary_key=True),
+    Index("nsync_outdated_cause", "cause"),
+    sqlite_with_rowid=False,
+)
+"""The DIDs whose values or content here are known to be outdated (rucio_bridge.outdated). `cause`
+is a parked changeset, or empty for a log that lags."""
 
 withheld = Table(
     "nsync_withheld",

@@ -32,8 +32,9 @@ PATIENCE_S = 15.0
 """How long the pauses between the tries of a transaction take together, before it fails."""
 PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.5
 """The pauses double from the one to the other."""
-LONG_WAIT_S = 1.0
-"""After how many seconds a writer that can leave rows for later does so."""
+LONG_WAIT_S = 2.0
+"""After how many seconds a writer that can leave rows for later does so, and a `hurried` one
+fails."""
 
 WAIT_SHARE, WAIT_MS_MAX = 0.01, 200
 """How long a writer waits after it has lost work over locks that were not those of rows, as a share
@@ -41,13 +42,16 @@ of that work. PostgreSQL also locks a table for a moment to add a page to it, an
 adds a million rows beside others would otherwise never end."""
 
 LOCK_NOT_AVAILABLE = "55P03"
-NO_MIGRATION = """
+LOCKED_TABLES = """
+    SELECT c.relname FROM pg_locks l
+    JOIN pg_class c ON c.oid = l.relation AND c.relkind IN ('r', 'p') AND NOT starts_with(c.relname, 'nsync_')
+    WHERE l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    AND c.relnamespace = quote_ident(current_schema())::regnamespace AND l.pid <> pg_backend_pid()
+    AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock') AND l.granted"""
+"""Selects the tables of Rucio that can be read, but not written."""
+NO_MIGRATION = f"""
     DO $$ DECLARE held name; BEGIN
-        SELECT c.relname INTO held FROM pg_locks l
-        JOIN pg_class c ON c.oid = l.relation AND c.relkind IN ('r', 'p') AND NOT starts_with(c.relname, 'nsync_')
-        WHERE l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
-        AND c.relnamespace = quote_ident(current_schema())::regnamespace
-        AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock') AND l.granted;
+        {LOCKED_TABLES} INTO held;
         IF FOUND THEN
             RAISE lock_not_available USING MESSAGE = 'lock timeout: another transaction has locked the table ' || held;
         END IF;
@@ -78,7 +82,8 @@ class Tries:
     """Paces the tries of one transaction that gives way."""
 
     def __init__(self, patience_s: Optional[float] = None) -> None:
-        self._patience_s = PATIENCE_S if patience_s is None else patience_s
+        usual_s = LONG_WAIT_S if _IS_HURRIED.get() else PATIENCE_S
+        self._patience_s = usual_s if patience_s is None else patience_s
         self._began_s = time.monotonic()
         self._lost_s = 0.0
         self.paused_s = 0.0
@@ -89,9 +94,10 @@ class Tries:
         return min(max(WRITER_WAIT_MS, round(self._lost_s * 1000 * WAIT_SHARE)), WAIT_MS_MAX)
 
     @property
-    def may_have_met_a_table(self) -> bool:
-        """Tells whether a try has ended at a lock that was not that of a row."""
-        return self._lost_s > 0
+    def looks_for_migrations(self) -> bool:
+        """Tells whether a try has ended at a lock that was not that of a row. The last try does not
+        look, so that it can park what it cannot write."""
+        return self._lost_s > 0 and self.paused_s < self._patience_s
 
     @property
     def has_waited_long(self) -> bool:
@@ -118,6 +124,18 @@ class Tries:
 
 
 _TRIES: ContextVar[Tries] = ContextVar("nsync tries")
+_IS_HURRIED = ContextVar("nsync is hurried", default=False)
+
+
+@contextmanager
+def hurried() -> Iterator[None]:
+    """Shortens the patience of this thread's transactions, since changesets wait behind them. It
+    can be a decorator."""
+    token = _IS_HURRIED.set(True)
+    try:
+        yield
+    finally:
+        _IS_HURRIED.reset(token)
 
 
 @contextmanager

@@ -29,7 +29,7 @@ LOCKED = frozenset({schema.named_value.name})
 write without the lock."""
 
 _OFTEN_EMPTY = (
-    *(schema.audit, schema.comparison, schema.conflict, schema.decider, schema.keeping, schema.parked),
+    *(schema.audit, schema.comparison, schema.conflict, schema.decider, schema.keeping, schema.outdated, schema.parked),
     *(schema.bad_copy, schema.replica_mark, schema.scope_name, schema.unwritten, schema.withdrawn, schema.withheld),
 )
 _NAMES = frozenset(table.name for table in _OFTEN_EMPTY)

@@ -141,7 +141,7 @@ def begin_writing(connection: Connection, snapshot: bool = True, wait_ms: Option
             if wait_ms is None and is_lock_timeout(error):  # it has waited long, so it is not repeated
                 raise StillLocked(None, None, error.orig or error) from error
             raise
-        if wait_ms is None and lock_waits.present().may_have_met_a_table:
+        if wait_ms is None and lock_waits.present().looks_for_migrations:
             connection.exec_driver_sql(lock_waits.NO_MIGRATION)
         repeatable_read = connection.info.get(_REPEATABLE_READ, False)
         writer = watch.begin(connection, repeatable_read, BY_INDEX)

@@ -32,6 +32,7 @@ from nsync.web.guests import accounts
 from nsync.web.guests.request_filter import refusal, retry_after
 from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
+from nsync.web.public.gate import CannotTell
 from nsync.web.public.recent_pages import RecentPages
 from nsync.web.public.view import QUERY_S_MAX, PublicView, RecordGone
 
@@ -97,6 +98,8 @@ def _admitted(view: Callable[[], flask.Response], recent: Optional[RecentPages])
         return view()
     except RecordGone as gone:
         return _gone(gone)
+    except CannotTell as error:
+        raise _Refused(503, ServiceUnavailable(error.args[0])) from error
     except OverLimit as error:
         raise _Refused(429, ServiceUnavailable(str(error))) from error
     except RucioException as error:

@@ -146,13 +146,6 @@ def _incomplete(view: PublicView, located: Located, hidden_files: int) -> Option
     reasons = []
     if hidden := hidden_files + collections:
         reasons.append(not_public(hidden))
-    tx = view.sums.tx
-    if (
-        view.audience is Audience.READER
-        and tx.backlog.lags
-        and tx.backlog.grown(tx.catalogue, view.collections_in(located.did))
-    ):
-        reasons.append(f"{view.me} is catching up with the other members, and does not list its newest content yet")
     # The files of a hidden dataset would count as missing too.
     if not collections and (missing := _missing(view, located)):
         reasons.append(missing)

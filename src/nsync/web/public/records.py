@@ -23,12 +23,14 @@ from nsync.records.search_text import SearchText
 from nsync.rucio_access.filters import sql
 from nsync.rucio_access.tables.metadata import DIDS
 from nsync.rucio_access.tables.visibility import Audience, Finds, as_in_rucio, is_parked
+from nsync.rucio_bridge import outdated
 from nsync.store import schema
 from nsync.store.records import counts, index, ranking, rows
 from nsync.store.records.documents import related_records
 from nsync.store.sql.name_patterns import matches
 from nsync.web.public.addresses import canonical
 from nsync.web.public.files import PAGE_MAX
+from nsync.web.public.gate import is_outdated
 from nsync.web.public.holdings import holdings
 from nsync.web.public.view import PublicView
 
@@ -57,6 +59,7 @@ ALL_COUNTED_MAX = 10_000
 """The same for the list of all records, from which a reader learns which values there are."""
 
 _SECOND_TRY = "no record matches exactly; these records contain the words separately, or words that begin with them"
+_OUTDATED = "records may be missing, since this member is still applying changes of them; ask another member"
 _OLD_INDEX = "records may be missing, since this member's node has not run after an update; ask another member"
 
 _ROW = schema.record.c
@@ -95,6 +98,10 @@ def search(view: PublicView, args: Mapping[str, str]) -> dict[str, Any]:
     }
     if not hits and (tombstone := _tombstone(view, pasted_doi, args.get("record_id", ""))):
         answer["tombstone"] = tombstone
+    is_list = not pasted_doi and not args.get("record_id")
+    if is_list and view.audience is Audience.READER and (homes := view.gate.homes_left_out(args.get("scope"))):
+        answer["changes_pending"] = homes
+        notes.append(_OUTDATED)
     if args.get("counts") == "true":  # last, since it counts the hits of the try that was shown
         answer["counts"] = _counts(view, args, matching, search_for)
     return answer
@@ -205,7 +212,7 @@ def _with_doi(view: PublicView, query: Select[Any], pasted: str) -> Select[Any]:
 
 def _tombstone(view: PublicView, pasted_doi: str, record_id: str) -> Optional[dict[str, Any]]:
     """Returns to a reader the tombstone at the DOI or the record id of a search. Its other terms
-    are not compared, since that would tell what the hidden document has."""
+    are not compared, since that would tell what the hidden document has. Raises CannotTell."""
     if view.audience is not Audience.READER:
         return None
     is_named: ColumnElement[bool]
@@ -216,6 +223,8 @@ def _tombstone(view: PublicView, pasted_doi: str, record_id: str) -> Optional[di
     else:
         return None
     named = view.session.execute(select(_ROW.scope, _ROW.name).where(is_named).order_by(_ROW.id)).all()
+    for row in named:
+        view.gate.admit(Did(*row))  # an empty page would say that an outdated record is absent
     return next(filter(None, (view.tombstone(Did(*row)) for row in named)), None)
 
 
@@ -228,7 +237,8 @@ def is_visible(view: PublicView) -> ColumnElement[bool]:
     finds_only_public = view.visibility.policy.finds is Finds.PUBLIC
     # Not "= PUBLIC": PostgreSQL would guess that few rows pass, and not read them in their order.
     has_state = _state(view) != fields.SUSPENDED if finds_only_public else _state(view).is_distinct_from(None)
-    return has_state & ~is_parked(_ROW.scope, _ROW.name)
+    is_shown = has_state & ~is_parked(_ROW.scope, _ROW.name)
+    return is_shown & ~is_outdated(_ROW.scope, _ROW.name) if finds_only_public else is_shown
 
 
 def _state(view: PublicView) -> ColumnElement[str]:
@@ -303,8 +313,9 @@ def describe_related(view: PublicView, did: Did, stated: Sequence[Relation]) -> 
 
 
 def _public_among(view: PublicView, dids: set[Did]) -> set[Did]:
-    """Returns those of `dids` that are PUBLIC, with one query for each scope."""
+    """Returns those of `dids` that are PUBLIC and current, with one query for each scope."""
     located = {}
     for scope in {did.scope for did in dids}:
         located.update(view.visibility.above(scope, [did.name for did in dids if did.scope == scope]))
-    return {did for did in located if located[did].state == fields.PUBLIC}
+    public = {did for did in located if located[did].state == fields.PUBLIC}
+    return public - outdated.among(view.session.connection(), public)

@@ -1,4 +1,4 @@
-"""Filters the files that Rucio's own public route lists (R5.9, R6.5).
+"""Puts the gate before Rucio's own public route, and filters the files that it lists (R9.4).
 
 That route needs no login, and lists all files below a PUBLIC DID. Any member could so expose the
 private or SUSPENDED files of another, by attaching their dataset to a collection of its own. The
@@ -10,81 +10,145 @@ from __future__ import annotations
 import json
 import logging
 from collections import Counter
-from collections.abc import Collection
-from typing import Any
+from collections.abc import Callable, Collection
+from typing import Any, Optional
 
 import flask
-from rucio.common.exception import ServiceUnavailable
-from sqlalchemy import inspect
+from rucio.common.exception import InvalidObject, OpenDataDataIdentifierNotFound, ServiceUnavailable
+from rucio.common.utils import render_json
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask, response_headers
+from sqlalchemy import Text, func, inspect, literal_column, select
 from sqlalchemy.exc import SQLAlchemyError
-from sqlalchemy.orm import Session
 
 from nsync.core.namespace.fields import SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.store import documents, schema, token_key
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
+from nsync.store.sql.bound_rows import is_among
+from nsync.web import did_paths
 from nsync.web.guests import accounts
 from nsync.web.guests.request_filter import refusal
+from nsync.web.public.gate import CannotTell, Gate
 from nsync.web.public.holdings import not_public
 from nsync.web.public.view import QUERY_S_MAX
 
 LOG = logging.getLogger(__name__)
 
+PUBLIC_BLUEPRINT = "opendata_public"
 
-def leave_out_hidden_files(response: flask.Response) -> flask.Response:
-    """Runs after each request. If it cannot tell which files are public, the answer is 503."""
+
+def ask_gate() -> None:
+    """Runs before each request. Rucio reads in a transaction of its own, and the node may write a
+    parked row just after that. So the gate is asked both before and afterwards."""
+    if flask.request.blueprint == PUBLIC_BLUEPRINT:
+        flask.g.nsync_answer = _answer_by(_instead_of_rucio)
+
+
+def filter_answer(response: flask.Response) -> flask.Response:
+    """Runs after each request. If it cannot tell what is public, the answer is 503."""
     request = flask.request
-    if request.blueprint != "opendata_public" or "name" not in (request.view_args or {}) or response.status_code != 200:
+    if request.blueprint != PUBLIC_BLUEPRINT or request.method == "OPTIONS" or response.status_code not in (200, 404):
         return response
-    answer = json.loads(response.get_data())
-    if not answer.get("files"):
-        return response
+    instead = flask.g.get("nsync_answer")
+    if instead is None and request.view_args:
+        instead = _answer_by(lambda tx: _instead_of_rucio(tx) or _with_public_files(tx, response))
+    return response if instead is None else response_headers(instead)
+
+
+def _answer_by(decide: Callable[[RucioTransaction], Optional[flask.Response]]) -> Optional[flask.Response]:
+    """Returns the answer that replaces Rucio's, if any. There is none before this Rucio has
+    joined."""
     try:
         with accounts.reading() as session:
-            shown, hidden = _shown_files(session, answer)
+            connection = session.connection()
+            if not inspect(connection).has_table(schema.named_value.name):
+                return None
+            charter, key = documents.in_effect(connection), token_key.load(connection)
+            me = charter.by_author(key.author) if charter is not None and key is not None else None
+            if charter is None or me is None:
+                return None
+            if connection.dialect.name == "postgresql":
+                connection.exec_driver_sql(f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'")
+            with scope_names.in_effect(connection):
+                return decide(RucioTransaction(session, charter, me))
+    except CannotTell as error:
+        return refusal(503, ServiceUnavailable(error.args[0]))
     except SQLAlchemyError as error:
-        LOG.warning("the files of %s:%s are not listed: %s", answer["scope"], answer["name"], error)
-        return refusal(503, ServiceUnavailable("this server cannot list the files now; try again later"))
-    if len(shown) < len(answer["files"]):
-        answer["files"] = shown
-        if hidden:
-            answer["incomplete"] = not_public(hidden)
-        if "files_summary" in answer:
-            answer["files_summary"].update(_summary(shown))
-        response.set_data(json.dumps(answer))
-    return response
+        LOG.warning("a reader got no answer for %r: %s", flask.request.path, error)
+        return refusal(503, ServiceUnavailable("this server cannot tell now what is public; try again later"))
 
 
-def _shown_files(session: Session, answer: dict[str, Any]) -> tuple[list[dict[str, Any]], int]:
+def _instead_of_rucio(tx: RucioTransaction) -> Optional[flask.Response]:
+    """Returns a list without what the gate refuses, or Rucio's own answer for an absent record."""
+    named = flask.request.view_args
+    if not named:
+        refused = Gate(tx).refused_rows()
+        return _list_without(tx, refused) if refused else None
+    try:
+        scope, name = did_paths.did_in(f"{named['scope']}/{named['name']}")
+    except InvalidObject:
+        return None  # Rucio refuses this name
+    if Gate(tx).admits_row(Did(swapped(scope), name)):
+        return None
+    absent: flask.Response = generate_http_error_flask(
+        404, OpenDataDataIdentifierNotFound(f"OpenData DID {scope}:{name} not found.")
+    )
+    return absent
+
+
+def _list_without(tx: RucioTransaction, refused: set[Did]) -> flask.Response:
+    """Returns the page of Rucio's list as if these rows were not PUBLIC, so that no page is
+    short."""
+    args, row = flask.request.args, models.OpenDataDid
+    limit, offset = args.get("limit", type=int), args.get("offset", 0, type=int)
+    is_refused = is_among(
+        tx.connection, literal_column("(scope || ':' || name)", Text), [":".join(names_of(did)) for did in refused]
+    )
+    is_listed = (row.state == OpenDataDIDState.PUBLIC) & ~is_refused
+    page = select(row.scope, row.name, row.state, row.created_at, row.updated_at).where(is_listed)
+    rows = tx.session.execute(page.order_by(row.updated_at, row.scope, row.name).limit(limit).offset(offset))
+    dids = [listed._asdict() for listed in rows]
+    total = tx.session.scalar(select(func.count()).where(is_listed))
+    return flask.Response(render_json(total=total, offset=offset, dids=dids), mimetype="application/json")
+
+
+def _with_public_files(tx: RucioTransaction, response: flask.Response) -> Optional[flask.Response]:
+    """Returns a record without the files that are not public; None if all are."""
+    answer = json.loads(response.get_data()) if response.status_code == 200 else {}
+    if not answer.get("files"):
+        return None
+    shown, hidden = _shown_files(tx, _did(answer), answer["files"])
+    if len(shown) == len(answer["files"]):
+        return None
+    answer["files"] = shown
+    if hidden:
+        answer["incomplete"] = not_public(hidden)
+    if "files_summary" in answer:
+        answer["files_summary"].update(_summary(shown))
+    return flask.Response(json.dumps(answer), mimetype="application/json")
+
+
+def _shown_files(tx: RucioTransaction, root: Did, files: list[dict[str, Any]]) -> tuple[list[dict[str, Any]], int]:
     """Returns the files that inherit the state of the listed DID, or are public by other ways, and
     the number of the others. Late files are no content yet, and are in neither.
 
     What cannot be shared is no matter of the federation, and stays as Rucio lists it.
     """
-    files: list[dict[str, Any]] = answer["files"]
-    connection = session.connection()
-    if not inspect(connection).has_table(schema.named_value.name):  # nsync's tables are not installed
+    is_shared = bool(tx.visibility(Audience.GUEST).above(root.scope, [root.name]))
+    if not is_shared and not tx.may_write_in(root.scope):
         return files, 0
-    charter, key = documents.in_effect(connection), token_key.load(connection)
-    me = charter.by_author(key.author) if charter is not None and key is not None else None
-    if charter is None or me is None:
-        return files, 0
-    if connection.dialect.name == "postgresql":
-        connection.exec_driver_sql(f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'")
-    with scope_names.in_effect(connection):
-        tx, root = RucioTransaction(session, charter, me), _did(answer)
-        is_shared = bool(tx.visibility(Audience.GUEST).above(root.scope, [root.name]))
-        if not is_shared and not tx.may_write_in(root.scope):
-            return files, 0
-        links = tx.rows.links_above(list(map(_did, files)))
-        if late := tx.late_among(links):
-            files = _without_late(files, root, links, late)
-        dids = list(map(_did, files))
-        public = _public_below(tx, root, set(dids), links - late) if is_shared else set(dids)
+    links = tx.rows.links_above(list(map(_did, files)))
+    if late := tx.late_among(links):
+        files = _without_late(files, root, links, late)
+    dids = list(map(_did, files))
+    public = _public_below(tx, root, set(dids), links - late) if is_shared else set(dids)
     shown = [file for did, file in zip(dids, files) if did in public]
     return shown, len(files) - len(shown)
 

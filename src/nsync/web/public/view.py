@@ -24,6 +24,7 @@ from nsync.rucio_bridge.completeness import current_sums
 from nsync.rucio_bridge.sums import ReaderSums, Sums
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.rows import document_of, metadata_of
+from nsync.web.public.gate import Gate
 
 QUERY_S_MAX = 15
 """How long PostgreSQL works on one query about a collection, and how long a request reads files
@@ -60,6 +61,11 @@ class PublicView:
         """Returns what decides which DIDs the audience sees."""
         return self._tx.visibility(self.audience)
 
+    @cached_property
+    def gate(self) -> Gate:
+        """Returns what decides whether a reader gets an answer."""
+        return Gate(self._tx)
+
     @property
     def catalogue(self) -> Catalogue:
         """Returns the catalogue, which has only shared values."""
@@ -95,16 +101,18 @@ class PublicView:
         return {"scope": self.rename(did.scope), "name": did.name}
 
     def locate(self, scope: str, name: str) -> Located:
-        """Finds a DID. Raises DataIdentifierNotFound, the same for a private and an absent one."""
+        """Finds a DID. Raises DataIdentifierNotFound, the same for a private and an absent one, and
+        for a reader CannotTell."""
         did = Did(self.rename(scope), name)
-        located = self.visibility.above(did.scope, [did.name])
-        if did in located:
-            return located[did]
-        if self.audience is Audience.READER:
-            if tombstone := self.tombstone(did):
-                raise RecordGone(tombstone)
-            raise DataIdentifierNotFound(f"{scope}:{name} is not among the public open data at {self.me}")
-        raise DataIdentifierNotFound(f"{scope}:{name} is not in the shared namespace at {self.me}")
+        if self.audience is not Audience.READER:
+            if located := self.visibility.above(did.scope, [did.name]).get(did):
+                return located
+            raise DataIdentifierNotFound(f"{scope}:{name} is not in the shared namespace at {self.me}")
+        if located := self.gate.admit(did):
+            return located
+        if tombstone := self.tombstone(did):
+            raise RecordGone(tombstone)
+        raise DataIdentifierNotFound(f"{scope}:{name} is not among the public open data at {self.me}")
 
     def tombstone(self, did: Did) -> Optional[dict[str, Any]]:
         """Returns the tombstone of a shared record that is SUSPENDED itself, if it has one."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Any
 
 import flask
 
 from nsync.records import doi, facets
 from nsync.web.public import access, records
+from nsync.web.public.gate import CannotTell
 from nsync.web.public.pages.rendering import render, search_link
 from nsync.web.public.view import PublicView
 
@@ -88,7 +90,10 @@ def _find(view: PublicView, typed: dict[str, str], after: str) -> dict[str, Any]
     if (did := re.fullmatch(r"([^\s:]+):(\S+)", text)) and search(scope=did[1], name=did[2], limit="1")["records"]:
         return {**search(scope=did[1], name=did[2], after=after, counts="true"), "numbered": []}
     results = search(text=text, after=after, counts="true")
-    numbered = search(record_id=text)["records"] if re.fullmatch("[0-9]{1,9}", text) and not after else []
+    numbered = []
+    if re.fullmatch("[0-9]{1,9}", text) and not after:
+        with suppress(CannotTell):  # the results say that they are incomplete
+            numbered = search(record_id=text)["records"]
     if numbered and numbered == results["records"][: len(numbered)]:  # it comes first anyway
         numbered = []
     return {**results, "numbered": numbered}
