@@ -306,6 +306,17 @@ def delete_json(
     _DELETE_JSON.run(session.connection(), gone)
 
 
+def clear_shared(session: Session, statements: Mapping[Did, DidStatements], rows: Mapping[Fact, Entry]) -> None:
+    """Clears the columns and JSON keys of DIDs that any instance has stated. All others were
+    written by local users, and stay."""
+    cleared: dict[Fact, Entry] = {}
+    for did, about in statements.items():
+        row = rows.get(did)
+        if isinstance(row, DidEntry):
+            cleared[did] = row.with_values({field: None for field, _ in row.meta if was_stated(about, did, field)})
+    write(session, cleared, rows)
+
+
 def with_local_keys(entry: Optional[Entry], row: Optional[Entry]) -> Optional[Entry]:
     """Returns `entry` with the metadata that only its row has."""
     if not isinstance(entry, DidEntry) or not isinstance(row, DidEntry):

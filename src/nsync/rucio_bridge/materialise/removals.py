@@ -7,7 +7,7 @@ own scopes, stay.
 What local rules, locks, replicas, attachments or users refer to stays too, and such DIDs are
 suspended. Each of these *leftover* rows gets a reason that names its local use, for the operator.
 `capture` never publishes them again by itself. If their home has withdrawn them, the reason says
-so, and the document is deleted.
+so, and the document and the shared metadata are deleted.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from nsync.core.namespace.fields import PUBLIC
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child_of, did_of, ends_of
 from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import opendata
+from nsync.rucio_access.tables import metadata, opendata
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
@@ -261,6 +261,9 @@ class Removal:
 
         withdrawn = withdrawals.covering(self.catalogue, first_use)
         opendata.delete_documents(self.session, withdrawn)
+        # An undo states the values in the home's rows again, so those stay.
+        if foreign := [did for did in withdrawn if not self._is_own(did)]:
+            metadata.clear_shared(self.session, self.catalogue.about(foreign), self.rows.read(foreign))
         reasons = {}
         for did, use in first_use.items():
             text = f"{did} left the shared namespace and stays here, suspended and unshared, since local {use} hold it"
