@@ -45,3 +45,19 @@ class PeerRecord(NamedTuple):
     nothing."""
     called_ms: Optional[int] = None
     """When the peer last sent a signed request; None if it has not, or if it answers itself."""
+
+    def waiting_position(self) -> Optional[str]:
+        """Returns a text that stays the same while the peer makes no progress with what it has
+        stored. It is None if nothing waits there, or if the peer cannot tell."""
+        report = self.compared
+        if self.failures or not self.heads or not self.version:
+            return None
+        if report is None:  # a node whose transactions fail sends none
+            return "no report"
+        if report.has_applied(self.heads):
+            return None
+        if not report.reached:  # then each change of the report counts as progress
+            return f"{report.applied.hex()} {report.pending}"
+        reached = dict(report.reached)
+        is_behind = any(head.seq > reached.get(head.author.hex(), head.seq) for head in self.heads)
+        return str(sum(reached.values())) if is_behind else None

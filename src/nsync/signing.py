@@ -45,9 +45,7 @@ class SigningKey:
             status = path.stat()
             seed = bytes.fromhex(decoded(path.read_bytes()).strip())
         except FileNotFoundError as error:
-            raise ConfigError(
-                f"key file {path} does not exist; 'nsync init' makes it, or 'nsync charter keygen FILE'"
-            ) from error
+            raise ConfigError(f"key file {path} does not exist; 'nsync charter keygen FILE' makes a new key") from error
         except OSError as error:
             raise ConfigError(f"key file {path} cannot be read: {error.strerror}") from error
         except ValueError as error:

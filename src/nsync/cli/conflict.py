@@ -13,9 +13,10 @@ from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json, fail, stream_json, warn
+from nsync.errors import some_of
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.parked import Batch, ParkedFact
-from nsync.store.parked_codes import BatchKind
+from nsync.store.parked_codes import LOCK_ADVICE, BatchKind
 
 if TYPE_CHECKING:
     from nsync.curation.conflicts import OpenConflict, Unresolved
@@ -179,7 +180,9 @@ def _print_list(unresolved: Unresolved, all_: bool) -> None:
     for batch, batch_facts in groupby(unresolved.leftovers(), key=lambda parked_fact: parked_fact.batch):
         click.echo(f"no longer shared, but still in this Rucio (batch '{batch}'):")
         _print_first((parked_fact.reason for parked_fact in batch_facts), all_)
-    if unresolved.has_unwritten:
+    if unresolved.locked:
+        click.echo(f"parked for a lock ({some_of(unresolved.locked)}): {LOCK_ADVICE}")
+    if unresolved.has_misfits:
         click.echo(
             "'nsync conflict show BATCH' shows details, and 'nsync conflict accept BATCH --partial' writes the"
             " part that fits"

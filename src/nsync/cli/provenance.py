@@ -83,8 +83,10 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
 @_limit_option
 @json_option()
 def did_status(did: str, limit: int, json_: bool) -> None:
-    """Show which instances have received the changes of DID (SCOPE:NAME, or a DOI), and its state
-    here.
+    """Show where the changes of DID (SCOPE:NAME, or a DOI) are in effect, and its state here.
+
+    "last change" is "in effect" if an instance reports that it has written all changes into its
+    Rucio. Otherwise it is "only stored" or "unknown", and a line below the table says why.
 
     "has (reported)" counts the changesets that an instance has by its own last report. "has seen
     (signed)" counts those for which a signature of that instance proves it. The lines below the

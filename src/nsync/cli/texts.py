@@ -102,17 +102,21 @@ def did_title(status: DidStatus) -> str:
 
 
 def did_table(status: DidStatus) -> TextTable:
-    """Returns how many of the changesets about a DID each instance has."""
+    """Returns how many of the changesets about a DID each instance has, and their effect."""
     total, rows = status.progress.changesets, []
     for name, progress in sorted(status.progress.instances.items()):
         has = "?" if progress.has is None else f"{progress.has} of {total}"
-        here = f"{total} of {total} (here)"
-        rows.append((name, str(progress.said), here if name == status.instance else has, f"{progress.saw} of {total}"))
-    return TextTable(("instance", "made", "has (reported)", "has seen (signed)"), rows)
+        if name == status.instance:
+            has = f"{total} of {total} (here)"
+        rows.append((name, progress.effect, str(progress.said), has, f"{progress.saw} of {total}"))
+    return TextTable(("instance", "last change", "made", "has (reported)", "has seen (signed)"), rows)
 
 
 def did_lines(status: DidStatus) -> Iterator[str]:
     """Yields what this instance has of a DID, and what is wrong with it."""
+    for name, progress in sorted(status.progress.instances.items()):
+        if progress.why:
+            yield f"{progress.effect} at {name}: {progress.why}"
     yield f"shown: {status.shown or 'nothing'}"
     if status.opendata == SUSPENDED:
         listing = "may still show it here, as rows are parked" if status.parked else "leaves it out"

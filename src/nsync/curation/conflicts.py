@@ -26,11 +26,12 @@ from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.lock_holders import locked_batches
 from nsync.rucio_bridge.parked import ParkedFact
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.logs import progress
-from nsync.store.parked_codes import BatchKind
+from nsync.store.parked_codes import LOCK_ADVICE, BatchKind
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import reading
@@ -196,6 +197,7 @@ class Unresolved:
         self._tx, self._name = tx, name
         self._all_batches = parked.summary(tx.session)
         self.instance = tx.me.name
+        self.locked = locked_batches(tx.connection)
         self.conflicts = listing(tx, name)
         self.batches = self._counts()
         """How many of these facts each batch has, the oldest batch first."""
@@ -244,9 +246,10 @@ class Unresolved:
         return sum(batch.facts - batch.causes for batch in self._all_batches.values())
 
     @property
-    def has_unwritten(self) -> bool:
-        """Tells whether any batch waits to be written."""
-        return any(batch.kind is not BatchKind.LEFTOVER for batch in self._all_batches.values())
+    def has_misfits(self) -> bool:
+        """Tells whether any batch waits to be written for another reason than a lock."""
+        batches = self._all_batches.items()
+        return any(batch.kind is not BatchKind.LEFTOVER and name not in self.locked for name, batch in batches)
 
     # ---- in detail
 
@@ -276,7 +279,9 @@ class Unresolved:
         for parked_fact in parked.listing(session, batch):
             kinds[type(parked_fact.fact).__name__.lower()] += 1
             stay += parked_fact.fact in causes or not causes.isdisjoint(ends_of(parked_fact.fact))
-        if summary.kind is BatchKind.WHOLE:
+        if batch in self.locked:
+            would = LOCK_ADVICE
+        elif summary.kind is BatchKind.WHOLE:
             would = (
                 f"'nsync conflict accept \"{batch}\" --partial' would write about {summary.facts - stay} and leave"
                 f" {stay}; --dry-run shows which"

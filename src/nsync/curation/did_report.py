@@ -12,24 +12,24 @@ from typing import Any, NamedTuple, Optional
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.readings import shown
-from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, Fact, fact_of, key_bytes
 from nsync.curation import provenance
 from nsync.curation.conflicts import conflict_json
 from nsync.curation.did_list import can_be_stored
-from nsync.curation.provenance import DidHistory, DidProgress, StatementReport
+from nsync.curation.provenance import IN_EFFECT, STORED, UNKNOWN, DidHistory, DidProgress, Effect, StatementReport
 from nsync.errors import NsyncError, some_of
 from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import CurrentVerdicts
 from nsync.rucio_bridge.drift import Comparison, Difference
-from nsync.store import withheld
+from nsync.rucio_bridge.drift.compare import UNHEARD, UNPUBLISHED
+from nsync.store import schema, withheld
 from nsync.store.comparisons import Verdict
-from nsync.store.logs.progress import believed_heads
+from nsync.store.parked_codes import BatchKind
 from nsync.store.peers import peer_table
 from nsync.store.withheld import Withheld
 from nsync.wording import hint
@@ -212,13 +212,16 @@ def _log(tx: RucioTransaction, did: Did, history: DidHistory) -> DidLog:
 def _status(tx: RucioTransaction, did: Did, history: DidHistory) -> DidStatus:
     entry = tx.catalogue.entries([did]).get(did)
     assert entry is None or isinstance(entry, DidEntry)
+    facts = _facts(did, history)
+    differences = list(Comparison(tx).differences_of(facts))
+    effects = _known_effects(tx, facts, differences)
     return DidStatus(
         did=did,
         instance=tx.me.name,
-        progress=provenance.did_progress(tx.catalogue, did, history, _peer_heads(tx)),
+        progress=provenance.did_progress(tx.catalogue, did, history, peer_table.load(tx.connection), effects),
         shown=None if entry is None else shown(entry.identity),
         opendata=None if entry is None else entry.opendata,
-        differences=list(Comparison(tx).differences_of(_facts(did, history))),
+        differences=differences,
         has_row=did in tx.rows.read([did]),
         parked=_parked(tx, did, history),
         verdict=None if entry is None else CurrentVerdicts(tx)({did: entry}).get(did),
@@ -237,7 +240,13 @@ def _parked(tx: RucioTransaction, did: Did, history: DidHistory) -> dict[str, st
     return {str(fact): reasons[fact] for fact in sorted(reasons, key=key_bytes)}
 
 
-def _peer_heads(tx: RucioTransaction) -> dict[str, Optional[list[Head]]]:
-    """Returns the heads that each peer reported, if they can be believed."""
-    records = [record for record in peer_table.load(tx.connection) if record.heads is not None]
-    return {record.name: believed_heads([record], tx.charter) or None for record in records}
+def _known_effects(tx: RucioTransaction, facts: set[Fact], differences: list[Difference]) -> dict[str, Effect]:
+    """Returns the effect here, and that at the peers while the last change is in no log."""
+    effects = {}
+    if any(difference.standing in (UNHEARD, UNPUBLISHED) for difference in differences):
+        unpublished = Effect(UNKNOWN, "a change here is not published yet")
+        effects = {instance.name: unpublished for instance in tx.charter.instances}
+    is_parked = parked.coded_reasons(tx.connection, facts, schema.parked.c.kind != BatchKind.LEFTOVER.value)
+    if is_parked or waiting_states.among(tx.connection, facts):
+        return {**effects, tx.me.name: Effect(STORED, "rows are parked or postponed here")}
+    return {**effects, tx.me.name: Effect(IN_EFFECT)}

@@ -21,10 +21,13 @@ from nsync.core.log.heads import Head
 from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.keys import Attribute, Did, Key, ends_of, fact_of, key_of
 from nsync.crdt.clock import Stamp
+from nsync.peer_record import PeerRecord
+from nsync.peer_texts import is_changeset
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END
 from nsync.store.logs.branches import Branches
+from nsync.store.logs.progress import believed_heads
 
 _ABOUT, _SEGMENT = schema.about.c, schema.segment.c
 
@@ -131,6 +134,17 @@ def _concerns(key: Key, did: Did) -> bool:
 # ---- how far the instances are
 
 
+IN_EFFECT, STORED, UNKNOWN = "in effect", "only stored", "unknown"
+
+
+class Effect(NamedTuple):
+    """Tells whether the changes of a DID are written into the Rucio of an instance."""
+
+    state: str
+    """IN_EFFECT, STORED or UNKNOWN."""
+    why: str = ""
+
+
 class InstanceProgress(NamedTuple):
     """Tells how far an instance is with the changesets that have statements about a DID."""
 
@@ -140,6 +154,9 @@ class InstanceProgress(NamedTuple):
     """How many of them the instance reported to have; None if it reported nothing."""
     saw: int
     """How many of them are in the past of its newest changeset that is here."""
+    effect: str
+    why: str
+    """The fields of its `Effect`."""
 
 
 class DidProgress(NamedTuple):
@@ -153,26 +170,59 @@ class DidProgress(NamedTuple):
 
 
 def did_progress(
-    state: Catalogue, did: Did, history: DidHistory, peer_heads: Mapping[str, Optional[Sequence[Head]]]
+    state: Catalogue, did: Did, history: DidHistory, peers: Sequence[PeerRecord], known: Mapping[str, Effect]
 ) -> DidProgress:
-    """Returns how far each instance of the charter is. `peer_heads` are the heads that each peer
-    reported, if they can be believed."""
+    """Returns how far each instance of the charter is. `known` has the effects that do not follow
+    from the reports of `peers`, such as that here."""
     branches = state.branches
     ends = sorted({_end(state, position) for position in history.positions})
     saw = {instance.name: _seen_by(branches, instance) for instance in branches.charter.instances}
     home = branches.charter.home(did.scope)
     seen = [] if home is None else _seen_by(branches, home)
     acknowledged = sum(_includes(branches, seen, end) for end in ends)
+    records = {record.name: record for record in peers}
     instances = {}
     for instance in branches.charter.instances:
         authors = {key.author for key in instance.keys}
-        heads = peer_heads.get(instance.name)
+        record = records.get(instance.name, PeerRecord(instance.name))
+        heads = believed_heads([record], branches.charter) or None
+        effect = known.get(instance.name) or _effect_at(branches, record, ends)
         instances[instance.name] = InstanceProgress(
             said=sum(branches.by_id[end.branch].author in authors for end in ends),
             has=None if heads is None else sum(_has(branches, heads, end) for end in ends),
             saw=sum(_includes(branches, saw[instance.name], end) for end in ends),
+            effect=effect.state,
+            why=effect.why,
         )
     return DidProgress(len(ends), acknowledged, instances)
+
+
+def _effect_at(branches: Branches, peer: PeerRecord, ends: Sequence[LogPosition]) -> Effect:
+    """Reads from a peer's last answer whether the changesets with these `ends` are in effect."""
+    report = peer.compared
+    if peer.failures or peer.heads is None:
+        return Effect(UNKNOWN, "no exchange with it works")
+    if not all(_has(branches, peer.heads, end) for end in ends):
+        return Effect(UNKNOWN, "it has not confirmed that it has received all changes")
+    if report is None:
+        return Effect(UNKNOWN, "it has received all changes, but does not report what it has applied")
+
+    has_applied_all, reached = report.has_applied(peer.heads), dict(report.reached)
+    for end in ends:
+        author = branches.by_id[end.branch].author
+        for batch, reason in report.parked:
+            if is_changeset(batch, branches.charter.name_of(author), end.seq):
+                return Effect(STORED, f"it has parked {batch}: {reason or 'ask its operator why'}")
+        # A seq alone does not say which branch of a log is applied.
+        has_reached = len(branches.of(author)) == 1 and reached.get(author.hex(), 0) >= end.seq
+        if not has_applied_all and not has_reached:
+            return Effect(STORED, "it has not confirmed that it has applied all changes")
+    # A peer names only its newest batches, and a batch can take in the facts of any other one.
+    if report.parked or report.unwritten:
+        return Effect(
+            UNKNOWN, "it has parked or postponed changes; this command there shows whether these are among them"
+        )
+    return Effect(IN_EFFECT)
 
 
 def _end(state: Catalogue, position: LogPosition) -> LogPosition:

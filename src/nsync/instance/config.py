@@ -7,6 +7,7 @@ Every mistake is a ConfigError that names the option, its value, and what it sho
 from __future__ import annotations
 
 import re
+import shlex
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
@@ -140,7 +141,7 @@ def read(charter: Optional[Charter] = None) -> Settings:
     A restored database first gets the documents and the anchor that lie beside the key.
     """
     name, key_path = options.text("instance"), Path(options.text("key"))
-    key = SigningKey.load(key_path)
+    key = _instance_key(key_path)
     charter, newest = (charter, charter) if charter is not None else _charters(key_path)
     # A new key may be listed only in a manifest that the node has not put in effect yet.
     me = _myself(charter, name, key.public) or _signer(newest, name, key)
@@ -149,6 +150,21 @@ def read(charter: Optional[Charter] = None) -> Settings:
     certificate = _certificate(newest.by_name(name) or me)
     fields = {**_options(charter, me), **certificate, "readers": read_readers_port()}
     return Settings(me=me, charter=charter, key=key, key_file=key_path, **fields)
+
+
+def _instance_key(path: Path) -> SigningKey:
+    """Reads the key of this instance. Raises ConfigError."""
+    try:
+        return SigningKey.load(path)
+    except ConfigError as error:
+        if not isinstance(error.__cause__, FileNotFoundError):
+            raise
+        file = shlex.quote(str(path))
+        raise ConfigError(
+            f"key file {path} does not exist. Copy it from the node's host or from a backup. If it is lost, run"
+            f" 'nsync charter keygen {file}' and then 'nsync key rotate --to {file}', which needs the root key."
+            " Only a new instance gets its key from 'nsync init'"
+        ) from error
 
 
 def read_for_new_charter(running: Settings) -> Settings:
@@ -202,7 +218,7 @@ def read_public() -> PublicSettings:
 def require_key(connection: Connection) -> None:
     """Raises ConfigError unless the node could start with its key file. Writes nothing."""
     name, path = options.text("instance"), Path(options.text("key"))
-    key = SigningKey.load(path)
+    key = _instance_key(path)
     _signer(saved_charter.merged(documents.known(connection), path).charter(), name, key)
 
 

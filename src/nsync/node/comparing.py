@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Optional
 
-from sqlalchemy import Connection, func, select, text
+from sqlalchemy import Connection, exists, func, select, text
 
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter
@@ -27,9 +27,9 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
-from nsync.store import comparisons, schema
+from nsync.store import backlog, comparisons, schema
 from nsync.store.logs import progress
-from nsync.store.parked_codes import POLICIES
+from nsync.store.parked_codes import POLICIES, BatchKind
 from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
@@ -47,6 +47,8 @@ LOOK_S = 5.0
 """How often it looks without a reason: another process may have marked a collection."""
 VALID_S_MAX = 300.0
 """After how long it makes a whole round, although nothing seems to have changed."""
+REPORT_S = 15.0
+"""How often a node that is too busy to compare renews its report, so that peers see progress."""
 WATCH_S = 60.0
 """For how long after a peer has failed it makes one at every second look. Nothing else tells it
 when the copies there stop counting, or count again."""
@@ -57,6 +59,7 @@ further rows due, such as those of the datasets in a container."""
 REASON_CHARS_MAX = 300
 """How much of the reason of a parked batch a peer is told."""
 
+_ANY_PARKED = select(exists().where(schema.parked.c.kind.in_([BatchKind.WHOLE.value, BatchKind.PARTIAL.value])))
 _QUEUES = (schema.sums, schema.comparison, schema.dataset)
 _DUE_ROWS = select(
     *(select(func.count()).select_from(table).where(text("due > 0")).scalar_subquery() for table in _QUEUES)
@@ -126,20 +129,23 @@ class Comparing:
     async def _wait_while_busy(self) -> None:
         """Waits while users write steadily, or changesets wait. Many inventories then share one
         changeset."""
-        began_s = time.monotonic()
+        began_s = reported_s = time.monotonic()
         while not self._is_behind:
             now_s = time.monotonic()
             wait_s = min(self._pace.busy_s(now_s), began_s + self._pace.patience_s - now_s)
             if wait_s <= 0:
                 return
-            await asyncio.sleep(wait_s)
+            if now_s - reported_s >= REPORT_S:
+                await self._renew_report()
+                reported_s = now_s
+            await asyncio.sleep(min(wait_s, REPORT_S))
 
     async def _is_last_round_valid(self) -> bool:
         """Tells by two statements whether a round would find nothing new."""
         report, now_s = self._gossip.status_report, time.monotonic()
         if any(peer.failures for peer in self._gossip.status()) or now_s - self._gossip.failed_s < WATCH_S:
             self._valid_until_s = min(self._valid_until_s, now_s + LOOK_S)
-        if report is None or report.pending or report.parked or now_s >= self._valid_until_s:
+        if report is None or report.pending or report.unwritten or now_s >= self._valid_until_s:
             return False
 
         def read() -> bool:
@@ -158,12 +164,17 @@ class Comparing:
             compared = [] if results is None else [result.did for result in results.compared]
             await self._threads.run(self._refresh_listings, compared)
 
+        longest_queue = await self._renew_report()
+        self._is_behind = results is not None and longest_queue >= COLLECTIONS_MAX
+        return results is not None and longest_queue > 0
+
+    async def _renew_report(self) -> int:
+        """Reads again what peers are told. Returns the length of the longest queue."""
         report, longest_queue = await self._threads.run(self._read_status_report)
         self._gossip.status_report = report
         if self._changed.is_set():  # the new report has replaced the one that `wake` marked as pending
             self.wake()
-        self._is_behind = results is not None and longest_queue >= COLLECTIONS_MAX
-        return results is not None and longest_queue > 0
+        return longest_queue
 
     async def _record(self, results: FollowUp) -> None:
         began_s = time.monotonic()
@@ -206,14 +217,19 @@ def status_report_of(
     is_busy = progress.has_work(connection) or bool(audit.pending(connection))
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
     causes = _newest_parked(connection, charter)
+    log = Transaction(connection, charter)
+    applied = backlog.applied_seqs(log.branches)
+    authors = [key.author for instance in charter.instances for key in instance.keys if key.ends is None]
     return PeerStatusReport(
-        applied=heads_digest(Transaction(connection, charter).stored_heads()),
+        applied=heads_digest(log.stored_heads()),
         pending=max(tally.due, 1) if is_busy else tally.due,
         uncompared=tally.unstated + tally.hidden,
         incomplete=tally.faulty,
         examples=tuple((str(did), verdict.cause) for did, verdict in examples),
         parked=tuple((cause.changeset, cause.reason_for_peers[:REASON_CHARS_MAX]) for cause in causes),
         parked_codes=tuple((cause.changeset, cause.code.value) for cause in causes if POLICIES[cause.code].is_public),
+        reached=tuple((author.hex(), applied.get(author, 0)) for author in authors),
+        unwritten=bool(connection.scalar(_ANY_PARKED) or backlog.load(connection).waiting_scopes),
     )
 
 

@@ -71,6 +71,9 @@ POLICIES = {
 }
 
 
+LOCK_ADVICE = "the node writes the rows once they are free; 'nsync doctor' names the process that locks them"
+
+
 class Reason(NamedTuple):
     """Says why a fact is parked. The text also says what resolves it."""
 

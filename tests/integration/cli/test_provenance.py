@@ -49,6 +49,13 @@ def said(site: Site, *arguments: str, code: int = 0) -> Any:
     return json.loads(done.stdout)
 
 
+def effects(status: Any) -> dict[str, str]:
+    """Takes the effects out of the output of `did status`, so that the numbers remain."""
+    for instance in status["instances"].values():
+        assert bool(instance.pop("why")) == (instance["effect"] != "in effect")
+    return {name: instance.pop("effect") for name, instance in status["instances"].items()}
+
+
 def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_code(sites: list[Site]) -> None:
     _, cms = sites
     clean = said(cms, "diff")
@@ -114,6 +121,7 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     assert (only["did"], only["type"], only["opendata"], only["home"]) == ("cms:c1", "DATASET", "PUBLIC", "cms")
 
     whole = said(cms, "did", "status", "atlas:d1")
+    assert effects(whole) == {"atlas": "unknown", "cms": "in effect", "belle2": "unknown"}
     count = whole["changesets"]
     assert count == whole["acknowledged"] == 3 and whole["here"]["row"] and whole["here"]["differences"] == []
     assert whole["instances"]["atlas"] == {"said": 3, "has": 3, "saw": 3} and whole["instances"]["belle2"] == {
@@ -123,6 +131,7 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     }
     assert whole["instances"]["cms"]["saw"] == 3
     fresh = said(cms, "did", "status", "atlas.shared:open")
+    assert effects(fresh)["atlas"] == "unknown"
     assert (fresh["changesets"], fresh["acknowledged"]) == (2, 1) and fresh["instances"]["atlas"] == {
         "said": 1,
         "has": 1,

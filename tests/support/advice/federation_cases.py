@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments
+from nsync.core.charter import amendments, prefixes
 from nsync.core.charter.charter import Place
 from nsync.core.charter.documents import key_entry
 from nsync.core.log.branches import LogPosition
@@ -75,6 +76,28 @@ def peer_of_the_first_release(bed):
     PeerTable(bed.atlas.engine).save([PeerRecord("cms", version="")])
     assert "0.2.0" in bed.advice(bed.atlas, "old-member").paste("nsync peer list", codes=(0, 5))
     bed.atlas.serve()
+
+
+@cures("held-lock", is_slow=True)
+def migration_at_a_peer(bed):
+    data = bed.published()
+
+    def effect():
+        return json.loads(bed.atlas.says("did", "status", data.did, "--json"))["instances"]["cms"]["effect"]
+
+    with bed.cms.engine.connect() as dba:
+        dba.exec_driver_sql("SET LOCAL lock_timeout = 0; LOCK TABLE dids_opendata IN SHARE MODE")
+        ending = f"pg_terminate_backend({dba.exec_driver_sql('SELECT pg_backend_pid()').scalar()})"
+        bed.atlas.set_open_data(data.scope, data.name, OpenDataDIDState.SUSPENDED)
+        bed.public.remove(data)
+        # The home is told whether cms parks the change or cannot apply it.
+        codes = {"peer-stalled", "parked-at-peer"}
+        told = bed.wait(lambda: codes & {problem["code"] for problem in bed.atlas.status()["problems"]}, bed.said)
+        assert ending in bed.advice(bed.atlas, min(told)).paste("nsync doctor", at=bed.cms, codes=(4,))
+        assert effect() != "in effect"
+        dba.exec_driver_sql("LOCK TABLE dids_opendata")
+        assert ending in bed.advice(bed.cms, "held-lock")
+    bed.wait(lambda: effect() == "in effect", bed.said)
 
 
 # ---- clocks
@@ -209,6 +232,19 @@ def newest_key_is_lost(bed):
     bed.advice(bed.atlas, "closed-key").paste("nsync key rotate")
 
 
+@cures("key-file", is_slow=True)
+def key_file_is_lost(bed):
+    bed.published()
+    bed.atlas.stop()
+    bed.atlas.key_file.unlink()
+    bed.publish()
+    advice = bed.advice(bed.atlas, "key-file")
+    assert advice.command("nsync key rotate") in bed.atlas.says("key", "rotate", "--yes", code=1)
+    advice.paste("nsync charter keygen")
+    advice.paste("nsync key rotate")
+    bed.atlas.serve()
+
+
 @cures("old-key", is_slow=True)
 def unfinished_rotation(bed):
     new = key("second key")
@@ -332,6 +368,30 @@ def scope_without_a_home(bed):
     bed.advice(bed.atlas, "outside-prefixes").paste("nsync init --scope")
     assert "cms" in bed.advice(bed.atlas, "unsigned").paste("nsync charter show")
     bed.advice(bed.cms, "approval").paste("nsync approve").paste("nsync approve atlas")
+
+
+@cures("lost-version", "outside-prefixes", is_slow=True)
+def two_prefixes_at_once(bed):
+    known, versions = bed.atlas.known(), {}
+    for at in (bed.atlas, bed.cms):
+        entry = prefixes.entry_with(known, at.name, [f"more{at.name}."], [f"10.1/{at.name}"], [])
+        versions[at] = (
+            amendments.charter_with(known, [entry]).with_signature(bed.atlas.root).with_signature(bed.cms.root)
+        )
+    winner, loser = sorted(versions, key=lambda at: versions[at].hash)
+    loser.learn(versions[loser])
+    loser.add_scope(scope := f"more{loser.name}.open")
+    bed.publish(loser, scope=scope)
+    bed.wait_for_data()
+    winner.learn(versions[winner])
+    advice = bed.advice(loser, "lost-version")
+    bed.wait(lambda: not loser.shows(scope), bed.said)
+    bed.publish(loser, scope=scope)
+    assert bed.advice(loser, "outside-prefixes").command("nsync init") == advice.command("nsync init")
+    assert "lost-version" not in str(winner.status())
+    advice.paste("nsync init")
+    bed.approve(winner, loser.name)
+    assert f"more{loser.name}." in winner.known().member(loser.name).scopes
 
 
 @cures("other-charter", is_alone=True, is_slow=True)

@@ -11,12 +11,14 @@ so more than half of the members must sign it.
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Optional
+from typing import Any, NamedTuple, Optional
 
 from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.quorum import has_signed
 from nsync.errors import ConfigError
 from nsync.wording import quoted
 
@@ -106,6 +108,51 @@ def amended_members(document: Document, known: KnownDocuments) -> set[str]:
         if not is_overtaken:
             amended.add(name)
     return amended
+
+
+class LostPrefixes(NamedTuple):
+    """The change of a member's prefixes in a version that has lost against a concurrent one."""
+
+    version: int
+    scopes: tuple[str, ...]
+    dois: tuple[str, ...]
+    removed_dois: tuple[str, ...]
+
+    @property
+    def command(self) -> str:
+        """Returns the command that proposes the change again."""
+        words = ["nsync", "init"]
+        for option, prefixes in (("--scope", self.scopes), ("--doi", self.dois), ("--remove-doi", self.removed_dois)):
+            for prefix in prefixes:
+                words += [option, prefix]
+        return shlex.join(words)
+
+
+def lost_prefixes(known: KnownDocuments, organisation: str) -> list[LostPrefixes]:
+    """Returns the changes of a member's prefixes that had a majority and are not in effect, until
+    its entry changes. Prefixes that are taken now are left out, since no vote can add them."""
+    member = known.member(organisation)
+    if member is None:
+        return []
+    members = known.charter().organisations
+    other_scopes = [scope for other in members if other.name != organisation for scope in other.scopes]
+    other_dois = [doi.upper() for other in members if other.name != organisation for doi in other.dois]
+    changes = []
+    for digest in sorted(known.lines.versions.keys() - set(known.charter_chain())):
+        version, document = known.lines.versions[digest], known.document(digest)
+        wanted = version.organisation(organisation)
+        if wanted is None or not has_signed(document, member) or organisation not in amended_members(document, known):
+            continue
+        scopes = tuple(new for new in wanted.scopes if new not in member.scopes and not _overlaps(new, other_scopes))
+        dois = tuple(new for new in wanted.dois if new not in member.dois and not _overlaps(new.upper(), other_dois))
+        removed_dois = tuple(doi for doi in member.dois if doi not in wanted.dois)
+        if scopes or dois or removed_dois:
+            changes.append(LostPrefixes(version.version, scopes, dois, removed_dois))
+    return changes
+
+
+def _overlaps(prefix: str, others: Iterable[str]) -> bool:
+    return any(prefix.startswith(other) or other.startswith(prefix) for other in others)
 
 
 def entries_of(charter: Document) -> dict[str, ListedEntry]:

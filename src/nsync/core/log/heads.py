@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple, Optional
 
-from nsync.core.charter.charter import ID_BYTES, Place
+from nsync.core.charter.charter import ID_BYTES, Instance, Place
 from nsync.core.log.segment import NO_HASH
 from nsync.core.namespace import codec
 from nsync.peer_texts import is_batch_of
@@ -113,9 +113,10 @@ class PeerStatusReport(NamedTuple):
     exchange, and is in no log. The names of the fields are the keys on the wire."""
 
     applied: bytes
-    """The `heads_digest` of the heads that it has applied, 16 bytes."""
+    """The `heads_digest` of the heads that it has stored, 16 bytes. They are known to be applied
+    only if `pending` is 0."""
     pending: int
-    """How many public collections it has still to compare."""
+    """How many public collections it has still to compare; at least 1 while it has other work."""
     uncompared: int
     """How many it cannot compare, because their home states nothing."""
     incomplete: int
@@ -129,6 +130,20 @@ class PeerStatusReport(NamedTuple):
     parked_codes: tuple[tuple[str, str], ...] = ()
     """The names of these batches, each with the code of its reason. Older nodes send none."""
     withdrawn: Optional[WithdrawnHoldings] = None
+    reached: tuple[tuple[str, int], ...] = ()
+    """The authors of valid keys in hex, each with the seq up to which its log is applied. A caller
+    is told only of its own logs. Programs, and nodes up to 0.5.0, send none."""
+    unwritten: bool = False
+    """Whether any applied change is parked or postponed, also one that `parked` does not name."""
+
+    def for_caller(self, caller: Instance) -> PeerStatusReport:
+        """Returns the report as one peer gets it, so that it does not grow with the federation."""
+        authors = {key.author.hex() for key in caller.keys}
+        return self._replace(reached=tuple((author, seq) for author, seq in self.reached if author in authors))
+
+    def has_applied(self, heads: Iterable[Head]) -> bool:
+        """Tells whether the report proves that exactly these heads are applied."""
+        return not self.pending and self.applied == heads_digest(heads)
 
     def parked_of(self, instance: str) -> tuple[Optional[tuple[str, str]], str]:
         """Returns the item of `parked` that concerns `instance`, if any, and its code or ""."""

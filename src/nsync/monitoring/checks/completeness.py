@@ -9,10 +9,11 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from shlex import quote
 
-from nsync.core.namespace.keys import Did
+from nsync.core.charter.prefixes import lost_prefixes
+from nsync.core.namespace.keys import Did, scope_of
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_bridge import completeness
-from nsync.store import comparisons, withheld
+from nsync.store import comparisons, documents, withheld
 from nsync.store.catalogue import rules_version
 from nsync.store.comparisons import WITHOUT_BYTES
 from nsync.wording import age
@@ -132,10 +133,20 @@ def withheld_values(subject: Subject) -> Iterator[Fault]:
 def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:
     count = withheld.count(subject.connection, codes)
     named = list(islice(withheld.listing(subject.connection, codes, NAMED_MAX), NAMED_MAX)) if count else []
-    yield from (Fault.advising(str(withheld_value), f"To do: {withheld_value.fix}") for withheld_value in named)
+    for withheld_value in named:
+        yield Fault.advising(str(withheld_value), f"To do: {_fix_of_withheld(subject, withheld_value)}")
     if (more := count - len(named)) > 0:
         at_least = "at least " if count == withheld.COUNT_MAX else ""
         yield Fault(f"{at_least}{more} more are withheld", things=more, is_rest=True)
+
+
+def _fix_of_withheld(subject: Subject, value: withheld.Withheld) -> str:
+    """Returns what to do. A scope that has lost its home needs its whole prefix back."""
+    if value.code == withheld.NO_HOME:
+        for lost in lost_prefixes(documents.known(subject.connection), subject.settings.me.organisation):
+            if (scope_of(value.fact) or "").startswith(lost.scopes):
+                return f"version {lost.version} of the charter has lost; propose its prefix again with '{lost.command}'"
+    return value.fix
 
 
 def old_members(subject: Subject) -> Iterator[Fault]:

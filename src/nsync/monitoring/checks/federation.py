@@ -9,6 +9,7 @@ from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import MANIFEST, CharterBody
 from nsync.core.charter.listed_keys import unlisted_keys
+from nsync.core.charter.prefixes import lost_prefixes
 from nsync.core.charter.roots import has_new_heir, heir_of, needs_manifest
 from nsync.core.charter.splits import member_changes, unsettled_lines
 from nsync.errors import some_of
@@ -260,6 +261,16 @@ def approvals(subject: Subject) -> Iterator[Fault]:
 def unsigned(subject: Subject) -> Iterator[Fault]:
     """Finds the proposals that this organisation has signed, and others have not."""
     return map(Fault, subject.report.unsigned)
+
+
+def lost_versions(subject: Subject) -> Iterator[Fault]:
+    """Finds the changes of this organisation's prefixes that a concurrent version has undone."""
+    for lost in lost_prefixes(documents.known(subject.connection), subject.settings.me.organisation):
+        yield Fault(
+            f"version {lost.version} of the charter, which changed your prefixes, has lost against a concurrent"
+            " version. Propose the change again, and ask the members to approve it",
+            lost.command,
+        )
 
 
 def narrow_majority(subject: Subject) -> Iterator[Fault]:

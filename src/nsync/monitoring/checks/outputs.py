@@ -19,13 +19,15 @@ from nsync import metrics
 from nsync.importing.remote.checks import sources
 from nsync.instance.checks import Needs, Subject
 from nsync.instance.state import Problem, StatusReport
-from nsync.monitoring.checks.table import Cost, HealthCheck, run_checks
+from nsync.monitoring.checks import locks
+from nsync.monitoring.checks.table import CHECKS, Cost, HealthCheck, run_checks
 from nsync.preservation.copies import checks
 from nsync.preservation.copies import tables as copies
 from nsync.rucio_access.host import release
 from nsync.signing import verify
 from nsync.store import comparisons, documents
 from nsync.store.logs import damage
+from nsync.store.sql.lock_waits import is_lock_timeout
 from nsync.transport.http.health import Reasons
 
 _LISTED = {"damaged-segment": "damaged", "corrected-log": "corrected"}
@@ -108,11 +110,25 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
     with engine.connect() as connection:
         subject = Subject(connection, now_ms)
         subject.corrected, subject.reads_config = corrected, True
-        by_check = _for_installed_rucio(run_checks(subject, Cost.SLOW))
+        by_check = _for_installed_rucio(_run_all_checks(subject))
     by_name: dict[str, dict[HealthCheck, list[Problem]]] = {}
     for check, problems in by_check.items():
         by_name.setdefault(check.doctor or check.code, {})[check] = problems
     return [finding for name, results in by_name.items() for finding in _findings(name, results)]
+
+
+def _run_all_checks(subject: Subject) -> dict[HealthCheck, list[Problem]]:
+    """Runs the checks of `doctor`. If a table cannot even be read, it reports only who locks it."""
+    try:
+        return run_checks(subject, Cost.SLOW)
+    except Exception as error:
+        if not is_lock_timeout(error):
+            raise
+        subject.connection.rollback()
+        check = CHECKS["held-lock"]._replace(find=locks.unreadable_tables)
+        if not (problems := check.run(subject)):
+            raise
+        return {check: problems}
 
 
 def _for_installed_rucio(by_check: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[Problem]]:

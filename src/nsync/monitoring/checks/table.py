@@ -13,7 +13,7 @@ from typing import Callable, NamedTuple, Optional
 from nsync.importing.remote import checks
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.instance.state import Problem
-from nsync.monitoring.checks import completeness, data, federation, installation, release, storage, waiting
+from nsync.monitoring.checks import completeness, data, federation, installation, locks, release, storage, waiting
 from nsync.preservation import unconfirmed
 from nsync.preservation.copies import checks as copies
 from nsync.preservation.mirrors import checks as mirrors
@@ -172,6 +172,11 @@ _ROWS = (
                 fix="nsync join INVITATION", doctor="documents",
                 advice="The charter has split into [two lines](members.md#lines-of-the-charter). Agree on the right"
                        " one, and run `nsync join INVITATION`."),
+    HealthCheck("lost-version", QUICK, federation.lost_versions,
+                "a change of your prefixes has lost against another version of the charter",
+                doctor="documents",
+                advice="Two versions of the charter got a majority, and the one with your"
+                       " [prefixes](members.md#prefixes) has lost. Run the command in the message."),
     HealthCheck("ineffective-revocation", QUICK, federation.ineffective_revocations,
                 "1 revocation is not in effect", "{} revocations are not in effect",
                 fix="nsync charter show", doctor="keys",
@@ -254,6 +259,16 @@ _ROWS = (
                 "data are parked at 1 peer", "data are parked at {} peers",
                 fix="nsync status", doctor="parked facts",
                 advice="A peer has parked your data. Its `nsync status` says why."),
+    HealthCheck("held-lock", SLOW, locks.held_locks,
+                "another transaction keeps changes from being written",
+                needs=Needs.KNOWN_RUCIO, doctor="locks",
+                advice="The process in the message holds a [lock](conflicts.md#locked-rows) that the node needs. Let"
+                       " it finish, or end it."),
+    HealthCheck("peer-stalled", QUICK, waiting.stalled_peers,
+                "1 peer does not apply changes", "{} peers do not apply changes",
+                doctor="node and peers",
+                advice="A peer has stored changes, and has reported [no progress](taking_back.md#is-it-in-effect) for"
+                       " a minute. Ask its operator to run `nsync doctor`."),
     HealthCheck("last-copy", QUICK, waiting.last_copies,
                 "1 kept file may be the last copy", "{} kept files may be the last copies",
                 fix="nsync did kept", needs=Needs.KNOWN_RUCIO, doctor="last copies",

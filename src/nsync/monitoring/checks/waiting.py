@@ -12,7 +12,12 @@ from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files
 from nsync.rucio_bridge.parked import LeftoverRows
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches
-from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
+from nsync.store.parked_codes import LOCK_ADVICE, POLICIES, ReasonCode, code_from_peer
+from nsync.store.peers import peer_table
+from nsync.wording import age
+
+STALLED_S = 60
+"""How long a peer may report no progress. A busy node renews its report several times as often."""
 
 
 def stamps_ahead(subject: Subject) -> Iterator[Fault]:
@@ -40,6 +45,10 @@ def parked_facts(subject: Subject) -> Iterator[Fault]:
     """Counts the facts that do not fit into this Rucio, and gives the newest reason."""
     if subject.report.counts.parked and (count := parked.count_misfits(subject.connection)):
         cause = parked.newest_cause(subject.connection)
+        if cause is not None and cause.code is ReasonCode.LOCKED:
+            text = f"{count} of the shared facts are parked, the last ones ({cause.changeset}) for a lock"
+            yield Fault(f"{text}: {LOCK_ADVICE}", "nsync doctor", count)
+            return
         why = "" if cause is None else f". Last parked: {cause.changeset}: {cause.reason}"
         yield Fault(f"this Rucio cannot store {count} of the shared facts{why}", things=count)
 
@@ -50,9 +59,36 @@ def parked_at_peers(subject: Subject) -> Iterator[Fault]:
         if peer.parked is not None:
             batch, reason = peer.parked
             what = f"{batch}: {reason}" if reason else batch
-            author_acts = POLICIES[code_from_peer(peer.parked_code, reason)].author_acts
-            text = f"{peer.name} has parked {what}. There may be more; ask its operator"
-            yield Fault(text, who="" if author_acts else peer.name)
+            code = code_from_peer(peer.parked_code, reason)
+            if code is ReasonCode.LOCKED:
+                text = (
+                    f"{peer.name} has parked {batch} for a lock, so its accounts still read the old rows. If this"
+                    " lasts, ask its operator to run 'nsync doctor', which names the process that holds the lock"
+                )
+                yield Fault(text, "", who=peer.name)
+            else:
+                text = f"{peer.name} has parked {what}. There may be more; ask its operator"
+                yield Fault(text, who="" if POLICIES[code].author_acts else peer.name)
+
+
+def stalled_peers(subject: Subject) -> Iterator[Fault]:
+    """Finds the peers that answer and store changes, and report no progress with them."""
+    since = peer_table.waiting_since(subject.connection)
+    if not since or not subject.summary.runs or subject.summary.has_left:
+        return
+    peers = {peer.name for peer in subject.summary.peers}
+    # An older peer does not say which log waits. It may be one that no member can apply.
+    waits_here_too = any(log.applied < log.stored for log in subject.report.counts.logs)
+    for record in peer_table.load(subject.connection):
+        waited_s = (subject.now_ms - since.get(record.name, subject.now_ms)) // 1000
+        is_vague = record.compared is not None and not record.compared.reached
+        if record.name in peers and waited_s >= STALLED_S and not (is_vague and waits_here_too):
+            yield Fault(
+                f"{record.name} has stored changes, and has reported no progress with them for {age(waited_s)}. It may"
+                " still show what you have taken back. Unless it is busy with a very large change, ask its operator to"
+                " run 'nsync doctor'",
+                who=record.name,
+            )
 
 
 def leftover_rows(subject: Subject) -> Iterator[Fault]:

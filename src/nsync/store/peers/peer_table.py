@@ -25,6 +25,9 @@ _COLUMNS = [field for field in PeerRecord._fields if field != "called_ms"]
 _CALLS = "calls of peers"
 """The name of the stored value with `called_ms` by peer, in JSON. Only a peer that calls and does
 not answer has one, so it is seldom written."""
+_WAITING = "peers that wait"
+"""The name of the stored value that has, by peer, its `waiting_position` and since when (ms) that
+is the same, in JSON."""
 
 
 class PeerTable:
@@ -77,15 +80,31 @@ def save(connection: Connection, records: Iterable[PeerRecord]) -> None:
     """Replaces all stored records by these. What an operator asked for stays."""
     asked = {row.name: row.reset_ms for row in connection.execute(select(_PEER.name, _PEER.reset_ms))}
     connection.execute(delete(schema.peer))
-    rows, calls = [], {}
+    rows, calls, waiting = [], {}, {}
+    waiting_before = _waiting(connection)
     for record in records:
         rows.append({**_row(record), "reset_ms": asked.get(record.name)})
         if record.called_ms is not None:
             calls[record.name] = record.called_ms
+        if (position := record.waiting_position()) is not None:
+            position_before, since_ms = waiting_before.get(record.name, (None, 0))
+            waiting[record.name] = (position, since_ms if position == position_before else record.written_ms)
     if rows:
         connection.execute(insert(schema.peer), rows)
     if calls != last_calls(connection):
         named_values.write(connection, _CALLS, json.dumps(calls).encode())
+    if waiting != waiting_before:
+        named_values.write(connection, _WAITING, json.dumps(waiting).encode())
+
+
+def waiting_since(connection: Connection) -> dict[str, int]:
+    """Returns since when (ms) peers have made no progress with the changes that they store."""
+    return {name: since_ms for name, (_, since_ms) in _waiting(connection).items()}
+
+
+def _waiting(connection: Connection) -> dict[str, tuple[str, int]]:
+    stored = json.loads(named_values.read(connection, _WAITING) or b"{}")
+    return {name: (position, since_ms) for name, (position, since_ms) in stored.items()}
 
 
 def ask_reset(connection: Connection, name: str, now_ms: int) -> None:

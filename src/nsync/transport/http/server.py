@@ -144,7 +144,7 @@ class Server:
         if unreached:
             reply_headers[messages.UNREACHED_HEADER] = unreached
         if report is not None:
-            reply_headers[headers.COMPARED_HEADER] = headers.encode_status_report(report)
+            reply_headers[headers.COMPARED_HEADER] = headers.encode_status_report(report.for_caller(caller))
         return web.Response(body=encoded_reply, headers=reply_headers)
 
     async def _documents(self, request: web.Request) -> web.StreamResponse:

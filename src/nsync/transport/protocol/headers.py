@@ -31,7 +31,7 @@ _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!_-]{0,63}")
 _DIGEST = re.compile(r"[0-9a-f]{32}")
 _CAUSE = re.compile(r"[0-9A-Za-z._-]{1,64}")
 _SHORT_DIGEST = re.compile(r"[0-9a-f]{16}")
-_OPTIONAL = ("parked", "parked_codes", "withdrawn")
+_OPTIONAL = ("parked", "parked_codes", "withdrawn", "reached", "unwritten")
 _COUNTS = ("pending", "uncompared", "incomplete")
 
 
@@ -43,7 +43,8 @@ def decode_version(text: str) -> str:
 def encode_status_report(report: PeerStatusReport) -> str:
     """Returns the header for `report`, in printable ASCII. The numbers always fit. Details are
     added one by one, and one for which there is no room is left out."""
-    sent = report._replace(examples=(), parked=(), parked_codes=(), withdrawn=None)
+    sent = report._replace(examples=(), parked=(), parked_codes=(), withdrawn=None, reached=())
+    sent = _if_it_fits(sent._replace(reached=report.reached), sent)
     for batch, _ in report.parked:  # first all names, then the reasons that there is room for
         sent = _if_it_fits(sent._replace(parked=(*sent.parked, (batch, ""))), sent)
     for index in range(len(sent.parked)):
@@ -96,6 +97,8 @@ def decode_status_report(text: str) -> Optional[PeerStatusReport]:
         parked=tuple((_printable(batch), _printable(reason)) for batch, reason in fields.get("parked", ())),
         parked_codes=tuple((_printable(batch), code) for batch, code in fields.get("parked_codes", ())),
         withdrawn=_holdings_in(fields.get("withdrawn")),
+        reached=tuple(map(tuple, fields.get("reached", ()))),
+        unwritten=bool(fields.get("unwritten")),
     )
 
 
@@ -135,11 +138,16 @@ def _is_status_report(value: Any) -> bool:
         and len(value["examples"]) <= EXAMPLES_MAX
         and _is_list_of(_is_pair, value.get("parked", []))
         and _is_list_of(_is_text_with_code, value.get("parked_codes", []))
+        and _is_list_of(_is_author_with_seq, value.get("reached", []))
     )
 
 
 def _is_list_of(is_item: Callable[[Any], bool], value: Any) -> bool:
     return isinstance(value, list) and all(map(is_item, value))
+
+
+def _is_author_with_seq(value: Any) -> bool:
+    return isinstance(value, list) and len(value) == 2 and _matches(_DIGEST, value[0]) and _is_count(value[1])
 
 
 def _is_pair(value: Any) -> bool:

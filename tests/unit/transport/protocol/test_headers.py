@@ -97,3 +97,10 @@ def test_the_codes_of_parked_batches_travel_beside_what_released_nodes_read() ->
     assert json.loads(encode_status_report(word))["parked"] == [["cms 1-2", "why"]]
     assert decode_status_report(changed(parked=[["cms 1-2", "why"]])) == word._replace(parked_codes=())
     assert decode_status_report(changed(parked_codes=[["cms 1-2", 5]])) is None
+
+
+@pytest.mark.parametrize("reached", [7, [7], [["ab", 1]], [["ab" * 16, -1]], [["ab" * 16, "1"]]])
+def test_a_report_with_malformed_positions_is_ignored(reached) -> None:
+    report = WORD._replace(reached=(("ab" * 16, 7),), unwritten=True)
+    assert decode_status_report(encode_status_report(report)) == report
+    assert decode_status_report(encode_status_report(report._replace(reached=reached))) is None
