@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from benchmarks import age, copies, crdt, diff, following, importing, library, live, verify
+from benchmarks import age, copies, crdt, diff, following, importing, library, live, locks, verify
 from benchmarks.life import family as life
 from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
@@ -36,6 +36,7 @@ FAMILIES: Mapping[str, Family] = {
     "life.attachments": Family(life.NAMES_ATTACHMENTS, life.measure_attachments, {}),
     "real_size": Family(real_size.NAMES, real_size.measure, real_size.GOALS),
     "live": Family(live.NAMES, live.measure, live.GOALS),
+    "locks": Family(locks.NAMES, locks.measure, locks.GOALS),
     "age": Family(age.NAMES, age.measure, age.GOALS),
     "first_share": Family(first_share.NAMES, first_share.measure, first_share.GOALS),
     "stock_client": Family(stock_client.NAMES, stock_client.measure, {}),

@@ -12,7 +12,8 @@ info:
     The paths below `/nsync/public` need no login, but answer 403 unless the operator has turned them
     on. They show only PUBLIC data, with the scope names that all members share. Private, SUSPENDED and
     absent DIDs get the same 404. A retracted record with a tombstone gets 410, with `tombstone` in the
-    body. After a 503, ask another member: every member accepts the `next` cursor of any other. A search
+    body. Data that are outdated at this member get 503.
+    After a 503, ask another member: every member accepts the `next` cursor of any other. A search
     with `text` or `filters` that takes too long gets 408. Responses have an `ETag`, and may be cached
     for 60 seconds.
 security:
@@ -123,7 +124,8 @@ paths:
                 properties:
                   records: {type: array, items: {$ref: '#/components/schemas/summary'}}
                   next: &next {type: string, nullable: true, description: Null on the last page.}
-                  notes: {type: array, items: {type: string}, description: Notices about words that were not searched for as typed. Show them to the user.}
+                  notes: {type: array, items: {type: string}, description: Notices about missing records and about words that were not searched for as typed. Show them to the user.}
+                  changes_pending: {type: array, items: {type: string}, description: The homes of the records that are left out because they are outdated at this member. Absent if there are none.}
                   counts: {$ref: '#/components/schemas/counts'}
                   tombstone: {$ref: '#/components/schemas/tombstone'}
         default: {$ref: '#/components/responses/error'}

@@ -14,7 +14,6 @@ from sqlalchemy import Connection, text
 
 from nsync.rucio_access.host import engine, schema_version
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.materialise import row_locks
 from nsync.store import migrations
 from nsync.store.sql import lock_waits, stand_alone, transactions
 from tests.support.databases.instances import Instance, cycle, everything, settle
@@ -174,7 +173,7 @@ NODE_CONNECTIONS = engine.NODE_POOL["pool_size"] + 1  # the writer has a session
         f"waits {lock_waits.READER_WAIT_MS} ms",
         f"fails after {lock_waits.PATIENCE_S:.0f} s",
         f"up to {triggers.LOCK_WAIT_MS_MAX // 1000} s",
-        f"rows for {row_locks.TABLE_AFTER_S:.0f} s",
+        f"rows for {lock_waits.LONG_WAIT_S:.0f} s",
         f"up to {stand_alone.WRITE_LOCK_WAIT_S_MAX:.0f} s",
         f"session after {transactions.IDLE_TRANSACTION_S_MAX} s",
         f"| {NODE_CONNECTIONS + engine.NODE_POOL['max_overflow']} | {NODE_CONNECTIONS} |",

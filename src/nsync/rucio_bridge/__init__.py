@@ -17,6 +17,7 @@ keeping                 copies that are kept for local rules
 drift                   differences between Rucio's rows and the catalogue
 completeness, comparer  whether collections are complete; the node's job that compares them
 sums                    the files, bytes and replicas of each collection
+gate                    whether a reader without an account gets an answer
 stale                   marks sums, comparisons and counts for renewal
 storage                 own and foreign RSEs; each of its modules may be imported
 own_rows                the writers with which an import adds this instance's own data

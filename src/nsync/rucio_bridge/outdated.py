@@ -1,5 +1,5 @@
 """Lists the DIDs whose values or content in this Rucio are known to be outdated (R9.4). Readers
-without an account get "cannot tell" for them (`web.public.gate`).
+without an account get "cannot tell" for them (`rucio_bridge.gate`).
 
     parked     a DID, the parent of a link, and the collections above both
     replayed   the records and the content that a changeset has changed while a log lags, whose

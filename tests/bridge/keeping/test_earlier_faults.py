@@ -24,7 +24,7 @@ from tests.support.bridge.foreign_links import (
     suspend,
 )
 from tests.support.bridge.taking_back import change, withdraw
-from tests.support.databases.instances import CHARTER, EXPRESSION, KEYS, Instance, settle
+from tests.support.databases.instances import CHARTER, EXPRESSION, KEYS, Instance, install, settle
 from tests.support.histories.old_node import old_node
 
 SCOPE = "atlas.private"
@@ -71,6 +71,7 @@ def receive(peer, home):
 def upgrade(home, peer):
     """Starts today's node, and audits. The home's rows must stay as they are."""
     before = home.query("SELECT name, child_name FROM contents ORDER BY 1, 2"), home.names(SCOPE)
+    install(home.path)
     home.bridge = Bridge(home.engine, CHARTER, CHARTER.by_name(home.name), KEYS[home.name].sign, verify, EXPRESSION)
     home.now_ms = peer.now_ms
     home.fetch(peer)

@@ -44,7 +44,8 @@ print(json.dumps({{
     "own": status(own, {did!r}),
     "guests": [status(token, {did!r}) for token in {tokens!r}],
     "nsync": status(own, "/nsync/instances"),
-    "is_hooked": hooks() != before or bool(application.before_request_funcs.get(None)),
+    "is_hooked": hooks() != before or bool(application.after_request_funcs.get(None)),
+    "public": client.get("/opendata/public/dids").status_code,
 }}))
 """
 
@@ -82,13 +83,19 @@ def served(world: World, directory: Path, fault: str) -> tuple[dict[str, object]
 
 
 def test_without_a_fault_guests_are_served(world: World, tmp_path: Path) -> None:
-    assert served(world, tmp_path, "")[0] == {"own": 200, "guests": [200, 200], "nsync": 200, "is_hooked": True}
+    assert served(world, tmp_path, "")[0] == {
+        "own": 200,
+        "guests": [200, 200],
+        "nsync": 200,
+        "is_hooked": True,
+        "public": 200,
+    }
 
 
 @pytest.mark.parametrize(("fault", "cause", "status"), FAULTS)
 def test_rucio_runs_alone_and_says_why(world: World, tmp_path: Path, fault: str, cause: str, status: int) -> None:
     answers, log = served(world, tmp_path, fault)
-    assert answers == {"own": 200, "guests": [401, 401], "nsync": status, "is_hooked": False}
+    assert answers == {"own": 200, "guests": [401, 401], "nsync": status, "is_hooked": False, "public": 503}
     assert messages.SERVER_WITHOUT_NSYNC in log and cause in log
 
 

@@ -23,6 +23,7 @@ from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.lookup import external, names_of
 from nsync.rucio_access.tables.metadata import differences, supports_json
+from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, same
 from nsync.store.sql.queries import chunks
 
@@ -165,6 +166,15 @@ def suspend(session: Session, dids: Collection[Did]) -> None:
     _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.SUSPENDED.value))
 
 
+def suspend_unlocked(session: Session, dids: list[Did]) -> list[Did]:
+    """Suspends those of some open data whose states nobody has locked, and returns them."""
+    if dids and (connection := session.connection()).dialect.name == "postgresql":
+        names = [] if OPEN.name in lock_waits.locked_tables(connection) else list(map(names_of, dids))
+        dids = [Did(external(scope), name) for scope, name in _LOCK_FREE_STATES.rows(connection, names)]
+    suspend(session, dids)
+    return dids
+
+
 def make_public(session: Session, dids: Collection[Did]) -> None:
     """Makes open data PUBLIC, and changes nothing else of them."""
     _put(session, OPEN.name, "state", dict.fromkeys(dids, OpenDataDIDState.PUBLIC.value))
@@ -254,3 +264,12 @@ def _differ(entry: DidEntry, row: Optional[DidEntry]) -> bool:
     if row is None or (entry.opendata, entry.doi, entry.record) != (row.opendata, row.doi, row.record):
         return True
     return fields.OPENDATA_META in differences(entry, row)
+
+
+_LOCK_FREE_STATES = BoundQuery(
+    ("scope", "name"),
+    lambda sql: (
+        f"SELECT s.scope, s.name FROM {sql.rows}"
+        f" WHERE EXISTS (SELECT FROM {OPEN.name} t WHERE {same('t', 'scope', 'name')} FOR NO KEY UPDATE SKIP LOCKED)"
+    ),
+)

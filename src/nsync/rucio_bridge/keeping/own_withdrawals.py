@@ -10,8 +10,8 @@ import logging
 
 from nsync.core.namespace.keys import Did, did_of
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import opendata
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.materialise import row_locks
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import Reason, ReasonCode
@@ -37,7 +37,7 @@ def follow_logs(tx: RucioTransaction) -> None:
         withdrawn.add(tx.connection, did, stated[did].stated_ms)
         LOG.warning("%s, so it is withdrawn at this instance too", stated[did])
     rows = tx.rows.read_states(learnt)
-    row_locks.suspend_free(tx, [did for did, row in rows.items() if row.opendata is not None])
+    opendata.suspend_unlocked(tx.session, [did for did, row in rows.items() if row.opendata is not None])
 
     for did in withdrawn_here - stated.keys():
         if _was_stated(tx, did):

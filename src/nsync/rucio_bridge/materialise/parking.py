@@ -13,7 +13,8 @@ Each parked fact is stored with `had_row`, which says whether its own row was in
 not, a row that local users have made with that name must stay when the fact leaves the namespace.
 
 A removal waits like any other change, and is made with its batch. Only a suspension never waits: it
-needs no other row, and deletes nothing. If its own row is locked, only `web.public.gate` hides it.
+needs no other row, and deletes nothing. If its own row is locked, only `rucio_bridge.gate` hides
+it.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, did_of, ends_of, key_bytes
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import outdated, parked
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
-from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.parked import Batch
@@ -392,7 +393,7 @@ class Parking:
             elif _state(target) == fields.SUSPENDED and is_row_of(actual[did], target):
                 to_suspend.append(did)
         to_suspend += self._removal.removable(gone)
-        return row_locks.suspend_free(self._tx, to_suspend)
+        return opendata.suspend_unlocked(self.session, to_suspend)
 
     def _park(
         self, facts: Collection[Fact], reasons: Mapping[Fact, Reason], batch: Batch, had_row: Collection[Fact] = ()

@@ -32,8 +32,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.failures import RowsInUse
-from nsync.rucio_access.tables import metadata, opendata
-from nsync.rucio_access.tables.lookup import Names, external, internal, names_of
+from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.tables.lookup import Names, internal, names_of
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
 from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.materialise.collections import CLOSED_ABOVE
@@ -161,7 +161,9 @@ def lock_changed(tx: RucioTransaction, patience: Patience) -> bool:
     if tx.has_snapshot:  # the rows stay as they were read anyway
         return True
     may_wait = patience.may_wait
-    if not may_wait and locked_tables(tx):  # to wait for one again and again may end its migration
+    if not may_wait and lock_waits.locked_tables(
+        tx.connection
+    ):  # to wait for one again and again may end its migration
         return False
     began_s = waits_since_s = time.monotonic() - lock_waits.present().paused_s
     failures_by_table: Counter[str] = Counter()
@@ -195,11 +197,6 @@ def _while_held(tx: RucioTransaction, busy: _LockedRow) -> str:
     return f"EXISTS (SELECT {row} AND CAST(xmax AS TEXT) = '{holders}') AND NOT EXISTS ({busy.lock} SKIP LOCKED)"
 
 
-def locked_tables(tx: RucioTransaction) -> set[str]:
-    """Returns the tables of Rucio that cannot be written now, as during CREATE INDEX."""
-    return set(tx.connection.exec_driver_sql(lock_waits.LOCKED_TABLES).scalars())
-
-
 def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
     """Locks the rows of `facts` for an operator's command, which changes rows and not the
     catalogue. Raises RowsInUse."""
@@ -207,15 +204,6 @@ def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
     if not lock_changed(tx, Patience(is_retry=True)):
         raise RowsInUse("an import or another transaction keeps these rows locked; run this again when it has ended")
     tx.catalogue.changes.clear()
-
-
-def suspend_free(tx: RucioTransaction, dids: list[Did]) -> list[Did]:
-    """Suspends those of some open data whose states nobody has locked, and returns them."""
-    if dids and tx.connection.dialect.name == "postgresql":
-        names = [] if "dids_opendata" in locked_tables(tx) else list(map(names_of, dids))
-        dids = [Did(external(scope), name) for scope, name in _FREE_STATES.rows(tx.connection, names)]
-    opendata.suspend(tx.session, dids)
-    return dids
 
 
 def _try_without_writers(tx: RucioTransaction, table: str) -> bool:
@@ -389,10 +377,3 @@ _REPLICAS = _Locks((*_DID, "rse_id"), AT_REPLICA, "UPDATE", "replicas")
 _BESIDE_DIDS = [captured.table for captured in CAPTURED if captured.kind == DID and captured.table != "dids"]
 _OF_DIDS = _Locks(_DID, _AT_DID, "UPDATE", *_BESIDE_DIDS)
 """Locks the JSON and the open data of DIDs. Once the DIDs are locked, nobody can add such rows."""
-_FREE_STATES = BoundQuery(
-    _DID,
-    lambda sql: (
-        f"SELECT s.scope, s.name FROM {sql.rows}"
-        f" WHERE EXISTS (SELECT FROM dids_opendata t WHERE {_AT_DID} FOR NO KEY UPDATE SKIP LOCKED)"
-    ),
-)

@@ -22,6 +22,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Optional
 
+from sqlalchemy import Connection
+
 WRITER_WAIT_MS = 5
 """A user's call is ended only if its one look for a deadlock falls into this time."""
 READER_WAIT_MS = 100
@@ -61,6 +63,11 @@ does. If that transaction asks for the whole table while a writer that has read 
 ends it at once. So a writer that may have met such a lock begins its next tries with this."""
 _ROW_ADDRESS = re.compile(r"\(\d+,\d+\)")
 """Finds the row in the context of a time-out, in any language of the server."""
+
+
+def locked_tables(connection: Connection) -> set[str]:
+    """Returns the tables of Rucio that cannot be written now, as during CREATE INDEX."""
+    return set(connection.exec_driver_sql(LOCKED_TABLES).scalars())
 
 
 def is_lock_timeout(error: BaseException) -> bool:

@@ -26,13 +26,13 @@ from nsync.errors import ConfigError
 from nsync.instance import server_limits
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.gate import CannotTell
 from nsync.store import documents, migrations, token_key
 from nsync.store.records import index
 from nsync.web.guests import accounts
 from nsync.web.guests.request_filter import refusal, retry_after
 from nsync.web.limits import turns
 from nsync.web.limits.shares import OverLimit
-from nsync.web.public.gate import CannotTell
 from nsync.web.public.recent_pages import RecentPages
 from nsync.web.public.view import QUERY_S_MAX, PublicView, RecordGone
 

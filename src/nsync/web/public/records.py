@@ -23,14 +23,13 @@ from nsync.records.search_text import SearchText
 from nsync.rucio_access.filters import sql
 from nsync.rucio_access.tables.metadata import DIDS
 from nsync.rucio_access.tables.visibility import Audience, Finds, as_in_rucio, is_parked
-from nsync.rucio_bridge import outdated
+from nsync.rucio_bridge.gate import is_outdated
 from nsync.store import schema
 from nsync.store.records import counts, index, ranking, rows
 from nsync.store.records.documents import related_records
 from nsync.store.sql.name_patterns import matches
 from nsync.web.public.addresses import canonical
 from nsync.web.public.files import PAGE_MAX
-from nsync.web.public.gate import is_outdated
 from nsync.web.public.holdings import holdings
 from nsync.web.public.view import PublicView
 
@@ -318,4 +317,4 @@ def _public_among(view: PublicView, dids: set[Did]) -> set[Did]:
     for scope in {did.scope for did in dids}:
         located.update(view.visibility.above(scope, [did.name for did in dids if did.scope == scope]))
     public = {did for did in located if located[did].state == fields.PUBLIC}
-    return public - outdated.among(view.session.connection(), public)
+    return view.gate.current(public)

@@ -29,13 +29,13 @@ from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.gate import CannotTell, Gate
 from nsync.store import documents, schema, token_key
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.bound_rows import is_among
 from nsync.web import did_paths
 from nsync.web.guests import accounts
 from nsync.web.guests.request_filter import refusal
-from nsync.web.public.gate import CannotTell, Gate
 from nsync.web.public.holdings import not_public
 from nsync.web.public.view import QUERY_S_MAX
 

@@ -21,10 +21,10 @@ from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience, Located, Visibility
 from nsync.rucio_bridge.completeness import current_sums
+from nsync.rucio_bridge.gate import Gate
 from nsync.rucio_bridge.sums import ReaderSums, Sums
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.rows import document_of, metadata_of
-from nsync.web.public.gate import Gate
 
 QUERY_S_MAX = 15
 """How long PostgreSQL works on one query about a collection, and how long a request reads files

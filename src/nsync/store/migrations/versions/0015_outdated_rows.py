@@ -1,5 +1,5 @@
 """Adds the list of outdated DIDs, and the old values of unwritten fields. The node fills the list
-when it tries its parked batches again, which it does at its start.
+when it tries its parked batches again.
 
 Revision ID: 0015
 Revises: 0014

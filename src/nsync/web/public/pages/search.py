@@ -9,8 +9,8 @@ from typing import Any
 import flask
 
 from nsync.records import doi, facets
+from nsync.rucio_bridge.gate import CannotTell
 from nsync.web.public import access, records
-from nsync.web.public.gate import CannotTell
 from nsync.web.public.pages.rendering import render, search_link
 from nsync.web.public.view import PublicView
 

@@ -61,6 +61,10 @@ class Gate:
             raise CannotTell(self._tx.me.name)
         return located
 
+    def current(self, dids: set[Did]) -> set[Did]:
+        """Returns those of some public records that a list may show."""
+        return dids - outdated.among(self._tx.connection, dids)
+
     def homes_left_out(self, scope: Optional[str]) -> list[str]:
         """Returns the homes of the outdated records in a scope, or in all. It takes no other terms
         of a search, since a match would tell of their old values."""
