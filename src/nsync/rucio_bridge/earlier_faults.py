@@ -22,7 +22,7 @@ from nsync.core.catalogue.readings import open_data_key
 from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.content_links import links_from
-from nsync.rucio_access.tables.lookup import Search
+from nsync.rucio_access.tables.lookup import Search, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture import audit, outbox, withdrawal_parts
 from nsync.rucio_bridge.drain.sharing import Sharing
@@ -44,6 +44,7 @@ _CAME_BACK = Search(
     ("d.scope", "d.name"),
 )
 """Finds detached links that were written into a closed collection, which no user can do."""
+_LINK = ("c.scope", "c.name", "c.child_scope", "c.child_name")
 
 
 class Cause(str, Enum):
@@ -64,6 +65,8 @@ class Leak(NamedTuple):
     did: Did
     collection: Did
     """The DID itself, unless it came back into one."""
+    attached_at: str = ""
+    """The date of that link's row. A user who attaches the DID anew makes another row."""
 
 
 def is_repaired(connection: Connection) -> bool:
@@ -86,7 +89,7 @@ def repair(tx: RucioTransaction, links_max: int) -> None:
             for did, _ in list(withdrawn.listing(tx.connection)):
                 _complete_withdrawal(tx, did, sharing.scopes, links_max)
         audit.request(tx.connection, audit.UPGRADED)
-    cases = [(leak.cause, leak.did.names, leak.collection.names) for leak in sorted(leaks)]
+    cases = [(leak.cause, leak.did.names, leak.collection.names, leak.attached_at) for leak in sorted(leaks)]
     named_values.write(tx.connection, _STORED, json.dumps(cases).encode())
 
 
@@ -96,7 +99,7 @@ def _find_leaks(tx: RucioTransaction, sharing: Sharing) -> list[Leak]:
     dids = {Did(*row) for query in (collections, records) for row in tx.connection.execute(query)}
     leaks = []
     for own in chunks([did for did in sorted(dids) if tx.charter.is_home(tx.me, did.scope)]):
-        leaks += [Leak(Cause.CAME_BACK, link.child, link.parent) for link in _came_back(tx, own)]
+        leaks += _with_dates(tx, _came_back(tx, own))
         lacking = sharing.lacking_their_state(set(own))
         for did in lacking - outbox.changed_twice(tx.connection, lacking):  # no drain has read these yet
             if not tx.signed_here([open_data_key(did)]):
@@ -108,6 +111,18 @@ def _find_leaks(tx: RucioTransaction, sharing: Sharing) -> list[Leak]:
 
 def _came_back(tx: RucioTransaction, collections: Collection[Did]) -> set[Attachment]:
     return tx.signed_here({link for links in links_from(tx.session, (_CAME_BACK,), collections) for link in links})
+
+
+def _with_dates(tx: RucioTransaction, links: Collection[Attachment]) -> list[Leak]:
+    """Returns a case for each of these links that has a row."""
+    by_names = {(*names_of(link.parent), *names_of(link.child)): link for link in links}
+    leaks = []
+    for *names, created_at in look_up(
+        tx.session, f"{', '.join(_LINK)}, c.created_at", "contents c", _LINK, list(by_names)
+    ):
+        link = by_names[tuple(names)]
+        leaks.append(Leak(Cause.CAME_BACK, link.child, link.parent, str(created_at)))
+    return leaks
 
 
 def _complete_withdrawal(tx: RucioTransaction, top: Did, shared_scopes: set[str], links_max: int) -> None:
@@ -148,19 +163,21 @@ def _has_ignored_withdrawal(tx: RucioTransaction, did: Did, top: Did, retracted_
 def stored_leaks(connection: Connection) -> list[Leak]:
     """Returns the cases that `repair` has found."""
     cases = json.loads(named_values.read(connection, _STORED) or b"[]")
-    return [Leak(Cause(cause), Did(*did), Did(*collection)) for cause, did, collection in cases]
+    return [Leak(Cause(cause), Did(*did), Did(*collection), date) for cause, did, collection, date in cases]
 
 
 def unsettled(tx: RucioTransaction, leaks: Collection[Leak]) -> list[Leak]:
-    """Leaves out what was withdrawn, detached, closed again, erased or published since."""
+    """Leaves out what was withdrawn, detached, erased or published since."""
     sharing = Sharing(tx)
     dids = {leak.did for leak in leaks}
     dids -= sharing.withdrawn(dids)
     shown = tx.catalogue.entries(dids)
     private = {did for did, row in tx.rows.read_states(dids).items() if row.opendata is None and did not in shown}
     lacking = sharing.lacking_their_state(dids)
-    links = _came_back(tx, {leak.collection for leak in leaks})
-    present = {Leak(Cause.CAME_BACK, link.child, link.parent) for link in links}
-    present.update(Leak(Cause.TOOK_STATE, did, did) for did in private | lacking)
+    present = set(_with_dates(tx, [Attachment(leak.collection, leak.did) for leak in leaks if leak.did in dids]))
+    for did in private | lacking:
+        content = {link.child for links in tx.rows.content_of([did]) for link in links}
+        if not content or content - sharing.withdrawn(content):
+            present.add(Leak(Cause.TOOK_STATE, did, did))
     present.update(Leak(Cause.LACKS_STATE, did, did) for did in lacking)
     return [leak for leak in leaks if leak in present]

@@ -196,6 +196,7 @@ def test_a_file_that_came_back_is_named_until_it_is_detached_again(old, atlas, c
     atlas.set_open(*D1.names, False)
     old(atlas, "run")
     upgrade(atlas, cms)
+    change(atlas, D1)  # as the command for another file would
     (command,) = advice(atlas)
     assert f"--from-did {D1} {F2} " in command
 
@@ -214,7 +215,7 @@ def test_a_dataset_with_the_name_of_an_erased_record_leaves(old, atlas, cms, has
     upgrade(atlas, cms)
     assert cms.names(SCOPE) == {"d2", "f2"}
     assert advice(atlas) == ([f"nsync did withdraw {D1}"] if has_leaked else [])
-    withdraw(atlas, D1)
+    withdraw(atlas, F3 if has_leaked else D1)
     assert advice(atlas) == []
 
 

@@ -5,13 +5,23 @@
 
 from __future__ import annotations
 
+import pytest
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 
 from nsync.core.catalogue.collections import MIXED_RULE
 from nsync.core.namespace.keys import Attachment, Did
 from tests.support.bridge.curating import status
-from tests.support.bridge.foreign_links import attach, collection, container, files, make_public, public_files
+from tests.support.bridge.foreign_links import (
+    attach,
+    audit,
+    collection,
+    container,
+    files,
+    make_public,
+    public_files,
+    read,
+)
 from tests.support.databases.instances import settle
 
 SCOPE, GRANTED = "atlas.private", "atlas.shared"
@@ -54,3 +64,31 @@ def test_a_grantee_adds_the_other_type_only_after_the_home_has(federation):
     attach(atlas, tree, [sim])
     settle(federation)
     assert atlas.children(*tree.names) == belle2.children(*tree.names) == {"raw", "sim", "theirs"}
+
+
+def test_readers_are_told_that_a_grantees_container_lacks_one_type(federation):
+    atlas, cms, _ = federation
+    tree, sim = tree_in(cms, GRANTED)
+    attach(cms, tree, [sim])
+    settle(federation)
+    make_public(atlas, tree)
+    settle(federation)
+    record = read(atlas, "record", tree)
+    assert record["length"] == 1 and record["incomplete"]
+
+
+@pytest.mark.parametrize("runs_between", [True, False])
+def test_a_container_with_the_name_of_an_erased_dataset_is_withheld(federation, runs_between):
+    atlas, cms, _ = federation
+    atlas.publish_dataset(SCOPE, "tree")
+    settle(federation)
+    atlas.delete_did(SCOPE, "tree")
+    if runs_between:
+        settle(federation)
+    make_public(atlas, tree_in(atlas, SCOPE)[0])
+    settle(federation)
+    audit(atlas)
+    settle(federation)
+    assert not {name for name in cms.names(SCOPE) if name.startswith("tree")}
+    assert atlas.query("SELECT code FROM nsync_withheld") == [("name",)]
+    assert atlas.parked() == {} and atlas.children(SCOPE, "tree") == {"raw"}

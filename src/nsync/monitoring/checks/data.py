@@ -198,7 +198,8 @@ def _leak_fault(leak: Leak) -> Fault:
     if leak.cause is Cause.TOOK_STATE:
         return Fault.advising(
             f"{leak.did}: an earlier nsync shared it and its content as open data, under the name of an erased record",
-            "The node retracts it, but others may have copies. A withdrawal tells them (docs/operator/upgrading.md)",
+            "The node retracts it, but others may have copies. A withdrawal asks them to delete these, and those of the"
+            " erased record too. To spare that, withdraw each DID in it instead (docs/operator/upgrading.md)",
             f"nsync did withdraw {did}",
         )
     return Fault.advising(

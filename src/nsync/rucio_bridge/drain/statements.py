@@ -34,7 +34,7 @@ from nsync.rucio_bridge import changed_fields, parked, waiting_states
 from nsync.rucio_bridge.capture.outbox import can_leave
 from nsync.rucio_bridge.drain import accepting, granted_removals, withholding
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
-from nsync.rucio_bridge.drain.sharing import Unshared, is_public, links_among
+from nsync.rucio_bridge.drain.sharing import Unshared, is_public, links_among, named_dids
 from nsync.store import schema, withheld
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in
@@ -78,6 +78,10 @@ class StatementMaker:
         public_rows = {**written_rows, **self.without_private(written_rows, shown)}
         # A parked row still has old values. To state them would undo the change that waits.
         public_rows.update(changed_fields.without_outdated(self.tx, public_rows, shown))
+        # Peers would show these with their first type, and so without content.
+        retyped = self._retyped(rows, shown)
+        if retyped:
+            public_rows = {fact: row for fact, row in public_rows.items() if retyped.isdisjoint(named_dids([fact]))}
 
         changes = self._changes_in(facts, public_rows, shown, unshared.retracted)
         permitted = self.catalogue.allowed_statements(self.me, changes.values())
@@ -99,6 +103,7 @@ class StatementMaker:
             *_withheld_listing(candidates, public_rows, refused, unshared_dids),
             *self._changed_content(public_rows, shown),
             *outdated_replicas,
+            *(withholding.withheld_for(did, withheld.NAME, withholding.RETYPED_REASON) for did in retyped),
         ]
         # Last, since only an identity that is really stated again ends the large values of its DID.
         return Decision([*statements, *self._large_values_again(statements, shown)], withheld_values)
@@ -152,6 +157,22 @@ class StatementMaker:
             is_wholly_private = values[key.field] is None  # of a document, only some keys may be
             if (row_agrees or is_wholly_private) and not reader.own_statement(self.me.name, slots.get(key, ())):
                 values[key.field] = shown_value
+
+    def _retyped(self, rows: Entries, shown: Entries) -> set[Did]:
+        """Returns the collections whose names this instance has shared with another type (R3.6)."""
+        types = {}
+        for did, row in rows.items():
+            if isinstance(did, Did) and isinstance(row, DidEntry) and row.identity.type != fields.FILE:
+                entry = _did_entry(shown, did)
+                if entry is None or entry.identity.type != row.identity.type:
+                    types[did] = row.identity.type
+        known = named_dids(self.catalogue.names.without_new(types))
+        reader, retyped = SlotReader(self.catalogue.rulings), set()
+        for did, about in self.catalogue.about(known).items() if known else ():
+            first = identity.first_claim(reader, did, about.claims) if about.claims else None
+            if first and first.value.type != types[did] and reader.name(first.dot.author) == self.me.name:
+                retyped.add(did)
+        return retyped
 
     def _without_false_copies(self, statements: Sequence[Statement], rows: Entries, shown: Entries) -> list[Statement]:
         """Leaves out the replicas that peers would wrongly count as copies of a shared file: those

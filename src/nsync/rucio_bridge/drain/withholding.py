@@ -138,6 +138,7 @@ def _size_of(field: str, value: Any) -> int:
     return len(codec.pack((field, value)))
 
 
+RETYPED_REASON = "its name was first shared for a DID of another type, and keeps that type for ever"
 LIMIT_REASON = f"a DID shares at most {META_FIELDS_MAX} metadata fields, with {META_BYTES_MAX:,} bytes in all"
 
 

@@ -139,7 +139,7 @@ class Materialise:
             stale.mark_facts(self.tx, attempt.removal.suspended)
             return
         stale.mark_changes(self.tx)
-        self.to_read_again = to_read_again | self._unpublished()
+        self.to_read_again = to_read_again | self._unpublished() | self.parking.own_replicas
         if not self.is_captured or self.parking.resumed:
             self.to_read_again |= private_content.links_to_read(self.tx, self.parking.resumed)
 

@@ -25,7 +25,7 @@ from typing import Any, Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Rse, did_of, ends_of, key_bytes
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, did_of, ends_of, key_bytes
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.staging import Stage
@@ -80,6 +80,9 @@ class Parking:
         self.resumed: set[Did] = set()
         """The collections whose rows were parked or postponed, or were here before their
         entries."""
+        self.own_replicas: set[Fact] = set()
+        """The own replicas of released files. No drain has stated those that were made
+        meanwhile."""
         self.begin()
 
     def begin(self) -> None:
@@ -280,11 +283,15 @@ class Parking:
             parked.release(self.session, facts)
 
     def release_part(self, part: ChangedEntries, actual: Mapping[Fact, Entry], but: Collection[Fact]) -> None:
-        """Releases the other facts of `part`, and notes the collections that are `resumed`."""
+        """Releases the other facts of `part`, and notes `resumed` and `own_replicas`."""
         released = part.keys() - set(but)
         collections = {did_of(did) for did in released if getattr(actual.get(did), "closed", None) is not None}
         if self._has_parked:
-            self.resumed |= collections & parked.among(self.session, collections)
+            dids = {did for did in released if isinstance(did, Did) and did in actual and part[did] is not None}
+            dids &= parked.among(self.session, dids)
+            self.resumed |= dids & collections
+            replicas = (link for link in self.rows.links_of(dids - collections) if isinstance(link, Replica))
+            self.own_replicas.update(replica for replica in replicas if replica.rse.instance == self._instance)
         if not self._is_captured:
             self.resumed |= collections - part.before.keys()
         self.release(released)

@@ -10,6 +10,7 @@ from typing import Any, Optional
 from sqlalchemy import select
 
 from nsync.clocks import wall_ms
+from nsync.core.catalogue.collections import MIXED_RULE
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did
@@ -146,10 +147,19 @@ def _incomplete(view: PublicView, located: Located, hidden_files: int) -> Option
     reasons = []
     if hidden := hidden_files + collections:
         reasons.append(not_public(hidden))
+    if located.did_type == fields.CONTAINER and _lacks_one_type(view, located.did):
+        reasons.append("it has both datasets and containers, and only one of the two types is shared")
     # The files of a hidden dataset would count as missing too.
     if not collections and (missing := _missing(view, located)):
         reasons.append(missing)
     return "; ".join(reasons) or None
+
+
+def _lacks_one_type(view: PublicView, did: Did) -> bool:
+    """Tells whether a grantee has attached what a container does not show (R6.1)."""
+    containers = {inner for inner, kind in view.collections_in(did).items() if kind == fields.CONTAINER}
+    conflicts = view.catalogue.conflicts(view.catalogue.tables.attachment_conflicts(containers))
+    return any(conflict.rule == MIXED_RULE for conflict in chain.from_iterable(conflicts.values()))
 
 
 def not_public(count: int) -> str:
