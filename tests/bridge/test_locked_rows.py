@@ -108,7 +108,7 @@ def test_a_lock_is_waited_for_once_and_each_batch_has_its_turn_afterwards(member
     for number in range(3):
         set_meta(atlas, Did(SCOPE, f"d.f{number}"), {"campaign": "new"})
         atlas.work()
-    with cms.session() as user, patch.object(row_locks, "_wait_for", wraps=row_locks._wait_for) as wait:
+    with cms.session() as user, patch.object(row_locks, "wait_for", wraps=row_locks.wait_for) as wait:
         user.execute(text("UPDATE dids SET accessed_at = now()"))
         settle(members)
         cms.bridge.retry_parked(cms.now_ms)

@@ -25,8 +25,7 @@ from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import CurrentVerdicts
-from nsync.rucio_bridge.drift import Comparison, Difference
-from nsync.rucio_bridge.drift.compare import UNHEARD, UNPUBLISHED
+from nsync.rucio_bridge.drift import UNHEARD, UNPUBLISHED, Comparison, Difference
 from nsync.store import schema, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.parked_codes import BatchKind

@@ -270,7 +270,7 @@ class Bridge:
         """
         with self.database.quick_read() as tx:
             batches = parked.batches(tx.session)
-            locked = parked.locked_batches(tx.session) if batches else set()
+            locked = parked.locked_batches(tx.connection) if batches else set()
             if without_their_record_id(tx.connection):
                 batches.append(parked.Batch(RECORD_IDS))
             if containers.keepings(tx.connection):

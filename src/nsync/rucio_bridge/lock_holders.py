@@ -11,7 +11,7 @@ from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor, wait
 from typing import NamedTuple, Optional
 
-from sqlalchemy import Connection, select, text
+from sqlalchemy import Connection, text
 from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Charter, Instance
@@ -20,8 +20,6 @@ from nsync.rucio_access.tables import scope_names
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED
 from nsync.rucio_bridge.materialise import row_locks
-from nsync.store import schema
-from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql import lock_waits
 
 LOOK_S = 0.05
@@ -65,13 +63,6 @@ class LockHolder(NamedTuple):
     """The age of the transaction; None if this role may not see it."""
 
 
-def locked_batches(connection: Connection) -> list[str]:
-    """Returns the names of the batches that are parked for a lock."""
-    row = schema.parked.c
-    query = select(row.batch).where(row.is_cause, row.code == ReasonCode.LOCKED.value)
-    return list(connection.scalars(query.distinct().order_by(row.batch)))
-
-
 def of_unreadable_tables(connection: Connection) -> list[LockHolder]:
     """Returns who keeps any table from being read."""
     return _of_tables(connection, ["AccessExclusiveLock"])
@@ -96,11 +87,10 @@ def of_rows(connection: Connection, charter: Charter, me: Instance, batch: str) 
         with scope_names.in_effect(probe):
             tx = RucioTransaction(session, charter, me)
             parked.list_batch(session, batch, tx.catalogue.changes)
-            busy = row_locks._try(tx)
+            busy = row_locks.try_all(tx)
         if busy is None:
             return None
-        lock = f"SELECT FROM {busy.table} WHERE {busy.address} FOR {busy.strength}"
-        gets_row = thread.submit(row_locks._wait_for, probe, lock, row_locks.ROW_WAIT_MS)
+        gets_row = thread.submit(row_locks.wait_for, probe, busy.lock, row_locks.ROW_WAIT_MS)
         holder = None
         while holder is None and wait([gets_row], LOOK_S).not_done:
             holder = connection.execute(_AWAITED_BY, {"pid": pid}).first()

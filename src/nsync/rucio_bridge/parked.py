@@ -195,9 +195,9 @@ def batches_with(session: Session, wanted: Collection[Fact]) -> set[Batch]:
     return found
 
 
-def locked_batches(session: Session) -> set[str]:
+def locked_batches(connection: Connection) -> set[str]:
     """Returns the names of the batches that wait for a lock."""
-    return set(session.execute(select(_PARKED.batch).where(_PARKED.code == ReasonCode.LOCKED.value)).scalars())
+    return set(connection.execute(select(_PARKED.batch).where(_PARKED.code == ReasonCode.LOCKED.value)).scalars())
 
 
 def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:

@@ -125,11 +125,11 @@ def test_withdrawn_content_that_an_audit_has_shared_again_leaves(old, atlas, cms
 
 
 def test_the_files_of_a_formerly_shared_scope_stay_below_a_withdrawal(old, atlas, cms):
-    atlas.bridge.share([SCOPE])
+    old(atlas, "share", SCOPE)
     old(atlas, "withdraw", *D1.names)
     change(atlas, D1, attach=files(atlas, SCOPE, "f4"))
     old(atlas, "run")
-    atlas.bridge.share([])
+    old(atlas, "share")
     upgrade(atlas, cms)
     assert cms.names(SCOPE) == {"d2", "f1", "f2", "f3", "f4"}
     assert advice(atlas) == []

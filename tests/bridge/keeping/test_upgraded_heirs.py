@@ -50,7 +50,7 @@ def test_nothing_that_was_rightly_shared_leaves(role, has_caught_up, template_da
         for instance in (home, second):
             released.remove_nsync(instance.engine)
             old(instance, "install")
-        home.bridge.share([SHARED_SCOPE])
+        old(home, "share", SHARED_SCOPE)
         play(old, home, PAST[0])
         with closing(Snapshots(home.path)) as snapshots:
             backup = snapshots.save()

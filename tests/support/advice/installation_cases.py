@@ -135,15 +135,31 @@ def trigger_of_the_site(bed):
     as_dba(bed.atlas, "DROP FUNCTION site_rule CASCADE")
 
 
-@cures("retried-changeset", is_slow=True)
+@cures("held-lock", is_slow=True)
 def forgotten_transaction(bed):
     data = bed.published()
     with bed.cms.engine.connect() as user:
         user.execute(text("SELECT FROM dids WHERE name = :name FOR UPDATE"), {"name": data.name})
         with bed.atlas.session() as session:
             core_did.set_metadata(InternalScope(data.scope), data.name, "project", "new", session=session)
-        assert "locked" in bed.advice(bed.cms, "retried-changeset").paste("nsync doctor", codes=(4,))
+        assert "pg_terminate_backend" in bed.advice(bed.cms, "parked").paste("nsync doctor", codes=(4,))
     bed.wait(lambda: bed.cms.query("SELECT 1 FROM dids WHERE project = 'new'"), bed.said)
+
+
+@cures("retried-changeset", is_slow=True)
+def full_tablespace(bed):
+    data = bed.published()
+    with bed.cms.engine.begin() as dba:
+        dba.exec_driver_sql(
+            "CREATE FUNCTION is_full() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';"
+            " CREATE TRIGGER is_full BEFORE UPDATE ON dids FOR EACH ROW EXECUTE FUNCTION is_full()"
+        )
+    with bed.atlas.session() as session:
+        core_did.set_metadata(InternalScope(data.scope), data.name, "project", "later", session=session)
+    assert "disk_full" in bed.advice(bed.cms, "retried-changeset").paste("nsync doctor", codes=(4,))
+    with bed.cms.engine.begin() as dba:
+        dba.exec_driver_sql("SET LOCAL lock_timeout = 0; DROP FUNCTION is_full CASCADE")
+    bed.wait(lambda: bed.cms.query("SELECT 1 FROM dids WHERE project = 'later'"), bed.said)
 
 
 # ---- the configuration

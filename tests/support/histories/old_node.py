@@ -14,7 +14,8 @@ from tests.support.databases.instances import Instance
 from tests.support.histories.members import SECOND_SEED
 
 OldNode = Callable[..., None]
-"""Takes an instance, one of install, run, withdraw and undo, and the scope and name of a DID."""
+"""Takes an instance, one of install, share, run, withdraw and undo, and scopes or the names of a
+DID."""
 
 _PROGRAM = """
 import json, logging, pickle, sys
@@ -35,6 +36,8 @@ for line in sys.stdin:
     if verb == "install":
         install(path)
         home.bridge.share([])
+    elif verb == "share":
+        home.bridge.share(did)
     elif did:
         withdraw(home, Did(*did), undo=verb == "undo")
     home.work()

@@ -8,7 +8,7 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_access.failures import first_line
-from nsync.rucio_bridge import lock_holders
+from nsync.rucio_bridge import lock_holders, parked
 from nsync.rucio_bridge.lock_holders import LockHolder
 from nsync.wording import age
 
@@ -18,7 +18,7 @@ def held_locks(subject: Subject) -> Iterator[Fault]:
     connection, settings = subject.connection, subject.settings
     if connection.dialect.name != "postgresql":
         return
-    batches = lock_holders.locked_batches(connection)
+    batches = sorted(parked.locked_batches(connection))
     if batches or subject.summary.waiting:
         for table_holder in lock_holders.of_unwritable_tables(connection):
             yield _fault(table_holder, f"the table {table_holder.table}, so the node cannot write to it")

@@ -133,8 +133,7 @@ _ROWS = (
                 "1 changeset fails repeatedly", "{} changesets fail repeatedly",
                 fix="nsync doctor", doctor="transactions",
                 advice="A peer's changeset fails repeatedly, and the changesets that depend on it wait. The message"
-                       " gives the cause. Pause the local job that changes the same fields, or end the transaction"
-                       " that locks the rows. The node retries automatically."),
+                       " gives the cause. Remove it; the node retries automatically."),
     HealthCheck("unknown-schema", PROBE, installation.unknown_schema,
                 "nothing is written into this Rucio",
                 fix="nsync doctor", needs=Needs.DATABASE, doctor="rucio_schema", ready="schema",

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
-from functools import partial
 from itertools import chain, islice
 from typing import TypeVar
 
@@ -35,7 +34,6 @@ from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import waiting_rules, waiting_states
 from nsync.rucio_bridge.changed_fields import RowTargets
 from nsync.rucio_bridge.keeping.keeper import Keeper
-from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
@@ -417,10 +415,9 @@ class Attempt:
     def _write_open_data(self) -> None:
         """Writes the states, DOIs, record ids and documents of open data."""
         # All DOIs and record ids that change are released first, so that two DIDs can swap theirs.
-        is_own = partial(is_home, self.charter, self.instance)
         for part in self._later_parts(_Later.OPEN_DATA):
             rows = self._rows_of(part)
-            opendata.release_names(self.session, self.changed.later(part, rows), rows, is_own)
+            opendata.release_names(self.session, self.changed.later(part, rows), rows, self.removal.is_own)
 
         for part in self._later_parts(_Later.OPEN_DATA):
             rows = self._rows_of(part)

@@ -138,7 +138,8 @@ class Parking:
                     if batch != self.batch or not is_listed:
                         parked.list_batch(self.session, batch.name, changes)
         if self._joined:
-            self.was_locked = not parked.locked_batches(self.session).isdisjoint(batch.name for batch in self._joined)
+            locked = parked.locked_batches(self._tx.connection)
+            self.was_locked = any(batch.name in locked for batch in self._joined)
 
     def were_here(self, gone: list[Fact]) -> list[Fact]:
         """Returns those of the facts that left the namespace whose rows may be removed.

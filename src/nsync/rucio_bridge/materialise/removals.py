@@ -130,7 +130,7 @@ class Removal:
         These are the links that users made here and have not taken back. With `is_captured`, the
         links of a DID that this instance is taking out of the namespace stay too (R7.10).
         """
-        in_own_scopes = [link for link in gone if self._is_own(did_of(link))]
+        in_own_scopes = [link for link in gone if self.is_own(did_of(link))]
         with_rows = self.rows.read(in_own_scopes).keys()
         if not is_captured:
             return self._after_withdrawals(with_rows, self._still_stated_here(with_rows))
@@ -149,19 +149,20 @@ class Removal:
         has rightly removed."""
         stated = {link for link, last in self._last_statements(links).items() if not last.retract}
         # As in Rucio, links go with their child: a grantee may delete what it made in an own scope.
-        own_children = {child for child in map(child_of, stated) if self._is_own(child)}
+        own_children = {child for child in map(child_of, stated) if self.is_own(child)}
         deleted_children = self.removable(own_children - self.catalogue.entries(own_children).keys())
         with_their_child = {link for link in stated if child_of(link) not in deleted_children}
         return with_their_child - self._detached_by_grantees(with_their_child)
 
-    def _is_own(self, did: Did) -> bool:
-        return is_home(self.charter, self.instance, did)
+    def is_own(self, did: Did) -> bool:
+        """Tells whether no other organisation is the home. This one may have lost its prefix."""
+        return is_home(self.charter, self.instance, did) or self.charter.home(did.scope) is None
 
     def _after_withdrawals(self, links: Collection[Fact], staying: set[Fact]) -> set[Fact]:
         """Corrects which own `links` are `staying` when a withdrawal comes from a log, as after a
         restore."""
         # An own withdrawn DID is detached, since Rucio lists all content of a PUBLIC collection.
-        own_children = {child for child in map(child_of, staying) if self._is_own(child)}
+        own_children = {child for child in map(child_of, staying) if self.is_own(child)}
         withdrawn_children = withdrawals.of(self.catalogue, own_children)
         still_staying = {link for link in staying if child_of(link) not in withdrawn_children}
 
@@ -229,7 +230,7 @@ class Removal:
     def removable(self, dids: Collection[Did]) -> set[Did]:
         """Returns the DIDs whose rows may go because others removed them: all but those that this
         instance's users made in its own scopes."""
-        accounts = self._accounts_of([did for did in dids if self._is_own(did)])
+        accounts = self._accounts_of([did for did in dids if self.is_own(did)])
         made_by_users = {did for did, account in accounts.items() if account not in self._nsync_accounts}
         return set(dids) - made_by_users
 
@@ -237,7 +238,7 @@ class Removal:
         """Returns those of `facts` that name only DIDs of other organisations, whose rows no local
         account has made."""
         dids_of = {fact: _dids_in(fact) for fact in facts}
-        foreign = {did for dids in dids_of.values() for did in dids if not self._is_own(did)}
+        foreign = {did for dids in dids_of.values() for did in dids if not self.is_own(did)}
         by_nsync = {did for did, account in self._accounts_of(foreign).items() if account in self._nsync_accounts}
         return {fact for fact, dids in dids_of.items() if dids and by_nsync.issuperset(dids)}
 
@@ -262,7 +263,7 @@ class Removal:
         withdrawn = withdrawals.covering(self.catalogue, first_use)
         opendata.delete_documents(self.session, withdrawn)
         # An undo states the values in the home's rows again, so those stay.
-        if foreign := [did for did in withdrawn if not self._is_own(did)]:
+        if foreign := [did for did in withdrawn if not self.is_own(did)]:
             metadata.clear_shared(self.session, self.catalogue.about(foreign), self.rows.read(foreign))
         reasons = {}
         for did, use in first_use.items():

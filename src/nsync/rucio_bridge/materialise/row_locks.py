@@ -167,7 +167,7 @@ def lock_changed(tx: RucioTransaction, patience: Patience) -> bool:
         return False
     began_s = waits_since_s = time.monotonic() - lock_waits.present().paused_s
     failures_by_table: Counter[str] = Counter()
-    busy = _try(tx)
+    busy = try_all(tx)
     while busy is not None:
         if not may_wait or time.monotonic() - waits_since_s >= lock_waits.LONG_WAIT_S:
             patience.give_up(_while_held(tx, busy))
@@ -182,8 +182,8 @@ def lock_changed(tx: RucioTransaction, patience: Patience) -> bool:
             return _try_without_writers(tx, busiest_table)
 
         # No row is locked at this point, so waiting for this one cannot make a deadlock.
-        if _wait_for(tx.connection, busy.lock, ROW_WAIT_MS):
-            busy = _try(tx, has_savepoint=True)
+        if wait_for(tx.connection, busy.lock, ROW_WAIT_MS):
+            busy = try_all(tx, has_savepoint=True)
             if busy is not None and patience.is_retry:
                 failures_by_table[busy.table] += 1
                 waits_since_s = time.monotonic()
@@ -212,9 +212,9 @@ def _try_without_writers(tx: RucioTransaction, table: str) -> bool:
     # A table stays locked until the transaction ends. So another one locks it, only for this step.
     with tx.connection.engine.connect() as gate:
         gate.exec_driver_sql(f"SET LOCAL idle_in_transaction_session_timeout = '{GATE_S_MAX}s'")
-        if not _wait_for(gate, f"LOCK TABLE {table} IN SHARE MODE", TABLE_WAIT_MS):
+        if not wait_for(gate, f"LOCK TABLE {table} IN SHARE MODE", TABLE_WAIT_MS):
             return False
-        locked = _try(tx)
+        locked = try_all(tx)
         with suppress(DBAPIError):  # its time may be over
             gate.rollback()
     if locked is None:
@@ -223,11 +223,11 @@ def _try_without_writers(tx: RucioTransaction, table: str) -> bool:
         return False
     # That mode admits Rucio's SELECT FOR UPDATE. A stronger one admits only its owner.
     LOG.warning("that was not enough; Rucio's writes to %s wait until the changeset is written", table)
-    has_table = _wait_for(tx.connection, f"LOCK TABLE {table} IN EXCLUSIVE MODE", TABLE_WAIT_MS)
-    return has_table and _try(tx, has_savepoint=True) is None
+    has_table = wait_for(tx.connection, f"LOCK TABLE {table} IN EXCLUSIVE MODE", TABLE_WAIT_MS)
+    return has_table and try_all(tx, has_savepoint=True) is None
 
 
-def _wait_for(connection: Connection, lock: str, wait_ms: int) -> bool:
+def wait_for(connection: Connection, lock: str, wait_ms: int) -> bool:
     """Takes a first lock within a new savepoint. Returns False, and ends that, after a time-out."""
     try:
         connection.exec_driver_sql(f"{_BEGIN}; {lock_waits.limit(wait_ms)}; {lock}; {lock_waits.limit()}")
@@ -239,9 +239,9 @@ def _wait_for(connection: Connection, lock: str, wait_ms: int) -> bool:
     return True
 
 
-def _try(tx: RucioTransaction, has_savepoint: bool = False) -> Optional[_LockedRow]:
+def try_all(tx: RucioTransaction, has_savepoint: bool = False) -> Optional[_LockedRow]:
     """Locks all rows and returns None. If a row is not free, it releases all and returns that one.
-    `has_savepoint`: `_wait_for` has begun the savepoint already."""
+    `has_savepoint`: `wait_for` has begun the savepoint already."""
     for locks, keys in _lock_requests(tx):
         for some in chunks(keys, KEYS_MAX):
             if not has_savepoint:

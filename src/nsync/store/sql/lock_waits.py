@@ -47,7 +47,7 @@ LOCK_NOT_AVAILABLE = "55P03"
 LOCKED_TABLES = """
     SELECT c.relname FROM pg_locks l
     JOIN pg_class c ON c.oid = l.relation AND c.relkind IN ('r', 'p') AND NOT starts_with(c.relname, 'nsync_')
-    WHERE l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    WHERE l.locktype = 'relation' AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
     AND c.relnamespace = quote_ident(current_schema())::regnamespace AND l.pid <> pg_backend_pid()
     AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock') AND l.granted"""
 """Selects the tables of Rucio that can be read, but not written."""
