@@ -196,7 +196,7 @@ class Unresolved:
         self._tx, self._name = tx, name
         self._all_batches = parked.summary(tx.session)
         self.instance = tx.me.name
-        self.locked = locked_batches(tx.connection)
+        self.locked = sorted(locked_batches(tx.connection))
         self.conflicts = listing(tx, name)
         self.batches = self._counts()
         """How many of these facts each batch has, the oldest batch first."""
