@@ -20,7 +20,6 @@ from sqlalchemy import make_url, text
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from nsync.rucio_bridge import worker
-from nsync.store.logs import retries
 from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import LOCK_KEY
 from tests.support import messages
@@ -317,22 +316,15 @@ def test_somebody_writes_for_longer_than_it_waits(both: PairWithUsers, short: No
 
 def test_a_transaction_of_rucio_holds_a_row_for_longer_than_it_waits(both: PairWithUsers, short: None) -> None:
     frames = both.users_write()
-    done = observed(both.twin, receive_and_publish, frames)
+    receive_and_publish(both.twin, frames)
     with both.survivor.engine.connect() as rucio:
         rucio.execute(text("SELECT name FROM dids WHERE scope = 'belle2' FOR UPDATE"))
         rucio.execute(text("SELECT rse FROM rses FOR UPDATE"))
         rucio.execute(text("LOCK TABLE contents IN SHARE ROW EXCLUSIVE MODE"))
-        with pytest.raises(OperationalError, match="lock timeout"):
-            receive_and_publish(both.survivor, frames)
-    with both.survivor.engine.begin() as connection:
-        assert "lock timeout" in retries.reason(connection, both.author.bridge.me.author)
-        retries.forget(connection, both.author.bridge.me.author)
-    both.survivor.bridge._applier._skipped_until.clear()  # the clock stands still
-    assert transactions_done(done, both.survivor, failpoint("waits")) == 2, (
-        "the segments are stored, the users' changes are published, and nothing is applied"
-    )
-    assert do_until_done(both.survivor, receive_and_publish, frames) == 0
-    check_equal(both)
+        receive_and_publish(both.survivor, frames)
+        assert both.survivor.parked() and both.survivor.catalogue() == both.twin.catalogue()
+    both.survivor.bridge.retry_parked(both.survivor.now_ms)
+    assert both.survivor.parked() == {} and both.survivor.rows() == both.twin.rows()
 
 
 # ---- Rucio changes the same rows

@@ -7,6 +7,8 @@ import pytest
 from rucio.db.sqla.constants import DIDType
 from sqlalchemy import text
 
+from nsync.client import Reader
+from nsync.client.reader.errors import MembersBehind
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge import catching_up
@@ -18,7 +20,7 @@ from tests.support.databases.crossing import never_free_together
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import AUTHOR
 from tests.support.web import doors
-from tests.support.web.guest_server import serving
+from tests.support.web.guest_server import listening, serving
 
 pytestmark = pytest.mark.postgres
 
@@ -208,6 +210,14 @@ def test_what_is_outdated_is_never_called_absent_and_a_hidden_name_always_is(mem
         assert sorted(record["name"] for record in ours["records"]) == current
         assert ours["changes_pending"] == ["atlas"] and ours["notes"]
         assert "changes_pending" not in client.get("/nsync/public/records?scope=cms").json
+
+
+def test_the_client_takes_no_list_for_whole_that_lacks_an_outdated_record(members):
+    atlas, cms = members
+    with serving(cms), clash(atlas, cms):
+        settle(members)
+        with listening() as url, Reader(url) as reader, pytest.raises(MembersBehind):
+            list(reader.search())
 
 
 def test_a_local_record_with_the_name_of_a_parked_one_stays_on_rucios_route(members):
