@@ -12,7 +12,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.worker import IDLE
 from nsync.store.sql import lock_waits
-from tests.support.bridge.curating import key, set_meta, set_open_data
+from tests.support.bridge.curating import key, set_meta, set_open_data, settle_and_compare
 from tests.support.bridge.foreign_links import WRITE, audit, files, grant, suspend
 from tests.support.databases.instances import ROOT, settle
 from tests.support.databases.polled import poll
@@ -115,5 +115,25 @@ def test_a_lock_is_waited_for_once_and_each_batch_has_its_turn_afterwards(member
         assert len(cms.parked()) == 3 and wait.call_count <= 1
     report = cms.bridge.retry_parked(cms.now_ms, ms_max=0)
     while report.is_behind:
-        report = cms.bridge.retry_locked(cms.now_ms, ms_max=0)
+        report = cms.bridge.retry_rest(cms.now_ms, ms_max=0)
     assert cms.query("SELECT count(*) FROM dids WHERE campaign = 'new'") == [(3,)]
+
+
+def test_inventories_tie_no_batches_together_and_all_ends_complete(members):
+    atlas, cms = members
+    atlas.publish_dataset(SCOPE, "e")
+    settle_and_compare(members)
+    with atlas.session() as slow:
+        with atlas.session() as quick:
+            for user, name in ((slow, "d"), (quick, "e")):
+                core_did.set_metadata(**key(Did(SCOPE, name)), key="project", value="ours", session=user)
+                set_meta(cms, Did(SCOPE, name), {"campaign": "theirs"})
+                settle(members)
+            settle_and_compare(members)
+        atlas.bridge.retry_parked(atlas.now_ms)
+        assert atlas.parked().keys() == {RECORD}
+    settle_and_compare(members)
+    atlas.bridge.retry_parked(atlas.now_ms)
+    settle_and_compare(members)
+    for member in members:
+        assert member.query("SELECT state FROM nsync_comparison") == [("complete",)] * 2

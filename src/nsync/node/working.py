@@ -151,7 +151,7 @@ class Working:
         if time.monotonic() >= self._next_upkeep_s:
             await self._upkeep()
         elif self._has_retries_left:
-            await self._retry(self._bridge.retry_locked)
+            await self._retry(self._bridge.retry_rest)
 
         if self._publish_only:  # such a step does not show that changesets can be applied again
             self._publish_only = False
@@ -226,6 +226,8 @@ class Working:
     async def _retry(self, retry: Callable[[int, float], WorkReport]) -> None:
         worked = await self.transact(lambda: retry(wall_ms(), HOLD_MS_MAX))
         self._has_retries_left = worked.is_behind
+        if worked.is_behind:
+            await self._leave_lock_free(worked)
 
     async def _retry_all_parked(self) -> None:
         await self.transact(lambda: self._bridge.retry_parked(wall_ms()))

@@ -8,9 +8,7 @@ The methods begin the transactions (`database`). `worker` has the node's step, a
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import Optional
 
 from sqlalchemy import Engine
@@ -22,22 +20,20 @@ from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
-from nsync.rucio_access.failures import RowsInUse
 from nsync.rucio_bridge import comparer, parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
-from nsync.rucio_bridge.changed_fields import without_their_record_id
 from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.drain import publish_limit, withdraw
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
-from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.operations import commands, hiding
-from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Accepted, Commands, InspectDryRun
+from nsync.rucio_bridge.operations.commands import Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.retrying import Retrying
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas, released_rows
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
@@ -46,7 +42,7 @@ from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkRepor
 from nsync.store import documents
 from nsync.store.peer_log import PeerLog
 from nsync.store.sql import lock_waits, single_statements
-from nsync.store.sql.transactions import StillLocked, retried
+from nsync.store.sql.transactions import retried
 from nsync.store.transaction import Applied
 
 __all__ = ["HOLD_MS_MAX", "Bridge", "Publisher", "RowWriter", "Turn", "WorkReport", "count_ops"]
@@ -107,10 +103,7 @@ class Bridge:
         self._commands = Commands(self.publisher, self._applier, self._writer)
         self._verify = verify
         self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
-        self._retried = ""
-        """The parked batch that was tried last."""
-        self._locked_left: list[parked.Batch] = []
-        """The batches that wait for a lock, and have not had their turn in this round."""
+        self._retrying = Retrying(self.database, self.publisher, self._commands)
         self.grants = GrantUpkeep(self.database, self.publisher, mirrors)
 
     @property
@@ -261,54 +254,14 @@ class Bridge:
             return parked.count_misfits(connection)
 
     def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
-        """Tries to write the parked batches again, and the record ids that local DIDs had, and
-        ends the containers that keep nothing any more. Before each batch it publishes what was
-        captured.
+        """Begins a round of tries to write the parked batches, and stops after `ms_max`. If the
+        report `is_behind`, `retry_rest` goes on with it."""
+        self._retrying.begin_round()
+        return self.retry_rest(now_ms, ms_max)
 
-        After `ms_max` it stops. The next call goes on from there. If the report `is_behind`,
-        `retry_locked` has work to do.
-        """
-        with self.database.quick_read() as tx:
-            batches = parked.batches(tx.session)
-            locked = parked.locked_batches(tx.connection) if batches else set()
-            if without_their_record_id(tx.connection):
-                batches.append(parked.Batch(RECORD_IDS))
-            if containers.keepings(tx.connection):
-                batches.append(parked.Batch(KEEPINGS))
-        # By name, beginning after the one that was tried last, so that each batch gets its turn.
-        batches.sort(key=lambda batch: (batch.name <= self._retried, batch.name))
-        left = list(batches)
-        report = self._retry_first(left, now_ms, ms_max)
-        if tried := batches[: len(batches) - len(left)]:
-            self._retried = tried[-1].name
-        self._locked_left = [batch for batch in left if batch.name in locked]
-        return report._replace(is_behind=bool(self._locked_left))
-
-    def retry_locked(self, now_ms: int, ms_max: float) -> WorkReport:
-        """Goes on with the batches that wait for a lock, for which `retry_parked` has had no
-        time."""
-        return self._retry_first(self._locked_left, now_ms, ms_max)._replace(is_behind=bool(self._locked_left))
-
-    @lock_waits.hurried()
-    def _retry_first(self, batches: list[parked.Batch], now_ms: int, ms_max: float) -> WorkReport:
-        """Takes batches out of the list and tries them, until `ms_max` is over."""
-        began, took_ms, released = time.monotonic(), 0.0, 0
-        mine: list[Applied] = []
-        while batches and took_ms <= ms_max:
-            with suppress(RowsInUse, StillLocked):  # it stays parked
-                if self._retry(batches.pop(0), now_ms, mine):
-                    released += 1
-            took_ms = (time.monotonic() - began) * 1000
-        return WorkReport(count_ops(mine), tuple(mine), took_ms, released)
-
-    @retried
-    def _retry(self, batch: parked.Batch, now_ms: int, mine: list[Applied]) -> bool:
-        with self.database.writing_rucio() as tx:
-            if not self.database.is_known(tx) or not self._commands.is_worth_a_retry(tx, batch, now_ms):
-                return False
-            published = self.publisher.publish(tx, now_ms)
-        mine += published
-        return self.publisher.merge(lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine)
+    def retry_rest(self, now_ms: int, ms_max: float) -> WorkReport:
+        """Tries the next batches of that round."""
+        return self._retrying.go_on(now_ms, ms_max)
 
     # ---- what an operator asks for (`operations.commands`)
 

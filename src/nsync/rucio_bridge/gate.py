@@ -21,7 +21,7 @@ from rucio.common.exception import ServiceUnavailable
 from sqlalchemy import ColumnElement, exists, select, text
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace.fields import CONTAINER, OPENDATA, PUBLIC
+from nsync.core.namespace.fields import CONTAINER, OPENDATA, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.accounts import proxy_accounts
@@ -60,6 +60,11 @@ class Gate:
         if self._waits_for_rows(did) if located is None else self._is_outdated(located):
             raise CannotTell(self._tx.me.name)
         return located
+
+    def waits_as_suspended(self, did: Did) -> bool:
+        """Tells whether the rows of a SUSPENDED record are outdated. Its tombstone needs none."""
+        is_waiting = self._has_outdated and not self.current({did}) and not withdrawn.among(self._tx.connection, [did])
+        return is_waiting and self._stated([did]).get(did) == SUSPENDED
 
     def current(self, dids: set[Did]) -> set[Did]:
         """Returns those of some public records that a list may show."""
@@ -140,12 +145,13 @@ class Gate:
         return self._refused({Did(external(row.scope), row.name) for row in self._tx.session.execute(text(suspects))})
 
     def _refused(self, dids: set[Did]) -> set[Did]:
-        """Returns the shared rows that are outdated, or foreign and not PUBLIC in the catalogue."""
+        """Returns the rows that are withdrawn, outdated, or foreign and not PUBLIC in the
+        catalogue."""
         tx = self._tx
         refused = outdated.among(tx.connection, dids) | (dids & parked.among(tx.session, dids))
         foreign = [did for did in dids if not tx.charter.is_home(tx.me, did.scope)]
         refused.update(did for did, state in self._stated(foreign).items() if state != PUBLIC)
-        return refused - self._unshared(refused)
+        return (refused - self._unshared(refused)) | withdrawn.among(tx.connection, dids)
 
     def _unshared(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` whose rows are local users' own, and are no shared DIDs."""

@@ -248,3 +248,22 @@ def test_the_first_retry_lists_what_an_earlier_release_has_parked(members):
         cms.edit("DELETE FROM nsync_outdated")
         cms.bridge.retry_parked(cms.now_ms)
         assert doors.codes(client, OTHER) == {503}
+
+
+def test_the_home_gives_nothing_that_it_has_taken_back_though_its_rows_stay(members):
+    atlas, _ = members
+    for record in RECORDS:
+        WAYS[record.name][0](atlas, record)
+    with serving(atlas) as client:
+        said = readable(client)
+    assert [taken_back for _, taken_back, _ in WAYS.values() if taken_back in said] == []
+
+
+def test_a_tombstone_does_not_wait_for_its_rows(members):
+    atlas, cms = members
+    with serving(cms) as client, held("SELECT FROM dids_opendata FOR UPDATE")(atlas, cms):
+        set_open_data(atlas, OTHER, meta={"title": "Muons", "tombstone": "miscalibrated"})
+        suspend(atlas, OTHER)
+        settle(members)
+        answer = client.get(f"/nsync/public/record?scope={SCOPE}&name=other")
+    assert cms.parked() and answer.status_code == 410 and "miscalibrated" in answer.text

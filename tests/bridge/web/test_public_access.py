@@ -309,7 +309,7 @@ def test_after_an_upgrade_readers_get_no_empty_list_until_the_node_has_filled_th
     set_back_to_0012(atlas.engine)
     with atlas.engine.begin() as connection:
         for table in (WORDS, *(set(schema.TABLES) - TABLES_OF_0003)):
-            connection.execute(text(f"DROP TABLE {table}"))
+            connection.execute(text(f"DROP TABLE IF EXISTS {table}"))
         for column in ("kind", "code"):
             connection.execute(text(f"ALTER TABLE nsync_parked DROP COLUMN {column}"))
         connection.execute(text(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '0003'"))

@@ -139,6 +139,8 @@ class Materialise:
             stale.mark_facts(self.tx, attempt.removal.suspended)
             return
         stale.mark_changes(self.tx)
+        if self.parking.was_joined:  # their rows have changed, though their entries may not have
+            stale.mark_facts(self.tx, self.parking.resumed)
         self.to_read_again = to_read_again | self._unpublished() | self.parking.own_replicas
         if not self.is_captured or self.parking.resumed:
             self.to_read_again |= private_content.links_to_read(self.tx, self.parking.resumed)

@@ -30,7 +30,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import outdated, parked
-from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
+from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets, has_same_row
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.parked import Batch
@@ -75,6 +75,8 @@ class Parking:
         self._parked_before = parked.count(tx.session, batch.name) if self._has_parked else 0
         """How many facts of the batch were parked before."""
         self._joined: set[Batch] = set()
+        self._untouched: set[Fact] = set()
+        """The DIDs among the changes that stay parked in other batches."""
         self.was_locked = False
         """Whether a batch that waits for a lock is tried with this one."""
         self.resumed: set[Did] = set()
@@ -98,6 +100,11 @@ class Parking:
     def is_whole(self) -> bool:
         """Tells whether nothing of the batch waits or stays."""
         return not self.reasons and not self._has_leftovers and not self._waiting_alone
+
+    @property
+    def was_joined(self) -> bool:
+        """Tells whether parked batches were tried with the changes."""
+        return bool(self._joined)
 
     @property
     def is_as_before(self) -> bool:
@@ -125,18 +132,23 @@ class Parking:
         are tried together. `is_listed`: the changes have all facts of this batch already.
 
         A batch that does not fit does not block an RSE that does. So the RSE of a replica does not
-        count as needed here.
+        count as needed here. Nor does a new inventory join a batch: it changes no row, and one
+        changeset has those of many unrelated collections.
         """
         if not self._has_parked:
             return
         changes = self.catalogue.changes
+        waiting: set[Fact] = set()
         for kind in FACTS:
             for part in changes.parts(kind):
                 needed = {need for fact in part for need in ends_of(fact) if not isinstance(need, Rse)}
-                for batch in parked.batches_with(self.session, part.keys() | needed) - self._joined:
+                same_rows = {did for did, was in part.before.items() if has_same_row(was, part[did])}
+                waiting |= same_rows & parked.among(self.session, same_rows)
+                for batch in parked.batches_with(self.session, (part.keys() - same_rows) | needed) - self._joined:
                     self._joined.add(batch)
                     if batch != self.batch or not is_listed:
                         parked.list_batch(self.session, batch.name, changes)
+        self._untouched = {did for did in waiting if self._joined.isdisjoint(parked.batches_with(self.session, [did]))}
         if self._joined:
             locked = parked.locked_batches(self._tx.connection)
             self.was_locked = any(batch.name in locked for batch in self._joined)
@@ -214,6 +226,9 @@ class Parking:
     def take_out_alone(self, part: ChangedEntries, of_rses: bool = False) -> None:
         """Takes the facts that wait alone out of `part`, with those that depend on them by key, and
         parks them. `of_rses`: only RSEs."""
+        for did in self._untouched & part.keys():
+            del part[did]
+            part.before.pop(did, None)
         taken_out = self._reasons_to_wait_alone(part, of_rses)
         if not taken_out:
             return

@@ -30,7 +30,7 @@ from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.gate import CannotTell, Gate
-from nsync.store import documents, schema, token_key
+from nsync.store import documents, schema, token_key, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.bound_rows import is_among
 from nsync.web import did_paths
@@ -172,11 +172,12 @@ def _without_late(
 
 def _public_below(tx: RucioTransaction, root: Did, files: set[Did], links_above: Collection[ContentLink]) -> set[Did]:
     """Returns the DIDs on the way to `files` that inherit PUBLIC from `root` without passing a
-    SUSPENDED one, and those of `files` that are public by other ways."""
+    SUSPENDED or withdrawn one, and those of `files` that are public by other ways."""
     links = tx.passing_for_readers(links_above)
     states = tx.rows.read_states({link.child for link in links})
     suspended = {did for did, state in states.items() if state.opendata == SUSPENDED}
-    passing = [link for link in links if link.child not in suspended]
+    hidden = suspended | withdrawn.among(tx.connection, states)
+    passing = [link for link in links if link.child not in hidden]
     readers = tx.visibility(Audience.READER)
     # A local user may have set the state of a foreign DID.
     roots = readers.public_among([root]) if tx.inheritance.is_foreign(root.scope) else {root}

@@ -117,7 +117,8 @@ class PublicView:
     def tombstone(self, did: Did) -> Optional[dict[str, Any]]:
         """Returns the tombstone of a shared record that is SUSPENDED itself, if it has one."""
         located = self._tx.visibility(Audience.GUEST).above(did.scope, [did.name]).get(did)
-        if located is None or not located.is_record or located.state != SUSPENDED:
+        is_suspended = located is not None and located.is_record and located.state == SUSPENDED
+        if not is_suspended and not self.gate.waits_as_suspended(did):
             return None
         if self._tx.backlog.has_changed(self.catalogue, did):  # a withdrawal may follow (R7.21)
             return None
