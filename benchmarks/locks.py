@@ -56,9 +56,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         written_s = _wait_s(lambda: not both.value("cms", _IS_PARKED))
         assert both.value("cms", f"SELECT count(*) FROM contents WHERE name = '{LARGE}'") == files
         what = f"MiB at most for a node, while {files:,} files are parked for a lock ({parked_s:.0f} s) and written ({written_s:.0f} s)"
-        yield Row(
-            "locks_parked_mib", both.peak_mib(), what, {"units": files, "parked_s": parked_s, "written_s": written_s}
-        )
+        yield Row("locks_parked_mib", both.peak_mib(), what, {"units": files, "wall_s": parked_s})
 
 
 @contextmanager

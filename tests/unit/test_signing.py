@@ -82,7 +82,7 @@ def test_a_file_that_is_no_key_is_refused(tmp_path: Path, content: bytes, text: 
 
 
 def test_a_missing_key_says_how_to_make_one(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="nsync init"):
+    with pytest.raises(ConfigError, match="nsync charter keygen"):
         SigningKey.load(tmp_path / "key")
     with pytest.raises(ConfigError, match=messages.CANNOT_BE_READ):
         SigningKey.load(tmp_path)

@@ -209,7 +209,7 @@ def test_the_code_decides_what_peers_are_told_and_not_the_wording(session):
     for code in ReasonCode:
         parked.park(session, Batch("cms 1-2"), [DID], {DID: Reason(code, "a secret must change it")}, 1)
         told = parked.newest_cause(session.connection()).reason_for_peers
-        assert ("secret" in told) == (code.value in ("error", "bad-value", "bad-name", "own-storage"))
+        assert ("secret" in told) == (code.value in ("error", "locked", "bad-value", "bad-name", "own-storage"))
 
 
 def test_the_kind_decides_how_a_batch_waits_and_not_its_name(session):

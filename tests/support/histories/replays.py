@@ -24,6 +24,9 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
         "a file moves between records": "reopen d1, run, attach d1 f2, run, detach d2 f2, run, close d1",
         "readers at the home get no late link": "reopen d1, attach d1 f2",
     },
+    "shared-two": {
+        "a peer keeps no state of erased records": "erase d1, create d1, erase d2, create d2",
+    },
     "grantee": {
         "a grantee's reopening does not swallow the close": "reopen d1, attach d1 f2, cms: reopen d1, close d1",
         "a grantee's accepted file is not late": "cms: reopen d1, cms: attach d1 f3, cms: close d1, reopen d1",

@@ -116,6 +116,17 @@ def release_names(
         _deleting(column.table).run(session.connection(), gone)
 
 
+def end_records(session: Session, desired: Mapping[Fact, DidEntry], actual: Mapping[Fact, Entry]) -> None:
+    """Deletes the open-data rows of DIDs that have lost their state, and have no name or document:
+    they were erased and made again. Call it after `write`."""
+    ended = [
+        names_of(did)
+        for did, entry, row in _dids(desired, actual)
+        if entry is not None and row is not None and row.opendata is not None and _open_data_of(entry) == _NOTHING
+    ]
+    _deleting(OPEN.name).run(session.connection(), ended)
+
+
 def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
     """Writes the state, names and document of DIDs whose rows exist."""
     shown = [(did, entry, row or _EMPTY) for did, entry, row in _dids(desired, actual) if entry is not None]

@@ -23,7 +23,7 @@ from rucio.core.message import add_message
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse, did_of
 from nsync.failpoints import failpoint
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
@@ -430,6 +430,8 @@ class Attempt:
                 shown[did] = shown[did]._replace(record=None)
             if not self.parking.reasons:
                 opendata.write(self.session, shown, rows)
+                foreign = {did: entry for did, entry in shown.items() if not self.removal.is_own(did_of(did))}
+                opendata.end_records(self.session, foreign, rows)
 
     def _announce(self) -> None:
         """Sends one message through hermes, so that listeners learn what others shared. Rucio
