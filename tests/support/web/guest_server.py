@@ -51,6 +51,7 @@ def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[Fl
         token_key.renew(connection, AUTHOR[instance.name], KEYS[instance.name].sign, int(time.time()))
     before = rucio_session._ENGINE, rucio_session._MAKER
     rucio_session._ENGINE, rucio_session._MAKER = instance.engine, None
+    server_engine()  # this may replace the pool of `instance`, so it comes before a test holds a connection
     TOKENREGION.invalidate()
     shares, counted = turns.shares, ThreadShares(limits)
     get_config().read_dict({"nsync": {"public": "true"}})
