@@ -386,7 +386,7 @@ def two_prefixes_at_once(bed):
     files = loser.children(scope, data.name)
     winner.learn(versions[winner])
     advice = bed.advice(loser, "lost-version")
-    bed.wait(lambda: not loser.shows(scope), bed.said)
+    bed.wait(lambda: not winner.shows(scope), bed.said)
     assert files and loser.children(scope, data.name) == files
     bed.publish(loser, scope=scope)
     assert bed.advice(loser, "outside-prefixes").command("nsync init") == advice.command("nsync init")

@@ -143,6 +143,7 @@ def forgotten_transaction(bed):
         with bed.atlas.session() as session:
             core_did.set_metadata(InternalScope(data.scope), data.name, "project", "new", session=session)
         assert "pg_terminate_backend" in bed.advice(bed.cms, "parked").paste("nsync doctor", codes=(4,))
+        assert "dids" in bed.advice(bed.cms, "held-lock")
     bed.wait(lambda: bed.cms.query("SELECT 1 FROM dids WHERE project = 'new'"), bed.said)
 
 
