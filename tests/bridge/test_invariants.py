@@ -276,7 +276,8 @@ def test_invariant_07_public_data_are_closed_and_suspension_wins(either: list[In
     with atlas.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE dids_opendata SET state = 'D'")
     settle(either)
-    assert [instance.query(state) for instance in either[1:]] == [[("S", False)]] * 2
+    # Rucio itself gets such a row only if the DID is erased and made again, which ends the state.
+    assert [instance.query(state) for instance in either[1:]] == [[]] * 2
 
 
 def test_invariant_07_a_doi_and_a_record_name_one_did(either: list[Instance]) -> None:
