@@ -342,8 +342,10 @@ class Parking:
         return (part.keys() - gone) | (gone & parked.among(self.session, gone, had_row=(True,)))
 
     def _first_fact(self) -> Fact:
-        """Returns the changed fact that gets a reason which concerns all of them."""
-        return next(min(part, key=key_bytes) for kind in FACTS for part in self.catalogue.changes.parts(kind) if part)
+        """Returns the changed fact that gets a reason which concerns all of them. An RSE comes
+        last: another changeset may write it, and so leave this batch without a reason."""
+        kinds = sorted(FACTS, key=lambda kind: kind == fields.RSE)
+        return next(min(part, key=key_bytes) for kind in kinds for part in self.catalogue.changes.parts(kind) if part)
 
     def park_all(self, why: Optional[Reason] = None) -> None:
         """Parks what differs from its row, with the reasons. What agrees is released, and what
@@ -385,7 +387,8 @@ class Parking:
         self.release_part(part, actual, but=waiting)
         alone = parked.waiting_alone(self.session, waiting) if self._has_parked else set()
         self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
-        if why is not None and not self.reasons and waiting - alone:
+        lacks_reason = all(isinstance(fact, Rse) for fact in self.reasons)  # see `_first_fact`
+        if why is not None and lacks_reason and waiting - alone:
             self.reasons = {min(waiting - alone, key=key_bytes): why}
         self._park(waiting - alone, self.reasons, whole_batch, had_row)
 
