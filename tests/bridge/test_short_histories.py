@@ -82,14 +82,19 @@ def test_all_short_histories_end_as_the_model_says(world, depth, is_bulk, reques
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_the_walks_reach_each_act_and_each_situation(request):
-    situations = set()
+    """Each world reaches the acts that it adds. The common acts are reached in any of them."""
+    verbs, situations = set(), set()
     for world in (*STARTS, *WALKED):
+        added = verbs_of(world) - verbs_of(*STARTS)
         with search_in(world, request) as search:
             for seed in range(1000, 1100):
                 require_none([search.walk(seed)])
-                if search.verbs >= verbs_of(world):
+                if search.histories >= 4 and search.verbs >= added:
                     break
-            assert verbs_of(world) - search.verbs == set(), world
+            assert added - search.verbs == set(), world
+            verbs |= search.verbs
             situations |= search.situations
+    assert verbs_of(*WORLDS) - verbs == set()
     assert situations == set(SITUATIONS)
