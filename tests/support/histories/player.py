@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import NamedTuple, Optional
+from typing import Any, NamedTuple, Optional
 from unittest.mock import patch
 
 from nsync.core.log.segment import decode_frame
@@ -17,7 +17,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_op
 from nsync.rucio_bridge.drain import publish_limit
-from nsync.store import withheld
+from nsync.store import withdrawn, withheld
 from tests.reference.bridge import DID, LINK, REPLICA, Fact, Facts, Model, about, as_shared, names
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import REFUSALS, Instance, install, settle
@@ -192,8 +192,14 @@ class Player:
         self._set_model(withdrawn=self.model.withdrawn ^ {str(did)})
         self._set(writer=act.instance)
         if act.verb.startswith("begin-"):
-            interrupting = patch.object(instance.bridge.publisher, "continue_withdrawal", side_effect=_Interrupted)
-            with interrupting, suppress(_Interrupted):
+            go_on = instance.bridge.publisher.continue_withdrawal
+
+            def interrupt(tx: Any, *arguments: Any) -> bool:
+                if is_undo and withdrawn.among(tx.connection, [did]):  # it first finishes the withdrawal
+                    return go_on(tx, *arguments)
+                raise _Interrupted
+
+            with patch.object(instance.bridge.publisher, "continue_withdrawal", interrupt), suppress(_Interrupted):
                 withdraw(instance, did, is_undo)
             self._set(unfinished=(*self.now.unfinished, self.model), model=self.model.after_run())
             return

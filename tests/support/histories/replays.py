@@ -55,6 +55,12 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
         "outdated rows retract nothing": "publish d2, attach c1 d2, close c1, publish c1, restore",
         "leftover rows share nothing": "detach d1 f1, restore, reopen d1, run, close d1",
     },
+    "limit": {
+        "nothing stays paused below a suspension": "reopen c1, attach c1 d2, close c1, run, suspend c1",
+    },
+    "parts": {
+        "an undo begins during the withdrawal": "begin-withdrawal d1, begin-undo d1",
+    },
     "upgrade": {
         "a signed late link stays hidden": "withdraw f1, reopen d1, attach d1 f2, run, upgrade, undo f1",
         "a signed late link shows at the close": "reopen d1, attach d1 f2, run, upgrade, close d1",

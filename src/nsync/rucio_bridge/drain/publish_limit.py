@@ -28,6 +28,7 @@ from nsync.rucio_access.tables.visibility import as_in_nsync
 from nsync.rucio_bridge.capture import outbox, triggers, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID
 from nsync.store import schema, withheld
+from nsync.store.inheritance import reached_from
 from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, has_row, is_among, same
 from nsync.store.sql.fact_set import FactSet
@@ -89,21 +90,21 @@ class PublishLimit:
         self._check_new_children(parents)
 
     def review(self) -> None:
-        """Resumes the paused DIDs that the outbox names, and that are no longer public or have
-        nothing new left. Call it before the drain.
+        """Resumes the paused DIDs that are no longer public or have nothing new left, if the outbox
+        names them or an ancestor. Call it before the drain.
 
         It is not enough that they are within the limit again: somebody who undoes a mistake file by
         file would publish the last ones.
         """
         if not self.paused:
             return
-        changed = self._paused_in_outbox()
-        rows, still_public = self._tx.rows, set()
-        for did in changed:
-            with_ancestors = rows.read_states({did, *rows.ancestors_of([did])})
-            if any(state.opendata == fields.PUBLIC for state in with_ancestors.values()):
-                still_public.add(did)
-        resumed = (changed - still_public) | self._without_new_content(still_public)
+        children = self._tx.rows.ancestors_of(self.paused)
+        with_ancestors = self.paused.union(children)
+        if not (named := self._in_outbox(with_ancestors)):
+            return
+        rows = self._tx.rows.read_states(with_ancestors)
+        public = self.paused & reached_from([did for did in rows if rows[did].opendata == fields.PUBLIC], children)
+        resumed = (self.paused - public) | self._without_new_content(public & named)
         self.paused -= resumed
         _resume(self._tx, resumed)
 
@@ -129,17 +130,17 @@ class PublishLimit:
         """Returns those of `dids` that have too many files which are not shared yet."""
         return {did for did, count in self._count(dids, only_new_children).items() if count > self._files_max}
 
-    def _paused_in_outbox(self) -> set[Did]:
-        """Returns the paused DIDs that the outbox names: alone, or at either end of a link."""
+    def _in_outbox(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` that the outbox names: alone, or at either end of a link."""
         row, connection = schema.outbox.c, self._tx.connection
         # With its links, an audit would count a collection again in each of its parts.
         kinds = (DID, ATTACHMENT) if self._sees_whole_changes else (DID,)
-        names = sorted({did.name for did in self.paused})
+        names = sorted({did.name for did in dids})
         in_outbox = set[Did]()
         for scope, name in ((row.a, row.b), (row.c, row.d)):
             query = select(scope, name).distinct().where(row.kind.in_(kinds), is_among(connection, name, names))
             in_outbox.update(Did(external(its_scope), its_name) for its_scope, its_name in connection.execute(query))
-        return in_outbox & self.paused
+        return in_outbox & dids
 
     def _check_new_children(self, parents: set[Did]) -> None:
         self._pause(self.above_limit(parents - self.paused, only_new_children=True))
