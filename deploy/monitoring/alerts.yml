@@ -90,3 +90,44 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has the problem {{ $labels.code }}."
           description: "'nsync status' says what to do."
+
+  # For rucio-nsync-follow, under any job name. Without a follower, none of them fires.
+  - name: nsync-follow
+    rules:
+      - alert: NsyncFollowerStopped
+        expr: time() - max by (vo) (last_over_time(daemons_nsync_follow_last_round_time[1d])) > 600
+        labels: {severity: critical}
+        annotations:
+          summary: The follower of the VO {{ $labels.vo }} has ended no round for ten minutes.
+          description: Run 'rucio-nsync-follow --status'. If a daemon runs, read its log, and look for a lock in Rucio.
+
+      # A daemon that has begun to stand by still reports its last values, so only the latest one counts.
+      - alert: NsyncFollowerBehind
+        expr: >-
+          group by (vo) ((daemons_nsync_follow_lag_seconds > 3600 or daemons_nsync_follow_sidecar_running == 0)
+          and on (instance, vo) topk by (vo) (1, daemons_nsync_follow_last_round_time))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Changes of other members do not reach the VO {{ $labels.vo }}.
+          description: "'rucio-nsync-follow --status' says why."
+
+      - alert: NsyncFollowerKeepsWithdrawn
+        expr: >-
+          group by (vo) (daemons_nsync_follow_misfits{code=~"withdrawn|locked"} > 0
+          and on (instance, vo) topk by (vo) (1, daemons_nsync_follow_last_round_time))
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The VO {{ $labels.vo }} still has data that their home has taken back.
+          description: "'rucio-nsync-follow --status' says what to do."
+
+      - alert: NsyncFollowerIncomplete
+        expr: >-
+          group by (vo) (daemons_nsync_follow_misfits{code!~"withdrawn|locked|not-chosen|suspended-here"} > 0
+          and on (instance, vo) topk by (vo) (1, daemons_nsync_follow_last_round_time))
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Some data of other members do not fit into the VO {{ $labels.vo }}.
+          description: "'rucio-nsync-follow --status' says what to do."

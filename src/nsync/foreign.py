@@ -14,6 +14,7 @@ from nsync.foreign_storage import SiteStorage, is_path_below, protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.listing_cache import forget_listing
+from nsync.rucio_access.tables.distances import connect_rses
 from nsync.rucio_access.tables.metadata import columns_of, metadata_problem
 from nsync.rucio_access.tables.rse_names import rse_name
 from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES, protocol_of
@@ -21,6 +22,7 @@ from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES, protocol_of
 __all__ = [
     "SiteStorage",
     "columns_of",
+    "connect_rses",
     "forget_listing",
     "is_path_below",
     "is_valid",

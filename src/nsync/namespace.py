@@ -447,9 +447,13 @@ class Namespace:
 
     def withdrawn(self, dids: Iterable[Name]) -> set[Did]:
         """Returns those of `dids` that their home has withdrawn, alone or with their collection."""
+        return set(self.withdrawn_with(dids))
+
+    def withdrawn_with(self, dids: Iterable[Name]) -> dict[Did, Did]:
+        """Returns the same DIDs as `withdrawn`, each with the DID that its withdrawal names."""
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
-            return set(withdrawals.covering(tx.catalogue, asked))
+            return {did: withdrawal.did for did, withdrawal in withdrawals.covering(tx.catalogue, asked).items()}
 
     def urls(self, did: Name) -> list[str]:
         """Returns the addresses at which a file can be read from disk now, as curl and ROOT take

@@ -18,7 +18,7 @@ FOLLOWER_FAULTS = [
     ),
     Fault(
         "the follower detaches below a local rule",
-        function(links._rule_above, lambda *_: None),
+        function(links.rule_above, lambda *_: None),
         f"{SAFETY}test_nothing_is_detached_below_a_local_rule[container]",
     ),
     Fault(
@@ -28,7 +28,7 @@ FOLLOWER_FAULTS = [
     ),
     Fault(
         "a suspension waits behind the follower's other work",
-        function(opendata.suspend, lambda *_: None),
+        function(opendata.suspend, lambda *_, **__: set()),
         f"{ROUNDS}test_a_suspension_overtakes_a_long_task",
     ),
     Fault(

@@ -25,7 +25,9 @@ if TYPE_CHECKING:
     epilog=examples("rucio-nsync-follow", "rucio-nsync-follow --status"),
 )
 @click.option("--run-once", is_flag=True, help="Write all that the sidecar has now, show the status, and exit.")
-@click.option("--status", "only_status", is_flag=True, help="Show the lag and what does not fit, and exit.")
+@click.option(
+    "--status", "only_status", is_flag=True, help="Show the lag, the daemons and what does not fit, and exit."
+)
 @click.option("--compare", is_flag=True, help="Begin by comparing all foreign rows, which undoes local edits.")
 @click.option(
     "--accept-restore", is_flag=True, help="Follow a restored sidecar even though it cannot get back all that it had."
@@ -58,7 +60,7 @@ def follow(
         raise click.UsageError("--status changes nothing, so it goes with no option that writes")
     if json_ and not (run_once or only_status):
         raise click.UsageError("--json needs --run-once or --status")
-    daemon = _load_daemon()
+    daemon = _load_daemon(serves_metrics=not (run_once or only_status))
     if not only_status:
         _set_up_logging(to_stderr=run_once)
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -73,10 +75,14 @@ def follow(
         sys.exit(_exit_code(status))
 
 
-def _load_daemon() -> Any:
+def _load_daemon(serves_metrics: bool) -> Any:
     """Imports Rucio's server code, which reads rucio.cfg. `--help` must work without both."""
     try:
         release.require_supported()
+        from rucio.common.config import get_config
+
+        if not serves_metrics:  # Rucio opens their port when it is imported, and the daemon has that
+            get_config().read_dict({"monitor": {"enable_metrics": "False"}})
         from nsync.follower import daemon
     except ModuleNotFoundError as error:
         raise ConfigError(f"the module {error.name} is missing; install nsync where Rucio's daemons run") from error
@@ -101,6 +107,7 @@ def _lag_s(status: Status) -> Optional[int]:
 
 def _as_dict(status: Status) -> dict[str, Any]:
     return {
+        "daemon_running": bool(status.daemons),
         "behind": status.is_behind,
         "lag_s": _lag_s(status),
         "sidecar_catching_up": status.waits_for_sidecar,
@@ -115,7 +122,7 @@ def _as_dict(status: Status) -> dict[str, Any]:
 
 def _print(status: Status) -> None:
     if not status.has_run:
-        click.echo("Nothing is written yet: start rucio-nsync-follow.")
+        click.echo("Nothing is written yet.")
     elif status.sidecar_has_gone_back:
         click.echo("The sidecar has less than it had before, as after a restore, so nothing is written.")
         click.echo(
@@ -126,9 +133,13 @@ def _print(status: Status) -> None:
     elif not status.is_behind:
         click.echo("All changes that the sidecar has are read.")
     elif (lag_s := _lag_s(status)) is None:
-        click.echo("The sidecar has changes that no round has seen yet. If this lasts, start rucio-nsync-follow.")
+        click.echo("There are changes that no round has written yet.")
     else:
         click.echo(f"Changes have been waiting for {lag_s} s. Next: {status.position.task or 'reading them'}.")
+    for daemon in status.daemons:
+        click.echo(f"A daemon runs: {daemon}.")
+    if not status.daemons:
+        click.echo("No daemon runs, so no later change or suspension arrives. Start it: rucio-nsync-follow")
     if not status.sidecar_runs:
         click.echo("The sidecar's node is not running, so no change of other members arrives. Start it: nsync serve")
     if status.misfits:

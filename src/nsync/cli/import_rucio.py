@@ -24,7 +24,7 @@ from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.importing.remote.remotes import RemoteImport, RemoteOptions
-    from nsync.importing.remote.rounds import RoundReport
+    from nsync.importing.remote.report import RoundReport
     from nsync.importing.writer.items import ImportOutcome
 
 PROGRESS_S = 5.0
@@ -239,7 +239,7 @@ def _as_typed(option: str, value: Any) -> str:
 def _exit_code(report: RoundReport) -> int:
     if report.error is not None:
         return exit_codes.UNREACHABLE if report.is_unreachable else exit_codes.FAILED
-    if report.results["refused"] or report.lacking or any(report.waiting) or report.is_empty:
+    if report.results["refused"] or report.lacking or report.hidden or any(report.waiting) or report.is_empty:
         return exit_codes.ATTENTION
     return exit_codes.UNFINISHED if report.results["failed"] else exit_codes.OK
 
@@ -284,6 +284,9 @@ class _RoundPrinter:
             click.echo(json.dumps(self._as_json(report)))
         for text in report.warnings:
             self._once(f"Warning: {text}", err=True)
+        for did, cause in report.hidden.items():
+            verb = "would be" if self._options.dry_run else "is"
+            self._once(f"Warning: {did} {verb} SUSPENDED here until it can follow the source, since {cause}", err=True)
         for line in self._summary(report):
             click.echo(printable(line), err=True)
 
@@ -345,6 +348,7 @@ class _RoundPrinter:
             "requests": self._job.calls.connection.requests,
             "needs_consent": report.waiting._asdict() if any(report.waiting) else None,
             "error": report.error or (report.problem if report.is_empty else None),
+            "hidden": [{"did": str(did), "cause": cause} for did, cause in report.hidden.items()],
             "warnings": report.warnings,
             "dids": self._outcomes,
         }

@@ -5,7 +5,9 @@ site's Rucio. It is also the model of a daemon that imports nsync. Read it in th
 
     daemon.py    the loop, with Rucio's heartbeats and metrics
     rounds.py    what one round does, and in which order
-    suspensions.py  suspends what is no longer PUBLIC, ahead of all else
+    hiding.py    suspends what is taken back, ahead of all else
+    withdrawals.py  finds what keeps withdrawn data here
+    choice.py    which scopes the site receives
     changes.py   which DIDs have changed
     state.py     the cursor and the misfits, in Rucio's table `configs`
     site.py      the transaction of a round, and which rows are the follower's
@@ -13,6 +15,7 @@ site's Rucio. It is also the model of a daemon that imports nsync. Read it in th
                  each compares one kind of row with the namespace, and writes the differences
     collections.py  closes collections and makes them PUBLIC, once they are whole
     content.py   checks whether a collection is whole
+    upgrade.py   takes over the rows of release 0.5.0
 
 Three rules hold everywhere:
 

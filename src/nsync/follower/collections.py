@@ -16,7 +16,7 @@ from sqlalchemy import update
 
 from nsync import Did, Namespace
 from nsync.follower import opendata
-from nsync.follower.content import ContentCheck
+from nsync.follower.content import ContentCheck, Flaw
 from nsync.follower.site import Site, at, did_of, pages, refusal_of
 from nsync.follower.state import Code, Kind, Misfit
 
@@ -45,11 +45,12 @@ class Finisher:
         misfits = []
         for page in pages(sorted(dids)):
             rows, states = site.did_rows(page), opendata.states(site, page)
-            for did, details in site.namespace.details(page).items():
+            barred = opendata.suspended_by_operator(site, [did for did in states if states[did] == opendata.SUSPENDED])
+            for did, details in site.details(page).items():
                 entry, row = details.entry, rows.get(did)
                 if row is None or not site.is_followed(row) or row.did_type.name != entry.did_type or not entry.closed:
                     continue
-                must_publish = entry.opendata == "PUBLIC" and states.get(did) != opendata.PUBLIC
+                must_publish = entry.opendata == "PUBLIC" and states.get(did) != opendata.PUBLIC and did not in barred
                 if not row.is_open and not must_publish:
                     continue
                 if did not in self._results:
@@ -64,13 +65,13 @@ class Finisher:
         misfit = partial(Misfit, Kind.COLLECTION, did.scope, did.name)
         outcome = "is not PUBLIC" if must_publish else "stays open"
         if (flaw := self._flaw(site, did, must_publish)) is not None:
-            return misfit(Code.NOT_WHOLE, f"it {outcome} here, since {flaw}")
+            return misfit(flaw.code, f"it {outcome} here, since {flaw.text}")
         # Without its open-data row, its own turn is still to come, or has failed.
         if refusal := refusal_of(site.session, partial(_write, site, did, row, must_publish and is_open_data)):
             return misfit(Code.REFUSED, f"it {outcome} here: {refusal}")
         return None
 
-    def _flaw(self, site: Site, collection: Did, must_publish: bool) -> Optional[str]:
+    def _flaw(self, site: Site, collection: Did, must_publish: bool) -> Optional[Flaw]:
         """Says what is wrong with the content of a collection here; None if it is whole."""
         # A check that began before the home published it may not cover what is published.
         key = (collection, must_publish)

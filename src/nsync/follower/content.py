@@ -7,13 +7,22 @@ the collection had when the check began. What is attached later arrives as any o
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from rucio.db.sqla.models import DataIdentifierAssociation as Link
 from sqlalchemy import func, select
 
 from nsync import Did, Namespace
+from nsync.follower.choice import OPTION
 from nsync.follower.site import PAGE_DIDS, READS_PER_WRITE, Site, at, child_of, did_of, pages
+from nsync.follower.state import Code
+
+
+class Flaw(NamedTuple):
+    """Why a collection is not whole."""
+
+    text: str
+    code: Code = Code.NOT_WHOLE
 
 
 class ContentCheck:
@@ -23,7 +32,7 @@ class ContentCheck:
         self._namespace = namespace
         self._unread, self._seen = [collection], {collection}
         self._page_sizes = self._compare_all()
-        self.flaw: Optional[str] = None
+        self.flaw: Optional[Flaw] = None
         """What is wrong with the content here."""
 
     def compare_page(self, site: Site) -> Optional[int]:
@@ -48,7 +57,7 @@ class ContentCheck:
         try:
             content = self._namespace.content(collection)
         except KeyError:
-            self.flaw = f"{collection} has just left the namespace"
+            self.flaw = Flaw(f"{collection} has just left the namespace")
             content = iter(())
         all_links = select(Link.scope, Link.name, Link.child_scope, Link.child_name)
         for page in pages(content):
@@ -56,8 +65,11 @@ class ContentCheck:
             links = self._site.rows(all_links, Link.child_scope, Link.child_name, dict(page))
             attached = {child_of(link) for link in links if did_of(link) == collection}
             for child, entry in page:
+                if not self._site.scopes.is_chosen(child.scope):
+                    self.flaw = Flaw(f"it holds {child}; add {child.scope} to {OPTION}", Code.NOT_CHOSEN)
+                    break
                 if child not in attached:
-                    self.flaw = f"{child} is missing in {collection}"
+                    self.flaw = Flaw(f"{child} is missing in {collection}")
                     break
                 if entry.did_type != "FILE" and child not in self._seen:
                     self._seen.add(child)
@@ -73,6 +85,6 @@ class ContentCheck:
             page = self._site.session.execute(children).all()
             while page:
                 if withdrawn := self._site.namespace.withdrawn(map(child_of, page)):
-                    self.flaw = f"{min(withdrawn)} is withdrawn, and still in {collection}"
+                    self.flaw = Flaw(f"{min(withdrawn)} is withdrawn, and still in {collection}")
                 yield len(page)
                 page = self._site.session.execute(children.where(Link.child_name > page[-1].child_name)).all()

@@ -3,27 +3,39 @@
 from __future__ import annotations
 
 import logging
+import socket
 import threading
 import time
 from collections import Counter
+from collections.abc import Iterator
+from datetime import datetime, timezone
+from functools import partial
 from typing import Any, NamedTuple, Optional
 
 from rucio.common.config import config_get, config_get_bool, config_get_list, get_config
+from rucio.common.utils import pid_exists
+from rucio.core.heartbeat import list_heartbeats
 from rucio.core.monitor import MetricManager
 from rucio.core.vo import map_vo, vo_exists
 from rucio.daemons.common import HeartbeatHandler, run_daemon
 from rucio.db.sqla.constants import DatabaseOperationType
 from rucio.db.sqla.session import db_session
 from rucio.db.sqla.util import is_old_db
+from sqlalchemy.orm import Session
 
 from nsync import ConfigError, Namespace, TransportError, foreign
-from nsync.follower.rounds import BULK_DIDS, Follower, Report, has_gone_back, is_behind, must_wait
+from nsync.follower import choice
+from nsync.follower.choice import Choice
+from nsync.follower.rounds import BULK_DIDS, Follower, Report, has_gone_back, is_behind, must_wait, note_choice
 from nsync.follower.rses import ALLOW_STORAGE, StorageOptions
 from nsync.follower.state import Code, Misfit, Position, State
 
 SECTION = "nsync-follow"
-OPTIONS = ("sidecar", "vo", "fts", "distance", "allow_storage")
+OPTIONS = ("sidecar", "vo", "scopes", "fts", "distance", "allow_storage")
 METRICS = MetricManager(prefix="daemons.nsync_follow")
+
+MISSED_BEATS_MAX = 10
+"""After how many pauses without a heartbeat Rucio takes a daemon for dead."""
 
 graceful_stop = threading.Event()
 
@@ -35,6 +47,7 @@ class Options(NamedTuple):
     """The URL of the sidecar's database."""
     vo: str
     storage: StorageOptions
+    choice: Choice
 
 
 class Status(NamedTuple):
@@ -47,6 +60,8 @@ class Status(NamedTuple):
     sidecar_runs: bool
     position: Position
     misfits: list[Misfit]
+    daemons: list[str]
+    """Describes the daemons that are alive."""
 
 
 def run(
@@ -59,11 +74,13 @@ def run(
     with Namespace.of_sidecar(options.sidecar) as namespace:
         # The operator may have restarted it after a fix, so the misfits are tried at once.
         first_round = {"retry": True, "compare": compare, "accept_restore": accept_restore}
-        daemon = _Daemon(Follower(namespace, options.vo, options.storage, bulk), once, first_round)
+        follower = Follower(namespace, options.vo, options.storage, bulk, options.choice)
+        follower.sleep_s = None if once else sleep_time
+        daemon = _Daemon(follower, once, first_round)
         run_daemon(
             once=once,
             graceful_stop=graceful_stop,
-            executable=f"nsync-follow --vo {options.vo}",
+            executable=_executable(options.vo),
             partition_wait_time=0,
             sleep_time=sleep_time,
             run_once_fnc=daemon.run_once,
@@ -80,10 +97,25 @@ def status() -> Status:
     options = read_options()
     with db_session(DatabaseOperationType.READ) as session:
         state = State(session, options.vo, lock=False)
+        daemons = list(_living(session, options.vo, state.position.sleep_s))
+    note_choice(state.position, options.choice)
     with Namespace.of_sidecar(options.sidecar) as namespace:
         behind, waits = is_behind(state.position, namespace), must_wait(state.position, namespace)
         gone_back, runs = has_gone_back(state.position, namespace), namespace.has_running_node()
-    return Status(state.has_run, behind, waits, gone_back, runs, state.position, state.misfits())
+    return Status(state.has_run, behind, waits, gone_back, runs, state.position, state.misfits(), daemons)
+
+
+def _executable(vo: str) -> str:
+    return f"nsync-follow --vo {vo}"
+
+
+def _living(session: Session, vo: str, sleep_s: int) -> Iterator[str]:
+    now, host = datetime.now(timezone.utc).replace(tzinfo=None), socket.getfqdn()
+    for beat in list_heartbeats(session=session):
+        age_s = max((now - beat["updated_at"]).total_seconds(), 0)
+        is_recent = beat["readable"] == _executable(vo) and age_s <= MISSED_BEATS_MAX * sleep_s
+        if is_recent and (beat["hostname"] != host or pid_exists(beat["pid"])):
+            yield f"process {beat['pid']} on {beat['hostname']}, last seen {age_s:.0f} s ago"
 
 
 class _Daemon:
@@ -101,6 +133,7 @@ class _Daemon:
             if worker_number > 0 and not self._once:
                 logger(logging.DEBUG, "another daemon follows for this VO")
                 return
+            self._follower.tell_beside = partial(self._tell_beside, heartbeat_handler)
             try:
                 report = self._follower.round(**self._next_round)
                 sidecar_runs = self._follower.namespace.has_running_node()
@@ -125,23 +158,33 @@ class _Daemon:
             logger(logging.INFO, "the sidecar's node runs again")
         self._sidecar_ran = runs
 
+    def _tell_beside(self, heartbeat_handler: HeartbeatHandler, state: State, dids_suspended: int) -> None:
+        """It also renews the heartbeat: a daemon whose round waits is still alive."""
+        *_, logger = heartbeat_handler.live()
+        self._tell_of_misfits(state.misfits(), state.new_misfits(), dids_suspended, logger)
+
+    def _tell_of_misfits(
+        self, misfits: list[Misfit], new_misfits: list[Misfit], dids_suspended: int, logger: Any
+    ) -> None:
+        counts = Counter(misfit.code for misfit in misfits)
+        for code in Code:
+            METRICS.gauge("misfits.{vo}.{code}").labels(vo=self._follower.vo, code=code.value).set(counts[code])
+        for misfit in new_misfits:
+            logger(
+                logging.WARNING, "%s %s: %s [%s]", misfit.kind.value, misfit.subject, misfit.reason, misfit.code.value
+            )
+        if dids_suspended:
+            logger(logging.INFO, "suspended DIDs: %d", dids_suspended)
+
     def _tell(self, report: Report, logger: Any) -> None:
         vo, position = self._follower.vo, report.position
         lag_s = 0 if position.behind_since_s is None else time.time() - position.behind_since_s
         METRICS.gauge("lag_seconds.{vo}").labels(vo=vo).set(lag_s)
         METRICS.gauge("last_round_time.{vo}").labels(vo=vo).set(time.time())
         METRICS.counter("dids.{vo}").labels(vo=vo).inc(report.dids_compared)
-        counts = Counter(misfit.code for misfit in report.misfits)
-        for code in Code:
-            METRICS.gauge("misfits.{vo}.{code}").labels(vo=vo, code=code.value).set(counts[code])
-        for misfit in report.new_misfits:
-            logger(
-                logging.WARNING, "%s %s: %s [%s]", misfit.kind.value, misfit.subject, misfit.reason, misfit.code.value
-            )
+        self._tell_of_misfits(report.misfits, report.new_misfits, report.dids_suspended, logger)
         if report.resolved_misfits:
             logger(logging.INFO, "resolved misfits: %d", len(report.resolved_misfits))
-        if report.dids_suspended:
-            logger(logging.INFO, "suspended DIDs: %d", report.dids_suspended)
         if report.waits_for_sidecar and not report.has_more:
             logger(logging.WARNING, "waiting until the sidecar has caught up with its peers; its node must run")
         elif report.dids_compared or report.has_more:
@@ -173,9 +216,10 @@ def read_options() -> Options:
         raise ConfigError(f"[{SECTION}] distance = {distance} is not a whole number")
     allowed = config_get_list(SECTION, "allow_storage", raise_exception=False, default=[], check_config_table=False)
     foreign.SiteStorage({}, allowed, ALLOW_STORAGE)  # so that a wrong URL ends the start, and not each round
+    chosen = choice.parse(get_config().get(SECTION, "scopes", raw=True, fallback="*"))
     if is_old_db():
         raise ConfigError("Rucio's database is not of the installed release of Rucio; upgrade it first")
-    return Options(sidecar, _vo(), StorageOptions(fts, int(distance), tuple(allowed)))
+    return Options(sidecar, _vo(), StorageOptions(fts, int(distance), tuple(allowed)), chosen)
 
 
 def _vo() -> str:

@@ -14,12 +14,12 @@ from typing import Any
 from rucio.core.did import add_dids, set_status
 from rucio.core.did_meta_plugins.json_meta import JSONDidMeta
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import DIDType
+from rucio.db.sqla.constants import DIDAvailability, DIDType
 from rucio.db.sqla.models import DataIdentifier
 from sqlalchemy import Row, insert, select, update
 
-from nsync import Did, DidDetails, DidEntry, foreign
-from nsync.follower import links, opendata, replicas
+from nsync import Did, DidDetails, DidEntry, Identity, foreign
+from nsync.follower import links, opendata, replicas, withdrawals
 from nsync.follower.site import Followed, Site, at, did_of, refusal_of
 from nsync.follower.state import Code, Kind, Misfit
 
@@ -55,7 +55,7 @@ class _Page:
     def __init__(self, site: Site, dids: list[Did], with_columns: bool) -> None:
         self._site, self._session, self._dids = site, site.session, dids
         self._with_columns = with_columns
-        self._details = site.namespace.details(dids)
+        self._details = site.details(dids)
         self.misfits: dict[Did, Misfit] = {}
 
     def write(self) -> None:
@@ -64,11 +64,30 @@ class _Page:
         rows = site.did_rows(self._dids)
         site.added = set()
         followed = self._write_rows(rows)
-        children = {**followed, **self._own_children(rows)}
+        withdrawn = site.namespace.withdrawn_with(did for did in self._dids if did in rows and did not in self._details)
+        # Before they are detached, which copies GUID and events into Rucio's history.
+        for did in sorted(withdrawn.keys() & followed.keys()):
+            self._change_columns(did, rows[did], _empty_columns(rows[did]))
+        if left_out := [did for did in self._dids if did not in self._details and not site.scopes.is_chosen(did.scope)]:
+            self._reopen_collections_above(left_out)
+        children = {**self._own_children(rows), **followed}
         links.write(site, children, self._add_parents(children), self._note)
-        replicas.write(site, followed, self._note)
+        replicas.write(site, followed, withdrawn, self._note)
         opendata.write(site, followed, self._note)
         self._write_json(followed)
+        # Rucio lists all content of a PUBLIC collection, also what a rule keeps in it.
+        opendata.suspend(site, site.with_ancestors(withdrawn))
+        self.misfits.update(withdrawals.duties(site, withdrawn))
+
+    def _reopen_collections_above(self, left_out: list[Did]) -> None:
+        """A collection is not whole here if a part of it is not chosen."""
+        site = self._site
+        parents = {parent for details in site.namespace.details(left_out).values() for parent in details.parents}
+        cut = site.with_ancestors(did for did, shown in site.details(parents).items() if shown.entry.did_type != "FILE")
+        opendata.suspend(site, cut)
+        for did, row in site.did_rows(cut).items():
+            if site.is_followed(row) and row.is_open is False:
+                set_status(**site.key(did), open=True, session=self._session)
 
     def _note(self, did: Did, code: Code, reason: str) -> None:
         """Lists a DID with its first reason."""
@@ -105,7 +124,7 @@ class _Page:
         return followed
 
     def _has_valid_name(self, did: Did) -> bool:
-        if (problem := foreign.name_problem("name", did.name)) is not None:
+        if (problem := foreign.name_problem("name", did.name, self._site.vo)) is not None:
             self._note(did, Code.BAD_NAME, f"{problem}; its home must rename it, or the schema here must allow it")
         return problem is None
 
@@ -142,16 +161,20 @@ class _Page:
         return columns
 
     def _write_columns(self, did: Did, details: DidDetails, row: Row[Any]) -> None:
+        """Also undoes the marks by which Rucio's daemons would take the DID away."""
+        unmarked = {"availability": DIDAvailability.AVAILABLE, "expired_at": None}
+        self._change_columns(did, row, self._columns(did, details.entry) | unmarked)
+        if details.entry.closed is False and row.is_open is False:
+            set_status(**self._site.key(did), open=True, session=self._session)
+
+    def _change_columns(self, did: Did, row: Row[Any], columns: dict[str, Any]) -> None:
         """`set_metadata` is not used: it cannot remove a value, and adds up a whole dataset for the
         events of each file."""
-        columns = self._columns(did, details.entry)
         changed = {column: value for column, value in columns.items() if not _same(getattr(row, column), value)}
         if changed:
             self._update(did, changed)
         if "events" in changed or "guid" in changed:
             links.copy_into_links(self._site, did, columns)
-        if details.entry.closed is False and row.is_open is False:
-            set_status(**self._site.key(did), open=True, session=self._session)
 
     def _update(self, did: Did, values: dict[str, Any]) -> None:
         self._session.execute(update(DataIdentifier).where(*at(DataIdentifier, self._site.key(did))).values(values))
@@ -163,11 +186,10 @@ class _Page:
         One that is not shown, or is something else here, comes with None and is detached."""
         own: Followed = {}
         for did in self._dids:
-            if did.scope not in self._site.scopes.own:
-                continue
             row, details = rows.get(did), self._details.get(did)
-            own[did] = None
-            if details is None:
+            if row is not None and not self._site.is_followed(row):
+                own[did] = None
+            if details is None or did.scope not in self._site.scopes.own:
                 continue
             if row is not None and _is_same_content(row, details.entry):
                 own[did] = details
@@ -217,6 +239,13 @@ class _Page:
             # A key that no member has ever stated was set by a local user, and stays.
             if self._site.namespace.explain(did, f"json.{name}").lines:
                 _JSON.delete_metadata(**key, key=name, session=self._session)
+
+
+def _empty_columns(row: Row[Any]) -> dict[str, Any]:
+    columns = foreign.columns_of(DidEntry(Identity(row.did_type.value), "", None, None, None))
+    if row.did_type != DIDType.FILE:
+        del columns["events"]  # they follow from the content
+    return columns
 
 
 def _json_keys(entry: DidEntry) -> dict[str, Any]:

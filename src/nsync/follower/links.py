@@ -15,10 +15,9 @@ from rucio.core.did import detach_dids, list_one_did_childs_stmt
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDReEvaluation, DIDType
 from rucio.db.sqla.models import ConstituentAssociation, DataIdentifier, DataIdentifierAssociation
-from sqlalchemy import ColumnElement, delete, exists, false, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, and_, delete, exists, func, insert, select, true, update
 
 from nsync import Did, DidDetails
-from nsync.follower import opendata
 from nsync.follower.site import PAGE_DIDS, Followed, Note, Site, at, child_of, did_of, pages
 from nsync.follower.state import Code
 
@@ -28,7 +27,7 @@ _TABLES = (DataIdentifierAssociation, ConstituentAssociation)
 def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: Note) -> None:
     """Gives `children` the foreign parents that the namespace shows. `parents` has those that have
     a usable row here."""
-    linked = _parents_here(site, site.with_old_rows(children))
+    linked = parents_here(site, site.with_old_rows(children))
     extra: dict[Did, list[Did]] = defaultdict(list)
     missing: dict[Did, dict[Did, DidDetails]] = defaultdict(dict)
     for child, details in children.items():
@@ -52,7 +51,8 @@ def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: 
             _attach(site, parent, parents[parent], new_children, note)
 
 
-def _parents_here(site: Site, children: list[Did]) -> dict[Did, set[Did]]:
+def parents_here(site: Site, children: list[Did]) -> dict[Did, set[Did]]:
+    """Returns the collections and archives that directly contain each child here."""
     parents = defaultdict(set)
     for link in _TABLES:
         query = select(link.scope, link.name, link.child_scope, link.child_name)
@@ -96,8 +96,9 @@ def own_children(site: Site, parent: Did, after: Optional[Did]) -> list[Did]:
 
 
 def _has_own_child(site: Site, link: Any) -> ColumnElement[bool]:
-    own_scopes = [InternalScope(scope, vo=site.vo) for scope in sorted(site.scopes.own)]
-    return or_(false(), *(link.child_scope.in_(page) for page in pages(own_scopes)))
+    """Holds for a child in any local scope, since a user may have attached a private DID."""
+    foreign_scopes = [InternalScope(scope, vo=site.vo) for scope in sorted(site.scopes.owners)]
+    return and_(true(), *(link.child_scope.not_in(page) for page in pages(foreign_scopes)))
 
 
 # ---- detaching
@@ -108,23 +109,16 @@ def _detach(site: Site, parent: Did, parent_type: DIDType, children: list[Did], 
         for child in children:
             link = at(ConstituentAssociation, {**site.key(parent), **_child_key(site, child)})
             site.session.execute(delete(ConstituentAssociation).where(*link))
-    elif (rule := _rule_above(site, parent)) is None:
+    elif (rule := rule_above(site, parent)) is None:
         detach_dids(**site.key(parent), dids=list(map(site.key, children)), session=site.session)
         site.resized.add(parent)
     else:
         # Rucio's judge would unlock the local copies, and no other member may cause that.
-        withdrawn = site.namespace.withdrawn(children)
         for child in children:
-            if child in withdrawn:
-                note(child, Code.WITHDRAWN, f"its home has withdrawn it, and it stays in {parent} until {rule} ends")
-            else:
-                note(child, Code.LOCAL_RULE, f"it has left {parent}, and stays in it here until {rule} ends")
-        # Rucio lists all content of a PUBLIC collection, also what its home has withdrawn.
-        if withdrawn:
-            opendata.suspend(site, site.with_ancestors([parent]))
+            note(child, Code.LOCAL_RULE, f"it has left {parent}, and stays in it here until {rule} ends")
 
 
-def _rule_above(site: Site, did: Did) -> Optional[str]:
+def rule_above(site: Site, did: Did) -> Optional[str]:
     """Names a rule on `did`, or on a collection that contains it."""
     rule = models.ReplicationRule
     rules = site.rows(select(rule.id, rule.scope, rule.name), rule.scope, rule.name, site.with_ancestors([did]))

@@ -1,28 +1,31 @@
 """Writes the open-data states, documents, DOIs and record ids of foreign DIDs.
 
 States are written through Rucio's models. `update_opendata_state` would make a rule if `[opendata]
-rule_enable` is set, and refuses to suspend what was never PUBLIC here.
+rule_enable` is set, and refuses to suspend what was never PUBLIC here. The follower marks its own
+suspensions as UNTOUCHED, and lifts no other.
 """
 
 from __future__ import annotations
 
 import json
-from collections import defaultdict
+import shlex
 from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Any, Optional
 
-from rucio.core.opendata import add_opendata_dids, update_opendata_meta
+from rucio.core.opendata import add_opendata_dids
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.db.sqla.models import OpenDataDid, OpenDataMeta
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import JSON, ColumnElement, Dialect, bindparam, delete, insert, select, update
 
 from nsync import Did, DidEntry
-from nsync.follower.site import Followed, Note, Site, at, did_of, pages, refusal_of
+from nsync.follower.site import UNTOUCHED, Followed, Note, Site, at, did_of, refusal_of
 from nsync.follower.state import Code
 
 PUBLIC, SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED
+
+_BY_OPERATOR = (OpenDataDid.state == SUSPENDED) & (OpenDataDid.updated_at != UNTOUCHED)
 
 
 def states(site: Site, dids: Iterable[Did]) -> dict[Did, OpenDataDIDState]:
@@ -31,25 +34,39 @@ def states(site: Site, dids: Iterable[Did]) -> dict[Did, OpenDataDIDState]:
     return {did_of(row): row.state for row in site.rows(query, OpenDataDid.scope, OpenDataDid.name, dids)}
 
 
+def suspended_by_operator(site: Site, dids: Iterable[Did]) -> set[Did]:
+    """Returns those of `dids` that somebody else has suspended here."""
+    query = select(OpenDataDid.scope, OpenDataDid.name).where(_BY_OPERATOR)
+    return set(map(did_of, site.rows(query, OpenDataDid.scope, OpenDataDid.name, dids)))
+
+
 def set_state(site: Site, did: Did, state: OpenDataDIDState) -> None:
-    """Changes the state of a DID that is open data here."""
-    site.session.execute(update(OpenDataDid).where(*at(OpenDataDid, site.key(did))).values(state=state))
+    """Changes the state of a DID that is open data here, unless the operator has suspended it."""
+    row = update(OpenDataDid.__table__).where(*at(OpenDataDid, site.key(did)), ~_BY_OPERATOR).values(state=state)
+    site.session.execute(row.values(updated_at=UNTOUCHED) if state == SUSPENDED else row)
     site.relisted.add(did)
 
 
-def suspend(site: Site, dids: Collection[Did]) -> None:
-    """Suspends those of `dids` that are PUBLIC here, and are the follower's."""
+def suspend(site: Site, dids: Collection[Did], waits: bool = True) -> set[Did]:
+    """Suspends those of `dids` that are PUBLIC here, and are the follower's. Unless it `waits`, it
+    leaves out those whose states are locked, and returns them."""
     public = [did for did, state in states(site, dids).items() if state == PUBLIC and did in dids]
-    names_by_scope = defaultdict(list)
-    for did, row in site.did_rows(public).items():
-        if site.is_followed(row):
-            names_by_scope[row.scope].append(row.name)
-            site.relisted.add(did)
-            site.suspended_count += 1
-    for scope, all_names in names_by_scope.items():
-        for names in pages(all_names):
-            rows = update(OpenDataDid).where(OpenDataDid.scope == scope, OpenDataDid.name.in_(names))
-            site.session.execute(rows.values(state=SUSPENDED))
+    followed = {did for did, row in site.did_rows(public).items() if site.is_followed(row)}
+    locking = select(OpenDataDid.scope, OpenDataDid.name).with_for_update(skip_locked=not waits, key_share=True)
+    free = set(map(did_of, site.rows(locking, OpenDataDid.scope, OpenDataDid.name, followed)))
+    mark_suspended(site, free, OpenDataDid.state == PUBLIC)
+    site.relisted |= free
+    site.suspended_count += len(free)
+    return followed - free
+
+
+def mark_suspended(site: Site, dids: Collection[Did], condition: ColumnElement[bool]) -> None:
+    """Writes suspensions of the follower. It names each row by its key: for a list, MySQL might
+    read other rows, and wait for them."""
+    key: dict[str, Any] = {"scope": bindparam("its_scope"), "name": bindparam("its_name")}
+    if keys := [{"its_scope": site.key(did)["scope"], "its_name": did.name} for did in sorted(dids)]:
+        rows = update(OpenDataDid.__table__).where(*at(OpenDataDid, key), condition)
+        site.session.execute(rows.values(state=SUSPENDED, updated_at=UNTOUCHED), keys)
 
 
 def write(site: Site, followed: Followed, note: Note) -> None:
@@ -69,6 +86,9 @@ def write(site: Site, followed: Followed, note: Note) -> None:
             documents[did], dois[did], record_ids[did] = {}, None, None
         else:
             documents[did], dois[did], record_ids[did] = entry.document, entry.doi, entry.record
+    for did in suspended_by_operator(site, [did for did in stored if stored[did] == SUSPENDED and followed.get(did)]):
+        undo = f"rucio opendata did update --state public {shlex.quote(str(did))}"
+        note(did, Code.SUSPENDED_HERE, f"it was suspended in this Rucio, and stays so until you run: {undo}")
     _write_documents(site, documents, note)
     _write_unique(site, models.OpenDataDOI, "doi", dois, note)
     if hasattr(models, "OpenDataRecord"):  # since Rucio 39
@@ -106,12 +126,18 @@ def _write_documents(site: Site, documents: dict[Did, dict[str, Any]], note: Not
     for did, document in documents.items():
         if same_json(document, stored.get(did, {})):
             continue
-        if not document:
-            site.session.execute(delete(OpenDataMeta).where(*at(OpenDataMeta, site.key(did))))
-            continue
-        write_it = partial(update_opendata_meta, **site.key(did), meta=document, session=site.session)
-        if (refusal := refusal_of(site.session, write_it)) is not None:
-            note(did, Code.REFUSED, f"its document is not written: {refusal}")
+        site.session.execute(delete(OpenDataMeta).where(*at(OpenDataMeta, site.key(did))))
+        if document:
+            row = insert(OpenDataMeta).values(**site.key(did), meta=as_bound(document, site.session.get_bind().dialect))
+            if (refusal := refusal_of(site.session, partial(site.session.execute, row))) is not None:
+                note(did, Code.REFUSED, f"its document is not written: {refusal}")
+
+
+def as_bound(document: dict[str, Any], dialect: Dialect) -> Any:
+    """Returns a document as its column takes it. `update_opendata_meta` passes a dict even to a
+    column of text."""
+    takes_json = isinstance(OpenDataMeta.meta.type.load_dialect_impl(dialect), JSON)
+    return document if takes_json else json.dumps(document)
 
 
 def _write_unique(site: Site, model: Any, column: str, stated: dict[Did, Any], note: Note) -> None:

@@ -1,8 +1,8 @@
 """Does one round: one transaction of Rucio, on one snapshot of the namespace.
 
-    1. lock the position, and commit new scopes
-    2. suspend what is no longer PUBLIC, however far the rest lags
-    3. compare the RSEs
+    1. lock the position
+    2. hide what is taken back, however far the rest lags; if there is any, commit that and end
+    3. commit new scopes, and compare the RSEs
     4. try the misfits again, if it is time
     5. go on with the task, until `bulk` DIDs are done
 
@@ -11,14 +11,18 @@ in the order of their names, once for each phase. So the position is just a phas
 kill loses at most one round, or the check of the collections that are being finished.
 
 Steps 2, 4 and 5 each end the round if they have read or written their share, and go on in the next.
+Steps 3 to 5 can wait for locks, so a thread repeats step 2 beside them, in transactions of its own.
 """
 
 from __future__ import annotations
 
 import time
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime, timedelta, timezone
+from functools import partial
 from itertools import islice
 from typing import NamedTuple, Optional
 
@@ -29,20 +33,21 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync import ConfigError, Did, Namespace, foreign
-from nsync.follower import changes, dids, links, opendata, suspensions
+from nsync.follower import changes, dids, hiding, links, opendata, replicas, upgrade
 from nsync.follower.changes import ChangedDids
+from nsync.follower.choice import EVERYTHING, Choice
 from nsync.follower.collections import Finisher, RoundIsFull
 from nsync.follower.rses import RseWriter, StorageOptions
-from nsync.follower.scopes import commit_scopes
+from nsync.follower.scopes import commit_scopes, read_scopes
 from nsync.follower.site import PAGE_DIDS, READS_PER_WRITE, Site, pages
-from nsync.follower.state import CUT, MISFITS_MAX, Kind, Misfit, Phase, Position, State, Task, is_storable
+from nsync.follower.state import CUT, MISFITS_MAX, Kind, Misfit, Phase, Position, State, Task, digest, is_storable
 
 BULK_DIDS = 5000
 """How many DIDs a round writes by default. It then holds its rows for a few seconds."""
 RETRY_S = 300
 """How often the misfits are tried again, and the scopes and RSEs are compared."""
-COMPARE_UNLISTED_S = 86_400
-"""How often everything is compared while the list of misfits is too short for all of them."""
+COMPARE_S = 86_400
+"""How often everything is compared, since Rucio's daemons and users write foreign rows too."""
 
 
 class Report(NamedTuple):
@@ -64,10 +69,19 @@ class Follower:
     """Writes a namespace into one VO. All that it keeps between rounds is a cache."""
 
     def __init__(
-        self, namespace: Namespace, vo: str, storage: Optional[StorageOptions] = None, bulk: int = BULK_DIDS
+        self,
+        namespace: Namespace,
+        vo: str,
+        storage: Optional[StorageOptions] = None,
+        bulk: int = BULK_DIDS,
+        choice: Choice = EVERYTHING,
     ) -> None:
         self.namespace, self.vo, self.bulk = namespace, vo, bulk
-        self.storage = storage or StorageOptions()
+        self.storage, self.choice = storage or StorageOptions(), choice
+        self.sleep_s: Optional[int] = None
+        """The pause between its rounds, if it is a daemon."""
+        self.tell_beside: Callable[[State, int], None] = lambda *_: None
+        """Gets the misfits and the number of suspended DIDs, now and then during a long round."""
         self.changed: Optional[ChangedDids] = None
         # A retry comes between the rounds of a task, and must not disturb its check.
         self.task_finisher, self.retry_finisher = Finisher(namespace), Finisher(namespace)
@@ -89,7 +103,9 @@ class Follower:
     def _round(self, retry: bool, compare: bool, accept_restore: bool) -> Report:
         with db_session(DatabaseOperationType.WRITE) as session:
             state = State(session, self.vo)
+            note_choice(state.position, self.choice)
             state.position.must_compare |= compare
+            state.position.sleep_s = self.sleep_s or state.position.sleep_s
             if retry:
                 state.position.retry_at_s = 0
             if accept_restore:
@@ -98,7 +114,7 @@ class Follower:
             # The snapshot comes after the lock, so it is never older than what is written already.
             with self.namespace.snapshot() as namespace:
                 waits = must_wait(state.position, namespace)
-                if _can_work(state.position, namespace):
+                if _can_work(state.position, namespace) or _has_locked(state, namespace):
                     state.position.applied_ops = namespace.applied_ops()
                     this_round = _Round(self, session, namespace, state)
                     this_round.run()
@@ -106,13 +122,20 @@ class Follower:
                     relisted = this_round.listings()
                 _note_lag(state.position, _has_work(state.position, namespace))
                 has_more = _can_work(state.position, namespace)
-                is_suspending = not suspensions.are_written(state.position, namespace)
+                is_suspending = not hiding.is_done(state.position, namespace)
             state.save()
         # Only after the commit, or a reader could fill the cache with the old rows again.
         for did in relisted:
             foreign.forget_listing(did)
         misfits = (state.misfits(), state.new_misfits(), state.resolved_misfits())
         return Report(state.position, dids_compared, dids_suspended, *misfits, waits, has_more, is_suspending)
+
+
+def note_choice(position: Position, choice: Choice) -> None:
+    """With other scopes, anything may have come or left."""
+    if position.choice != digest(choice.patterns):
+        position.choice = digest(choice.patterns)
+        position.must_compare, position.must_review, position.reviewed_until = True, True, None
 
 
 def is_behind(position: Position, namespace: Namespace) -> bool:
@@ -141,8 +164,16 @@ def _can_work(position: Position, namespace: Namespace) -> bool:
     if has_gone_back(position, namespace):
         return False
     if namespace.is_catching_up():
-        return not suspensions.are_written(position, namespace)
+        return not hiding.is_done(position, namespace)
     return _has_work(position, namespace)
+
+
+def _has_locked(state: State, namespace: Namespace) -> bool:
+    return bool(hiding.locked(state)) and not has_gone_back(state.position, namespace)
+
+
+def _is_comparison_due(position: Position) -> bool:
+    return time.time() >= position.compared_at_s + COMPARE_S
 
 
 def _note_lag(position: Position, has_work: bool) -> None:
@@ -162,23 +193,72 @@ class _Round:
             raise ConfigError(f"the instance {namespace.instance} is no longer in the federation's charter")
         instances = namespace.log.charter.instances
         self._own_instances = {instance.name for instance in instances if instance.organisation == me.organisation}
-        scopes, misfits = commit_scopes(namespace, follower.vo, me.organisation)
-        self._replace_all(Kind.SCOPE, misfits)
+        self._organisation = me.organisation
+        scopes = read_scopes(session, namespace, follower.vo, me.organisation, follower.choice)
         self._site = Site(session, follower.vo, namespace, scopes, max(follower.bulk * READS_PER_WRITE, PAGE_DIDS))
         self.dids_compared = 0
 
     def run(self) -> None:
         """Does steps 2 to 5."""
-        suspensions.write(self._site, self._position)
+        hiding.write(self._site, self._state, self._position)
         if self._site.has_met_withdrawal:
             self._follower.forget_checks()  # they may have passed the withdrawn DID
-        if not suspensions.are_written(self._position, self._namespace):
+        has_hidden = self._site.suspended_count or self._state.new_misfits()
+        if has_hidden or not hiding.is_done(self._position, self._namespace):
             return
         # Meanwhile the namespace shows a moment of the past, perhaps with data that are withdrawn.
         if self._namespace.is_catching_up():
             self._follower.forget_checks()
             return
-        self._replace_all(Kind.RSE, RseWriter(self._site, self._own_instances, self._follower.storage).write())
+        self._ahead = Position(suspensions_cursor=self._position.suspensions_cursor)
+        with hiding.beside(self._hide_beside):
+            self._prepare()
+            self._work()
+        self._hide_before_commit()
+
+    def _hide_beside(self) -> bool:
+        """Hides what has been taken back since the round began, and commits that. Tells whether it
+        is done. The stored position stays, so the next round checks the same changes again."""
+        ahead = replace(self._ahead)
+        with db_session(DatabaseOperationType.WRITE) as session:
+            state = State(session, self._site.vo, lock=False)
+            site = self._hide_by_the_present(session, state, ahead)
+            state.save_misfits()
+        is_done, self._ahead = ahead == self._ahead, ahead
+        for did in site.relisted:
+            foreign.forget_listing(did)
+        self._follower.tell_beside(state, site.suspended_count)
+        return is_done
+
+    def _hide_before_commit(self) -> None:
+        """The snapshot has grown old, so this round may be about to show what is taken back now."""
+        cursor = self._position.suspensions_cursor
+        if self._follower.namespace.cursor() != cursor:
+            site = self._hide_by_the_present(self._site.session, self._state, Position(suspensions_cursor=cursor))
+            self._site.relisted |= site.relisted
+            self._site.suspended_count += site.suspended_count
+
+    def _hide_by_the_present(self, session: Session, state: State, position: Position) -> Site:
+        with self._follower.namespace.snapshot() as namespace:
+            site = Site(session, self._site.vo, namespace, self._site.scopes, self._site.reads_max)
+            if not has_gone_back(self._position, namespace):
+                hiding.write(site, state, position)
+        return site
+
+    def _prepare(self) -> None:
+        """Does step 3."""
+        site, storage = self._site, self._follower.storage
+        self._replace_all(Kind.SCOPE, commit_scopes(self._namespace, site.vo, self._organisation, site.scopes))
+        self._replace_all(Kind.RSE, RseWriter(site, self._own_instances, storage).write())
+        if not self._position.has_marks:
+            upgrade.mark_suspensions(site, self._state)
+            upgrade.mark_transfers(site, storage)
+            self._position.has_marks = True
+        fts = storage.fts if site.scopes.choice.patterns else None
+        self._state.update_connections(partial(foreign.connect_rses, site.session, fts, storage.distance, vo=site.vo))
+
+    def _work(self) -> None:
+        """Does steps 4 and 5."""
         # The position has not moved past what is interrupted, so the next round comes to it again.
         with suppress(RoundIsFull):
             if time.time() >= self._position.retry_at_s:
@@ -212,25 +292,26 @@ class _Round:
 
     def _retry(self) -> None:
         position, before = self._position, self._state.misfits(Kind.DID, Kind.COLLECTION)
-        listed = sorted({Did(misfit.scope, misfit.name) for misfit in before if not misfit.name.endswith(CUT)})
+        unfit = {Did(misfit.scope, misfit.name) for misfit in before if not misfit.name.endswith(CUT)}
+        yesterday = datetime.now(timezone.utc).replace(tzinfo=None) - timedelta(seconds=COMPARE_S)
+        listed = sorted(unfit | replicas.declared_bad(self._site, since=yesterday))
         misfits = [misfit for page in pages(listed) for misfit in dids.write_page(self._site, page)]
         # The list changes only afterwards. If this is interrupted, the next round needs all of it.
-        self._finish(listed, self._follower.retry_finisher)
+        self._finish([*listed, *self._site.resized], self._follower.retry_finisher)
         self._state.replace(Kind.DID, [(did.scope, did.name) for did in listed], misfits)
         still_listed = len(self._state.misfits(Kind.DID, Kind.COLLECTION))
         # What fits now may have been the cause of others, so these get another try at once.
         position.retry_at_s = 0 if 0 < still_listed < len(before) else time.time() + RETRY_S
         # Misfits that the list had no room for are found only by a comparison of everything.
         has_room = len(self._state.misfits()) < MISFITS_MAX
-        is_due = has_room or time.time() >= position.compared_at_s + COMPARE_UNLISTED_S
-        if position.has_unlisted and is_due and position.task is None:
+        if position.task is None and (_is_comparison_due(position) or (position.has_unlisted and has_room)):
             position.must_compare = True
 
     # ---- the task
 
     def _next_task(self) -> Task:
         position = self._position
-        changed = None if position.must_compare else self._changed_dids(until=None)
+        changed = None if position.must_compare or _is_comparison_due(position) else self._changed_dids(until=None)
         if changed is not None:
             return Task(changed.until, is_comparison=False)
         position.must_compare, position.has_unlisted = False, False

@@ -5,14 +5,21 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from functools import cached_property, partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple, Optional
 
-from rucio.core.distance import add_distance
-from rucio.core.rse import add_protocol, add_rse, add_rse_attribute, del_protocols, del_rse_attribute, update_rse
+from rucio.core.rse import (
+    add_protocol,
+    add_rse,
+    add_rse_attribute,
+    del_protocols,
+    del_rse_attribute,
+    restore_rse,
+    update_rse,
+)
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import RSEType
-from sqlalchemy import false, inspect, select
+from sqlalchemy import Engine, false, inspect, select
 
 from nsync import Rse, RseEntry, foreign
 from nsync.follower.site import Site, refusal_of
@@ -42,7 +49,7 @@ class RseWriter:
     """Compares the foreign RSEs of one VO with the namespace."""
 
     def __init__(self, site: Site, own_instances: set[str], options: StorageOptions) -> None:
-        self._site, self._session, self._options = site, site.session, options
+        self._site, self._session = site, site.session
         self._own_instances = own_instances
         query = select(models.RSE.__table__).where(models.RSE.deleted == false())
         self._rows = {row.id: row for row in self._session.execute(query)}
@@ -50,15 +57,13 @@ class RseWriter:
         self._protocols = defaultdict(list)
         for row in self._session.execute(select(models.RSEProtocol.__table__)):
             self._protocols[row.rse_id].append(row)
-        self._local = [row for row in self._rows.values() if ORIGIN not in self._attributes[row.id]]
+        local = [row for row in self._rows.values() if ORIGIN not in self._attributes[row.id]]
         # The storage of other VOs counts too, since they share the servers and their credentials.
-        own_protocols = {
-            f"{row.rse}@{row.vo}": map(foreign.protocol_of, self._protocols[row.id]) for row in self._local
-        }
+        own_protocols = {f"{row.rse}@{row.vo}": map(foreign.protocol_of, self._protocols[row.id]) for row in local}
         self._storage = foreign.SiteStorage(own_protocols, options.allowed, ALLOW_STORAGE)
 
     def _read_attributes(self) -> dict[str, dict[str, Any]]:
-        keys = [ORIGIN, SHARED_NAME, DOWNTIME, "fts", "oidc_support", *foreign.rse_attributes(NOT_SHARED)]
+        keys = [ORIGIN, SHARED_NAME, DOWNTIME, *foreign.rse_attributes(NOT_SHARED)]
         table = models.RSEAttrAssociation.__table__
         attributes: dict[str, dict[str, Any]] = defaultdict(dict)
         for row in self._session.execute(select(table).where(table.c.key.in_(keys))):
@@ -73,8 +78,10 @@ class RseWriter:
                 origin = str(attributes[ORIGIN])
                 name = str(attributes.get(SHARED_NAME) or row.rse[len(origin) + 1 :])
                 self._site.rse_ids[Rse(origin, name)] = row.id
-        # An RSE that has left keeps its row and its replicas, and loses its protocols.
-        entries = {**dict.fromkeys(self._site.rse_ids, NOT_SHARED), **self._site.namespace.rses()}
+        # An RSE that has left keeps its row, and loses its protocols.
+        entries = dict.fromkeys(self._site.rse_ids, NOT_SHARED)
+        if self._site.scopes.choice.patterns:
+            entries.update(self._site.namespace.rses())
         misfits = []
         for rse, entry in sorted(entries.items()):
             if rse.instance not in self._own_instances and (misfit := self._write_or_close(rse, entry)):
@@ -109,7 +116,7 @@ class RseWriter:
     def _check_name(self, rse: Rse) -> Optional[Misfit]:
         misfit, name = partial(Misfit, Kind.RSE, rse.instance, rse.rse), foreign.rse_name(rse)
         advice = f"add an RSE of another name, with the attributes {ORIGIN}={rse.instance} and {SHARED_NAME}={rse.rse}"
-        if not foreign.is_valid("rse", name):
+        if not foreign.is_valid("rse", name, self._site.vo):
             return misfit(Code.BAD_NAME, f"this Rucio's schema does not allow the name {name}; {advice}")
         if any(row.rse == name and row.vo == self._site.vo for row in self._rows.values()):
             return misfit(Code.LOCAL_NAME, f"an RSE called {name} exists here, and is not {rse.instance}'s; {advice}")
@@ -123,13 +130,16 @@ class RseWriter:
         self._write_protocols(rse_id, entry)
         for key, value in foreign.rse_attributes(entry).items():
             self._write_attribute(rse_id, key, value)
-        if self._options.fts is not None:
-            self._write_attribute(rse_id, "fts", self._options.fts)
-            self._add_distances(rse_id)
 
     def _add(self, rse: Rse) -> None:
-        rse_id = add_rse(foreign.rse_name(rse), self._site.vo, deterministic=False, session=self._session)
-        add_rse_attribute(rse_id, ORIGIN, rse.instance, session=self._session)
+        """Rucio keeps the name of a deleted RSE, so that one comes back."""
+        name, vo = foreign.rse_name(rse), self._site.vo
+        rse_id = self._session.scalar(select(models.RSE.id).where(models.RSE.rse == name, models.RSE.vo == vo))
+        if rse_id is not None and self._attributes[rse_id].get(ORIGIN) == rse.instance:
+            restore_rse(rse_id, session=self._session)
+        else:
+            rse_id = add_rse(name, vo, deterministic=False, session=self._session)
+            add_rse_attribute(rse_id, ORIGIN, rse.instance, session=self._session)
         self._rows[rse_id] = self._session.execute(select(models.RSE.__table__).where(models.RSE.id == rse_id)).one()
         self._site.rse_ids[rse] = rse_id
 
@@ -153,7 +163,7 @@ class RseWriter:
             update_rse(rse_id, changed, session=self._session)
 
     def _write_protocols(self, rse_id: str, entry: RseEntry) -> None:
-        protocols = foreign.protocol_columns(entry, self._takes_null)
+        protocols = foreign.protocol_columns(entry, _takes_null(self._session.get_bind().engine))
         rows = self._protocols[rse_id]
         if len(rows) == len(protocols) and all(any(_agree(row, values) for row in rows) for values in protocols):
             return
@@ -162,12 +172,6 @@ class RseWriter:
         for values in protocols:
             add_protocol(rse_id, values, session=self._session)
 
-    @cached_property
-    def _takes_null(self) -> bool:
-        table = models.RSEProtocol.__table__
-        columns = inspect(self._session.connection()).get_columns(table.name, schema=table.schema)
-        return any(column["name"] == "write_wan" and column["nullable"] for column in columns)
-
     def _write_attribute(self, rse_id: str, key: str, value: Optional[str]) -> None:
         stored = self._attributes[rse_id].get(key)
         if value is None and stored is not None:
@@ -175,15 +179,12 @@ class RseWriter:
         elif value is not None and str(stored) != value:
             add_rse_attribute(rse_id, key, value, session=self._session)
 
-    def _add_distances(self, rse_id: str) -> None:
-        """Lets Rucio's conveyor use a foreign RSE as a source. Distances that exist stay."""
-        query = select(models.Distance.dest_rse_id).where(models.Distance.src_rse_id == rse_id)
-        connected = set(self._session.execute(query).scalars())
-        for row in self._local:
-            # One source without tokens would switch them off for the site's own transfers.
-            uses_tokens = self._attributes[row.id].get("oidc_support") is True
-            if row.vo == self._site.vo and row.id not in connected and not uses_tokens:
-                add_distance(rse_id, row.id, self._options.distance, session=self._session)
+
+@lru_cache(maxsize=1)
+def _takes_null(engine: Engine) -> bool:
+    table = models.RSEProtocol.__table__
+    columns = inspect(engine).get_columns(table.name, schema=table.schema)
+    return any(column["name"] == "write_wan" and column["nullable"] for column in columns)
 
 
 def _agree(row: Any, values: dict[str, Any]) -> bool:

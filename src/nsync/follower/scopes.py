@@ -1,6 +1,6 @@
 """Makes the scopes of other members, and the accounts that own them.
 
-They are committed before the rest of a round. On Oracle, a new scope adds a partition to five
+They are committed before a round writes rows. On Oracle, a new scope adds a partition to five
 tables. That cannot be rolled back, and it waits for each transaction that has written one of them.
 """
 
@@ -20,6 +20,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync import Charter, Namespace
+from nsync.follower.choice import EVERYTHING, OPTION, Choice
 from nsync.follower.site import Scopes, refusal_of
 from nsync.follower.state import Code, Kind, Misfit
 from nsync.foreign import is_valid, name_problem
@@ -28,24 +29,34 @@ MARK = "nsync_follow"
 """The attribute of the follower's accounts. A name alone proves nothing: a user may have it."""
 
 
-def commit_scopes(namespace: Namespace, vo: str, organisation: str) -> tuple[Scopes, list[Misfit]]:
-    """Adds the foreign scopes that are missing, in a transaction of its own."""
-    misfits = []
-    with db_session(DatabaseOperationType.WRITE) as session:
-        scopes = Scopes(own=set(), owners={}, accounts=_marked_accounts(session, vo))
-        local = _local_scopes(session, vo)
-        owners = {scope: account for scope, account in local.items() if account in scopes.accounts}
-        # Scopes without a DID in the namespace count too, since their rows or links are leftovers.
-        scopes.own.update(_delegated_to(organisation, namespace.log.charter, local))
-        for scope in sorted({*namespace.scopes(), *owners}):
-            home = namespace.home(scope)
-            if home == organisation:
-                scopes.own.add(scope)
-            elif scope in owners:
-                scopes.owners[scope] = owners[scope]
-            elif (misfit := _add(session, scopes, scope, InternalAccount(f"nsync-{home}", vo=vo))) is not None:
-                misfits.append(misfit)
-    return scopes, misfits
+def read_scopes(session: Session, namespace: Namespace, vo: str, organisation: str, choice: Choice) -> Scopes:
+    """Finds the site's own scopes, and those that the follower has made."""
+    accounts, local = _marked_accounts(session, vo), _local_scopes(session, vo)
+    # Scopes without a DID in the namespace count too, since their rows or links are leftovers.
+    own = set(_delegated_to(organisation, namespace.log.charter, local))
+    owners = {scope: account for scope, account in local.items() if account in accounts and scope not in own}
+    return Scopes(own, owners, accounts, choice)
+
+
+def commit_scopes(namespace: Namespace, vo: str, organisation: str, scopes: Scopes) -> list[Misfit]:
+    """Adds the chosen scopes that are missing, in a transaction of its own, and to `scopes`."""
+    shared = set(namespace.scopes())
+    scopes.own.update(_delegated_to(organisation, namespace.log.charter, shared))
+    misfits = list(_without_match(scopes.choice, (shared - scopes.own) | scopes.owners.keys()))
+    if missing := sorted(filter(scopes.is_chosen, shared - scopes.own - scopes.owners.keys())):
+        with db_session(DatabaseOperationType.WRITE) as session:
+            for scope in missing:
+                account = InternalAccount(f"nsync-{namespace.home(scope)}", vo=vo)
+                if (misfit := _add(session, scopes, scope, account)) is not None:
+                    misfits.append(misfit)
+    return misfits
+
+
+def _without_match(choice: Choice, foreign_scopes: set[str]) -> Iterator[Misfit]:
+    for pattern in set(choice.patterns) - set(EVERYTHING.patterns):
+        if not any(map(Choice((pattern,)).has, foreign_scopes)):
+            reason = f"this pattern of {OPTION} matches no scope in which another member shares data"
+            yield Misfit(Kind.SCOPE, pattern, "", Code.WAITING, reason)
 
 
 def _marked_accounts(session: Session, vo: str) -> set[InternalAccount]:
@@ -69,9 +80,9 @@ def _delegated_to(organisation: str, charter: Charter, scopes: Iterable[str]) ->
 def _add(session: Session, scopes: Scopes, scope: str, account: InternalAccount) -> Optional[Misfit]:
     """Adds a scope to Rucio and to `scopes`, or returns why it does not fit."""
     misfit = partial(Misfit, Kind.SCOPE, scope, "")
-    if (problem := name_problem("scope", scope)) is not None:
+    if (problem := name_problem("scope", scope, account.vo)) is not None:
         return misfit(Code.BAD_NAME, f"{problem}; the schema here must allow it")
-    if not is_valid("account", account.external):
+    if not is_valid("account", account.external, account.vo):
         return misfit(Code.BAD_NAME, f"this Rucio's schema must allow the account name {account.external}")
     internal = InternalScope(scope, vo=account.vo)
     if (local := session.get(models.Scope, internal)) is not None:

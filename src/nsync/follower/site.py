@@ -6,6 +6,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
+from datetime import datetime
+from functools import cache
 from itertools import islice
 from typing import Any, NamedTuple, Optional, TypeVar
 
@@ -17,12 +19,16 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from nsync import Did, DidDetails, Namespace, Rse, foreign
+from nsync.follower.choice import Choice
 from nsync.follower.state import Code
 
 PAGE_DIDS = 500
 """How many DIDs one query names. Oracle takes at most 1000 values in a list."""
 READS_PER_WRITE = 10
 """To read a DID costs about a tenth of writing it."""
+
+UNTOUCHED = datetime(1970, 1, 1)
+"""The `updated_at` that marks a value as nsync's own. Rucio replaces it with each change."""
 
 T = TypeVar("T")
 Followed = dict[Did, Optional[DidDetails]]
@@ -38,9 +44,14 @@ class Scopes(NamedTuple):
     own: set[str]
     """Those of this site's organisation. Their DIDs are never changed."""
     owners: dict[str, InternalAccount]
-    """The foreign scopes that it writes, each with its account."""
+    """The foreign scopes that it has made, each with its account. Not all are still chosen."""
     accounts: set[InternalAccount]
     """All of its accounts in this VO, also those of members that have left."""
+    choice: Choice
+
+    def is_chosen(self, scope: str) -> bool:
+        """Tells whether the DIDs of a scope count as shown. All others count as gone."""
+        return scope in self.own or self.choice.has(scope)
 
 
 @dataclass
@@ -73,6 +84,15 @@ class Site:
         """Returns the scope and name of a DID, as Rucio's core takes them."""
         return {"scope": InternalScope(did.scope, vo=self.vo), "name": did.name}
 
+    def details(self, dids: Iterable[Did]) -> dict[Did, DidDetails]:
+        """Returns what the namespace shows of some DIDs, without all that is not chosen."""
+        is_chosen = cache(self.scopes.is_chosen)
+        shown = self.namespace.details([did for did in dids if is_chosen(did.scope)])
+        return {
+            did: details._replace(parents=[parent for parent in details.parents if is_chosen(parent.scope)])
+            for did, details in shown.items()
+        }
+
     def is_followed(self, row: Row[Any]) -> bool:
         """Tells whether the follower has made a row of `dids`, and may change it."""
         return row.account in self.scopes.accounts and row.scope.external not in self.scopes.own
@@ -86,7 +106,7 @@ class Site:
         names_by_scope = defaultdict(list)
         for did in dids:
             # A name that Rucio refuses has no row. In MySQL's latin1 it would fail the whole query.
-            if did.name.isascii() or foreign.name_problem("name", did.name) is None:
+            if did.name.isascii() or foreign.name_problem("name", did.name, self.vo) is None:
                 names_by_scope[did.scope].append(did.name)
         rows: list[Row[Any]] = []
         for scope, all_names in names_by_scope.items():

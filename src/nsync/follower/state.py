@@ -7,7 +7,7 @@ kill or a restore. Rucio's `config` functions are not used, since they cache val
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import sha256
@@ -21,6 +21,8 @@ from nsync import Did
 
 MISFITS_MAX = 1000
 """How many DIDs are listed as misfits. Others are found again by a comparison of everything."""
+VALUE_CHARS_MAX = 4000
+"""The width of a value of `configs`."""
 TEXT_CHARS_MAX = 1500
 """The longest stored name or reason, in JSON. Two of them fit into a value of `configs`."""
 CUT = "…"
@@ -80,6 +82,12 @@ class Position:
     behind_since_s: Optional[float] = None
     retry_at_s: float = 0
     compared_at_s: float = 0
+    choice: Optional[str] = None
+    """The digest of the option `scopes`. Release 0.5.0 has stored none."""
+    has_marks: bool = False
+    """Whether the follower's own suspensions and distances are marked (`upgrade`)."""
+    sleep_s: int = 10
+    """The `--sleep-time` of the last daemon, by which its heartbeat is judged."""
 
 
 class Code(str, Enum):
@@ -93,6 +101,9 @@ class Code(str, Enum):
     WITHDRAWN = "withdrawn"
     WAITING = "waiting"
     NOT_WHOLE = "not-whole"
+    NOT_CHOSEN = "not-chosen"
+    SUSPENDED_HERE = "suspended-here"
+    LOCKED = "locked"
     REFUSED = "refused"
 
 
@@ -116,6 +127,8 @@ class Misfit(NamedTuple):
     code: Code
     reason: str
     """What is wrong and what resolves it, for people."""
+    withdrawal: str = ""
+    """The digest of the withdrawal that it is about."""
 
     @property
     def subject(self) -> str:
@@ -137,6 +150,9 @@ class State:
         self._section = f"nsync-follow.{vo}"
         self._misfit_section = f"nsync-follow.{vo}.misfits"
         self._log_section = f"nsync-follow.{vo}.logs"
+        self._connection_section = f"nsync-follow.{vo}.transfers"
+        self._stored_connections: dict[str, str] = {}
+        self._connections: dict[str, str] = {}
         query = select(Config.value).where(Config.section == self._section, Config.opt == "position")
         self._stored_position = session.execute(query.with_for_update() if lock else query).scalar()
         self.position = Position() if self._stored_position is None else _read_position(self._stored_position)
@@ -164,17 +180,37 @@ class State:
         return sorted(misfit for key, misfit in self._stored_misfits.items() if key not in self._misfits)
 
     def replace(self, kind: Kind, tried: Iterable[tuple[str, str]], misfits: Iterable[Misfit]) -> None:
-        """Notes the result of a try: of the scopes and names `tried`, only `misfits` do not fit."""
+        """Notes the result of a try: of the scopes and names `tried`, only `misfits` do not fit.
+        Of each withdrawal, one DID is listed even if the list is full."""
+        told_before = self._withdrawals()
         if self._misfits:
             for scope, name in tried:
                 self._misfits.pop(_key(kind, scope, name), None)
+        told = self._withdrawals()
         for misfit in misfits:
-            # Scopes and RSEs are always listed. They are few, and each can hide millions of DIDs.
-            if len(self._misfits) < MISFITS_MAX or kind in (Kind.SCOPE, Kind.RSE):
+            if self._has_room(misfit) or (misfit.withdrawal and misfit.withdrawal not in told):
                 short = misfit._replace(name=_shortened(misfit.name), reason=_shortened(misfit.reason))
                 self._misfits[_key(kind, misfit.scope, misfit.name)] = short
+                told.add(misfit.withdrawal)
             else:
                 self.position.has_unlisted = True
+        # The last listed DID of a withdrawal may have stood for others.
+        if self.position.has_unlisted and told_before - told:
+            self.position.compared_at_s = 0
+
+    def _has_room(self, misfit: Misfit) -> bool:
+        """Scopes and RSEs are always listed: they are few, and each can hide millions of DIDs."""
+        return len(self._misfits) < MISFITS_MAX or misfit.kind in (Kind.SCOPE, Kind.RSE) or misfit.code == Code.LOCKED
+
+    def _withdrawals(self) -> set[str]:
+        return {misfit.withdrawal for misfit in self._misfits.values() if misfit.withdrawal}
+
+    def update_connections(self, connect: Callable[[Optional[str]], Optional[str]]) -> None:
+        """Passes the memory of `foreign.connect_rses` through `connect`. It takes several rows."""
+        stored = self._stored_connections = self._rows(self._connection_section)
+        memory = connect("".join(stored[key] for key in sorted(stored)) or None) or ""
+        starts = range(0, len(memory), VALUE_CHARS_MAX)
+        self._connections = {f"{start:09}": memory[start : start + VALUE_CHARS_MAX] for start in starts}
 
     def save(self) -> None:
         """Writes what has changed."""
@@ -184,6 +220,11 @@ class State:
             self._session.execute(row.values(value=position))
         logs = {log: str(ops) for log, ops in self.position.applied_ops.items()}
         self._replace_rows(self._log_section, self._stored_logs, logs)
+        self._replace_rows(self._connection_section, self._stored_connections, self._connections)
+        self.save_misfits()
+
+    def save_misfits(self) -> None:
+        """Writes only the list. That needs no lock."""
         self._replace_rows(
             self._misfit_section, _written_misfits(self._stored_misfits), _written_misfits(self._misfits)
         )
@@ -193,17 +234,22 @@ class State:
         return {row.opt: row.value for row in rows}
 
     def _replace_rows(self, section: str, stored: dict[str, str], wanted: dict[str, str]) -> None:
-        for key, value in stored.items():
-            if wanted.get(key) != value:
+        for key in sorted(stored.keys() | wanted.keys()):
+            if stored.get(key) != wanted.get(key):
+                # Also for a new key: `hiding.beside` may have added it since `stored` was read.
                 self._session.execute(delete(Config).where(Config.section == section, Config.opt == key))
-        for key, value in wanted.items():
-            if stored.get(key) != value:
-                self._session.execute(insert(Config).values(section=section, opt=key, value=value))
+                if key in wanted:
+                    self._session.execute(insert(Config).values(section=section, opt=key, value=wanted[key]))
+
+
+def digest(texts: Iterable[str]) -> str:
+    """Returns a short name for some texts."""
+    return sha256(json.dumps(list(texts)).encode()).hexdigest()[:32]
 
 
 def _key(kind: Kind, scope: str, name: str) -> str:
     """Returns the name of a misfit's row. A DID is too long for it, and MySQL ignores case."""
-    return sha256(json.dumps([kind, scope, _shortened(name)]).encode()).hexdigest()[:32]
+    return digest([kind, scope, _shortened(name)])
 
 
 def _shortened(text: str) -> str:

@@ -182,10 +182,10 @@ def test_other_options_remove_nothing_unasked(site: RemoteSite) -> None:
 def test_a_stopped_import_goes_on_with_the_rest(site: RemoteSite, monkeypatch: pytest.MonkeyPatch) -> None:
     write = Importer.write
 
-    def write_one(self: Importer, items: list[object]) -> object:
+    def write_one(self: Importer, items: list[object], **more: object) -> object:
         if self.known():
             raise KeyboardInterrupt
-        return write(self, items)  # type: ignore[arg-type]
+        return write(self, items, **more)  # type: ignore[arg-type]
 
     for name in "abc":
         site.dataset(name, 1)

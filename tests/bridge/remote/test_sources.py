@@ -21,7 +21,7 @@ from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.remote.connection import RequestLimits
 from nsync.importing.remote.login import SourceLogin
 from nsync.importing.remote.remotes import RemoteImport, RemoteOptions
-from nsync.importing.remote.rounds import RoundReport
+from nsync.importing.remote.report import RoundReport
 from nsync.instance.dialogue import Dialogue
 from nsync.monitoring.checks.outputs import set_gauges
 from tests.compatibility.observed import json_lines

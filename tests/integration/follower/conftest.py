@@ -8,6 +8,7 @@ import pytest
 from rucio.db.sqla import models, session
 from sqlalchemy import create_engine
 
+from tests.support.follower import oracle
 from tests.support.follower.site import following, postgresql_engine
 from tests.support.programs import mariadb
 from tests.support.programs.postgres import SCHEMA
@@ -24,7 +25,8 @@ def mariadb_server():
 
 @pytest.fixture(scope="module", params=DATABASES)
 def engine(request):
-    """Provides Rucio's tables, without any of nsync. For MySQL, a schema is a database."""
+    """Provides Rucio's tables, with the defaults of Oracle, and none of nsync. For MySQL, a schema
+    is a database."""
     with ExitStack() as stack:
         if request.param == "mariadb":
             url = stack.enter_context(request.getfixturevalue("mariadb_server").database(SCHEMA))
@@ -33,7 +35,9 @@ def engine(request):
             models.register_models(engine)
         else:
             engine = stack.enter_context(postgresql_engine(request.getfixturevalue("postgres_server")))
-        yield engine
+        oracle.drop_other_defaults(engine)
+        with oracle.compiling(engine):
+            yield engine
 
 
 @pytest.fixture

@@ -5,13 +5,20 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import signal
+import socket
+from datetime import datetime
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from prometheus_client import REGISTRY
 from rucio.common import config
+from rucio.core import heartbeat
+from rucio.db.sqla import models
+from sqlalchemy import update
 
 import nsync
 from nsync import ConfigError, Namespace, TransportError
@@ -47,7 +54,13 @@ def metric(name, **labels):
 
 def test_the_exit_code_says_whether_all_is_written(site, options, caplog):
     site.publish(public("a", 5))
-    nothing_listed = {"sidecar_catching_up": False, "sidecar_running": True, "misfits": [], "more_misfits": False}
+    nothing_listed = {
+        "daemon_running": False,
+        "sidecar_catching_up": False,
+        "sidecar_running": True,
+        "misfits": [],
+        "more_misfits": False,
+    }
     assert run("--status") == (3, {"behind": True, "lag_s": None, **nothing_listed})
     assert run("--run-once", "--bulk", "2") == (0, {"behind": False, "lag_s": 0, **nothing_listed})
     assert site.state("a") == "PUBLIC"
@@ -82,6 +95,11 @@ def test_a_sidecar_whose_node_has_stopped_is_not_up_to_date(site, options, caplo
     [
         ("sidecar", ""),
         ("vo", "nobody"),
+        ("scopes", ""),
+        ("scopes", " , "),
+        ("scopes", "none, atlas.*"),
+        ("scopes", "None"),
+        ("scopes", '"atlas.*"'),
         ("distance", "far"),
         ("fts", "fts.example.org"),
         ("ftss", "https://fts.example.org"),
@@ -117,3 +135,30 @@ def test_a_sidecar_that_is_down_changes_nothing_and_is_told(site, monkeypatch, c
     monkeypatch.setattr(site.sidecar, "snapshot", fail)
     daemon._Daemon(Follower(site.sidecar, VO), once=False, first_round={"compare": True}).run_once(heartbeats(0))
     assert [record.levelname for record in caplog.records] == ["ERROR"] and site.rows() == before
+
+
+def test_the_status_says_whether_a_daemon_runs(site, options):
+    assert run("--run-once")[1]["daemon_running"] is False
+    heartbeat.live("nsync-follow --vo ali", "daemons.example.org", 1)
+    heartbeat.live(f"nsync-follow --vo {VO}", socket.getfqdn(), 2**22 + 1)  # no process has this id
+    assert run("--status")[1]["daemon_running"] is False
+    heartbeat.live(f"nsync-follow --vo {VO}", "daemons.example.org", 1)
+    assert "A daemon runs: process 1 on daemons.example.org" in CliRunner().invoke(command.follow, ["--status"]).stdout
+    with site.session() as session:
+        session.execute(update(models.Heartbeat).values(updated_at=datetime(2020, 1, 1)))
+    assert run("--status")[1]["daemon_running"] is False
+
+
+def test_other_scopes_are_a_change_that_waits(site, options):
+    site.follow(public("a"))
+    options["scopes"] = "none"
+    assert [run(option)[0] for option in ("--status", "--run-once", "--status")] == [3, 0, 0]
+    assert site.state("a") == "SUSPENDED"
+
+
+def test_the_alerts_name_metrics_that_the_daemon_has(site, options):
+    run("--run-once")
+    alerts = (Path(__file__).parents[3] / "deploy/monitoring/alerts.yml").read_text()
+    named = set(re.findall(r"daemons_nsync_follow_\w+", alerts))
+    assert len(named) == 4
+    assert named <= {sample.name for family in REGISTRY.collect() for sample in family.samples}

@@ -259,11 +259,11 @@ def test_a_comparison_takes_own_dids_in_foreign_ones_in_several_rounds(
 
 def test_new_misfits_are_tried_again_only_after_their_task(site, monkeypatch):
     site.follow(public("a", 12))
-    site.add_copies(*(f"a.{number:03}" for number in range(12)))
+    site.add_rule("a")
     site.options["bulk"] = 2
     written, write_page = [], dids.write_page
     monkeypatch.setattr(dids, "write_page", lambda at, page: written.extend(page) or write_page(at, page))
-    assert len(site.follow(withdrawal("a"))) == 12
+    assert len(site.follow(nsync.remove("atlas.open:a", recursive=True))) == 12
     assert len(written) == 13 + 12
 
 
@@ -285,7 +285,7 @@ def test_a_suspension_overtakes_a_long_task(site):
     site.round()
     site.publish(nsync.opendata("atlas.open:y", "SUSPENDED"), withdrawal("z"))
     site.round()
-    assert (site.state("y"), site.state("z"), len(site.content("a"))) == ("SUSPENDED", "SUSPENDED", 3)
+    assert (site.state("y"), site.state("z"), len(site.content("a"))) == ("SUSPENDED", "SUSPENDED", 1)
 
 
 def test_what_was_taken_back_before_is_never_written(site):
@@ -347,7 +347,9 @@ def test_what_left_while_the_feed_cannot_tell_is_found(site, monkeypatch, cause)
     monkeypatch.setattr(*((feed, "RECORD_BYTES_MAX") if cause == "pruned" else (changes, "TASK_DIDS_MAX")), 1)
     site.options["bulk"] = 2
     site.publish(withdrawal("a"), withdrawal("b.002"))
-    assert site.round().position.task.is_comparison and site.state("a") == "SUSPENDED"
+    site.round()
+    assert site.state("a") == "SUSPENDED"
+    assert site.round().position.task.is_comparison
     site.follow()
     assert (site.content("a"), site.urls("a.000"), site.entry("a")["meta"]) == ([], [], {})
     assert (site.state("b"), site.content("b")) == ("PUBLIC", ["b.000", "b.001"])

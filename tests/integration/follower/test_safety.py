@@ -212,7 +212,7 @@ def test_no_did_is_deleted_with_its_last_replica(site):
         site.follow(nsync.remove_replica("atlas.open:a.000", "DISK"))
         assert (site.content("a"), site.urls("a")) == (["a.000"], [])
         site.follow(withdrawal("a"))
-    assert [sql for sql in sent if sql.startswith(("DELETE FROM dev.dids ", "DELETE FROM dev.replicas"))] == []
+    assert [sql for sql in sent if sql.startswith("DELETE FROM dev.dids ")] == []
     assert (site.follow(public("a", 1)), site.state("a"), len(site.urls("a"))) == ({}, "PUBLIC", 1)
 
 

@@ -20,6 +20,8 @@ from rucio.web.rest.flaskapi.v1.main import DEFAULT_ENDPOINTS, apply_endpoints
 from werkzeug.serving import WSGIRequestHandler, make_server
 from werkzeug.wrappers import Request, Response
 
+from nsync.core.namespace.keys import Did
+from nsync.rucio_access.tables.visibility import Audience
 from tests.support import cli
 from tests.support.databases.instances import ROOT, Instance, settle
 
@@ -166,6 +168,12 @@ class RemoteSite(NamedTuple):
         """Returns the names that the peer has, once it has all that was published."""
         settle([self.home, self.peer])
         return self.peer.names(self.scope)
+
+    def readable(self) -> set[str]:
+        """Returns the names that readers get at the peer."""
+        dids = [Did(self.scope, name) for name in self.at_peer()]
+        with self.peer.bridge.database.reading() as tx:
+            return {did.name for did in tx.visibility(Audience.READER).above_each(dids)}
 
     def column(self, at: Instance, table: str, column: str) -> dict[str, Any]:
         """Returns one column of the rows of this scope, by their names."""

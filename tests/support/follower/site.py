@@ -17,7 +17,7 @@ from rucio.core import account, did, opendata, replica, rse, rule, scope
 from rucio.core.account_limit import set_local_account_limit
 from rucio.db.sqla import models
 from rucio.db.sqla import session as rucio_session
-from rucio.db.sqla.constants import AccountType, DatabaseOperationType
+from rucio.db.sqla.constants import AccountType, DatabaseOperationType, OpenDataDIDState
 from sqlalchemy import Engine, create_engine, event, select
 from sqlalchemy.orm import Session, sessionmaker
 
@@ -154,9 +154,9 @@ class FollowingSite:
         with self.session() as session:
             return did.get_metadata(**self.key(name), plugin=plugin, session=session)
 
-    def urls(self, name: str) -> list[str]:
+    def urls(self, name: str, all_states: bool = False) -> list[str]:
         with self.session() as session:
-            listed = replica.list_replicas([self.key(name)], all_states=False, session=session)
+            listed = replica.list_replicas([self.key(name)], all_states=all_states, session=session)
             return sorted(url for file in listed for url in file["pfns"])
 
     def rows(self, *tables: Any) -> dict[str, set[str]]:
@@ -194,6 +194,14 @@ class FollowingSite:
             return rule.add_rule(
                 [self.key(name)], root, 1, "DISK", "DATASET", None, None, False, None, session=session
             )[0]
+
+    def set_state(self, name: str, state: str) -> None:
+        with self.session() as session:
+            opendata.update_opendata_state(**self.key(name), state=OpenDataDIDState[state], session=session)
+
+    def rse_id(self, name: str = "ATLAS_DISK") -> str:
+        with self.session() as session:
+            return session.scalar(select(models.RSE.id).where(models.RSE.rse == name, models.RSE.vo == VO))
 
     def end_rule(self, rule_id: str) -> None:
         with self.session() as session:

@@ -17,6 +17,8 @@ from tests import conftest  # it configures Rucio, and so comes before all that 
 from tests.support.databases.prepared import empty_postgres
 from tests.support.histories.members import Template
 from tests.support.histories.search import Failure, Search
+from tests.support.histories.through_follower import FollowerSearch
+from tests.support.histories.through_import import ImportSearch
 from tests.support.histories.worlds import STARTS, WALKED, WORLDS
 from tests.support.programs import postgres
 
@@ -27,6 +29,7 @@ def parse_arguments() -> argparse.Namespace:
     replay, walk, explore = (commands.add_parser(name) for name in ("replay", "walk", "explore"))
     for command in (replay, walk, explore):
         command.add_argument("--bulk", action="store_true", help="put even single files into sheets and runs")
+        command.add_argument("--through", choices=["import", "follower"], help="take the path of a site without a node")
     replay.add_argument("worlds", nargs=1, choices=WORLDS)
     replay.add_argument("history", help="such as 'reopen d1, attach d1 f2, run'; a run and an audit follow")
     walk.add_argument("worlds", nargs="*", default=[*STARTS, *WALKED])
@@ -48,7 +51,9 @@ def failures_of(search: Search, world: str, options: argparse.Namespace) -> Iter
     else:
         options.resume.mkdir(parents=True, exist_ok=True)
         thresholds = "bulk" if options.bulk else "default"
-        yield from search.explore(options.depth, options.resume / f"{world}-{thresholds}-{options.depth}.tsv")
+        yield from search.explore(
+            options.depth, options.resume / f"{options.through or 'node'}-{world}-{thresholds}-{options.depth}.tsv"
+        )
 
 
 def main(opened: ExitStack) -> int:
@@ -60,13 +65,19 @@ def main(opened: ExitStack) -> int:
         folder = Path(opened.enter_context(tempfile.TemporaryDirectory()))
         return Template(opened.enter_context(empty_postgres(server, folder)), server)
 
+    def search_in(world: str) -> Search:
+        place = template(WORLDS[world].is_on_postgresql or options.through == "import")
+        if options.through == "follower":
+            return FollowerSearch(world, place, options.bulk, template(True).server)
+        return (ImportSearch if options.through else Search)(world, place, options.bulk)
+
     opened.callback(conftest.pytest_sessionfinish)
     options, exit_code = parse_arguments(), 0
     logging.disable(logging.WARNING)
     gc.freeze()
     for world in options.worlds:
         began_s, failed = time.process_time(), 0
-        with Search(world, template(WORLDS[world].is_on_postgresql), options.bulk) as search:
+        with search_in(world) as search:
             for failure in failures_of(search, world, options):
                 print(failure, flush=True)
                 failed, exit_code = failed + 1, 1

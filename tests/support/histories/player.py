@@ -79,7 +79,7 @@ class Player:
         old_node: Optional[OldNode] = None,
     ) -> None:
         self.world, self.instances, self.home = world, instances, instances[HOME]
-        self._snapshots, self._old_node = snapshots, old_node
+        self.snapshots, self._old_node = snapshots, old_node
         self._actors = [instance for name, instance in instances.items() if name != PEER]
         self._writers = {acts.parse(words).instance for words in world.acts}
         self.now = Progress(Model(files_max=world.files_max), dict.fromkeys(instances, frozenset()))
@@ -102,11 +102,11 @@ class Player:
     # ---- going back
 
     def save(self) -> tuple[Progress, dict[str, Snapshot]]:
-        return self.now, {name: snapshots.save() for name, snapshots in self._snapshots.items()}
+        return self.now, {name: snapshots.save() for name, snapshots in self.snapshots.items()}
 
     def go_back(self, saved: tuple[Progress, dict[str, Snapshot]]) -> None:
         self.now, tables = saved
-        for name, snapshots in self._snapshots.items():
+        for name, snapshots in self.snapshots.items():
             snapshots.restore(tables[name])
 
     def fingerprint(self) -> Hashable:
@@ -240,13 +240,13 @@ class Player:
 
     def back_up(self) -> None:
         self._run_if_needed()
-        self._set(backup=Backup(self._snapshots[HOME].save(), self.model, self.model.shared))
+        self._set(backup=Backup(self.snapshots[HOME].save(), self.model, self.model.shared))
 
     def restore(self) -> None:
         """Puts the backup in place. The node audits it before it hears from the peer."""
         self._run_if_needed()
         backup = self.now.backup
-        self._snapshots[HOME].restore(backup.tables)
+        self.snapshots[HOME].restore(backup.tables)
         start_node(self.home, self.world, self.home.bridge.charter)
         ask_for_audit(self.home)
         self._set(model=self.model.after_restore(backup.model, backup.shared_since), is_restored=True)

@@ -22,6 +22,8 @@ History = tuple[str, ...]
 WALK_ACTS = 20
 RUN_CHANCE = 0.35
 """How often the nodes run after an act of a walk."""
+REUSE_CHANCE = 0.4
+"""How often the name of an erased DID is used again before the nodes run."""
 WEIGHTS = {
     **dict.fromkeys(("attach", "close", "reopen", "publish", "create", "undo", "begin-undo"), 4),
     **dict.fromkeys(("detach", "suspend", "back-up", "upgrade", "allow", "restore", "document", "doi"), 3),
@@ -34,15 +36,21 @@ class Failure(NamedTuple):
     is_bulk: bool
     history: History
     reason: str
+    through: str = ""
 
     def __str__(self) -> str:
         option = "--bulk " if self.is_bulk else ""
-        command = f"python -m tests.support.histories replay {option}{self.world} '{', '.join(self.history)}'"
+        command = (
+            f"python -m tests.support.histories replay {self.through}{option}{self.world} '{', '.join(self.history)}'"
+        )
         return f"{self.reason}\n    {command}"
 
 
 class Search(ExitStack):
     """Holds the databases of one world while histories are tried in it."""
+
+    through = ""
+    """The option that chooses this kind of search."""
 
     def __init__(self, name: str, template: Template, is_bulk: bool = False) -> None:
         super().__init__()
@@ -67,6 +75,15 @@ class Search(ExitStack):
             return self._player
 
         self._databases.close()
+        self._player = self._new_player()
+        for act in (*self._world.start.split(", "), "run"):
+            assert self._player.do(act), f"the start of {self._name} cannot {act}"
+        self._player.situations = self.situations
+        if self._player.snapshots:
+            self._start = self._player.save()
+        return self._player
+
+    def _new_player(self) -> Player:
         instances = self._databases.enter_context(members(self._world, self._template))
         snapshots = {}
         if self._old_node is not None:
@@ -75,17 +92,11 @@ class Search(ExitStack):
         elif self._template.server is None:
             for name, instance in instances.items():
                 snapshots[name] = self._databases.enter_context(closing(Snapshots(instance.path)))
-        self._player = Player(self._world, instances, snapshots, self._old_node)
-        for act in (*self._world.start.split(", "), "run"):
-            assert self._player.do(act), f"the start of {self._name} cannot {act}"
-        self._player.situations = self.situations
-        if snapshots:
-            self._start = self._player.save()
-        return self._player
+        return Player(self._world, instances, snapshots, self._old_node)
 
     def _failure(self, history: Sequence[str], error: Exception) -> Failure:
         reason = str(error) if isinstance(error, BrokenPromise) else repr(error)
-        return Failure(self._name, self._is_bulk, tuple(history), reason)
+        return Failure(self._name, self._is_bulk, tuple(history), reason, self.through)
 
     # ---- one history
 
@@ -129,7 +140,10 @@ class Search(ExitStack):
     def _random_acts(self, rng: random.Random) -> Iterator[str]:
         for _ in range(WALK_ACTS):
             possible = list(filter(self._player.is_possible, self._world.all_acts))
-            yield from rng.choices(possible, [WEIGHTS.get(parse(act).verb, 1) for act in possible])
+            (act,) = rng.choices(possible, [WEIGHTS.get(parse(act).verb, 1) for act in possible])
+            yield act
+            if parse(act).verb == "erase" and rng.random() < REUSE_CHANCE:
+                yield act.replace("erase", "create")
             if rng.random() < RUN_CHANCE:
                 yield "run"
 

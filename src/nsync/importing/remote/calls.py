@@ -14,8 +14,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from email.utils import parsedate_to_datetime
 from typing import Any, NamedTuple, Optional, TypeVar
@@ -65,6 +67,11 @@ class SourceRow(NamedTuple):
     bytes: Optional[int]
     times: str
     columns: Mapping[str, Any]
+
+    @property
+    def counts_content(self) -> bool:
+        """Tells whether a detachment changes this row."""
+        return not self.is_open and bool(self.length)
 
 
 class RucioCalls:
@@ -158,6 +165,13 @@ class RucioCalls:
         listing = "dids/history" if ever else "dids"
         return set(map(did_of, self.connection.lines(f"/dids/{_path(did)}/{listing}")))
 
+    def has_left(self, container: Did, child: Did) -> bool:
+        """Confirms from the side of a child that the list of a container lacks it rightly."""
+        if self.is_gone(child):
+            return True
+        path = f"/dids/{_path(child)}/parents"
+        return container not in self._until_steady(lambda: map(did_of, self.connection.lines(path)))
+
     def detached_before_closing(self, dataset: Did) -> set[Did]:
         """Returns the files that had left a dataset when it was last closed. Rucio sends whole
         seconds, so a file that left in that very second is not among them."""
@@ -205,11 +219,11 @@ class RucioCalls:
 
     # ---- what marks data as open
 
-    def open_data(self) -> dict[Did, list[str]]:
+    def open_data(self, state: Optional[str] = None) -> dict[Did, list[str]]:
         """Returns the states that Rucio lists for each name. The list has those of all VOs, and its
         pages are in no fixed order, so it is asked for at once."""
         states: dict[Did, list[str]] = {}
-        for line in self.connection.document("/opendata/dids", keys="dids")["dids"]:
+        for line in self.connection.document("/opendata/dids", {"state": state} if state else None, "dids")["dids"]:
             states.setdefault(did_of(line), []).append(str(line["state"]))
         return states
 
@@ -227,7 +241,9 @@ class RucioCalls:
                     " has no open-data states, give --no-states"
                 ) from error
             raise
-        return OpenDataValues(answer["state"], answer.get("meta") or None, answer.get("doi"), answer.get("record_id"))
+        return OpenDataValues(
+            answer["state"], _document(answer.get("meta")), answer.get("doi"), answer.get("record_id")
+        )
 
     def in_scope(self, scope: str) -> set[Did]:
         """Returns the collections of a scope."""
@@ -354,6 +370,14 @@ def _for_each(dids: Sequence[Did], path: str, lines: dict[Did, Any]) -> dict[Did
     if lines.keys() != set(dids):
         raise UnsureAnswer(f"{path} has answered for {len(lines)} of {len(set(dids))} files")
     return lines
+
+
+def _document(value: Any) -> Any:
+    """A Rucio on Oracle sends a document as the text that it has stored."""
+    if isinstance(value, str):
+        with suppress(ValueError):
+            value = json.loads(value)
+    return value or None
 
 
 def _time(text: str) -> datetime:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nsync.importing.remote import tables
+from nsync.importing.writer import states
 from nsync.instance.checks import Fault, Subject
+from nsync.wording import counted
 
 STALE_S = 24 * 3600
 """How much older than two pauses the data of a followed source may be."""
@@ -23,6 +25,8 @@ def waiting(subject: Subject) -> Iterator[Fault]:
             text = (
                 f"source {source.name}: the removal of {source.waiting} waits for your approval (it has {source.holds})"
             )
+            if hidden := states.hidden(subject.connection, source.name):
+                text += f"; until then the import keeps {counted(len(hidden), 'DID')} SUSPENDED, such as {min(hidden)}"
             yield Fault(text, f"nsync import source approve {source.name}")
 
 

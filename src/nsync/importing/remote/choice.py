@@ -56,6 +56,10 @@ class LocalScopes:
         """Tells whether DIDs of this scope can be selected."""
         return self._choice.has_scope(scope) and not self._is_received(scope)
 
+    def is_selected_here(self, name: str) -> bool:
+        """Tells whether a scope that the options select can have this name here."""
+        return any(map(self._choice.has_scope, self.at_source(name)))
+
     def _is_received(self, scope: str) -> bool:
         """With --prefix, such data would return to the federation under a second name."""
         return not self._is_ours(scope) and scope in self._received()

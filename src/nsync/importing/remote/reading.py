@@ -117,12 +117,13 @@ Reading = Union[ReadDid, Exception]
 
 
 def batches(due: Iterable[PlannedDid]) -> Iterator[list[PlannedDid]]:
-    """Groups DIDs that are read together."""
+    """Groups DIDs that are read together. A container is judged after its content is written."""
     batch: list[PlannedDid] = []
     files = 0
     for planned in due:
         size = _expected_files(planned.row)
-        if batch and (files + size > BATCH_FILES or len(batch) == BATCH_DIDS):
+        holds_earlier = any(earlier.did in planned.children for earlier in batch)
+        if batch and (files + size > BATCH_FILES or len(batch) == BATCH_DIDS or holds_earlier):
             yield batch
             batch, files = [], 0
         batch.append(planned)

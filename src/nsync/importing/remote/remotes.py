@@ -25,7 +25,8 @@ from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.remote.connection import RequestLimits, SourceConnection, SourceUnreachable
 from nsync.importing.remote.login import SourceLogin, completed
-from nsync.importing.remote.rounds import FAILED, REMOVED_MAX, ImportRound, RoundReport, RoundTerms
+from nsync.importing.remote.report import FAILED, RoundReport
+from nsync.importing.remote.rounds import REMOVED_MAX, ImportRound, RoundTerms
 from nsync.importing.remote.tables import Amount, SourceRecord, total
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import REFUSED, REMOVED, ImportOutcome
@@ -118,7 +119,7 @@ class RemoteImport:
         pass_ms = self._start_of_pass(record, now_ms)
         self._change(pass_ms=pass_ms)  # before the round, so that a stopped one is resumed
         may_remove = partial(self._may_remove, report)
-        terms = RoundTerms(options.choice, now_ms, pass_ms, self._reading_s_max(record), may_remove)
+        terms = RoundTerms(options.choice, now_ms, pass_ms, self._reading_s_max(record), record.is_rechosen, may_remove)
         importer = Importer(own_database(), self._name, options.owner, options.dry_run)
         import_round = ImportRound(self.calls, importer, terms, report)
         import_round.run()
@@ -143,6 +144,10 @@ class RemoteImport:
         amount_here = import_round.amount_here
         failed = report.results[FAILED] + report.results[REFUSED]
         problem = f"{counted(failed, 'DID')} cannot be imported, such as {report.problem}" if failed else ""
+        if report.hidden and not any(report.waiting):
+            did, cause = min(report.hidden.items())
+            hidden = f"the import keeps {counted(len(report.hidden), 'DID')} SUSPENDED, such as {did}, since {cause}"
+            problem = "; ".join(filter(None, [problem, hidden]))
         report.is_empty = not (report.selected or failed or any(amount_here) or report.results[REMOVED])
         if report.is_empty:
             problem = report.problem = "nothing is selected there; check --select, --scope, --rse and --vo"
@@ -158,7 +163,9 @@ class RemoteImport:
             # A DID that has failed may still lose something by the new choice.
             self._change(approved=Amount(), is_rechosen=before.is_rechosen and bool(failed))
 
-    def _may_remove(self, report: RoundReport, amount_here: Amount, going: Amount, is_unproven: bool) -> bool:
+    def _may_remove(
+        self, report: RoundReport, amount_here: Amount, going: Amount, is_unproven: bool, hide: Callable[[], None]
+    ) -> bool:
         """Decides whether `going` is removed now. A small share needs no consent, unless it is
         unproven, the options have changed, or a cut round has seen only a part of what waits.
         Anything else must be approved, before or on the terminal."""
@@ -169,8 +176,10 @@ class RemoteImport:
             self._change(removed=total([lately, going]), removed_ms=record.removed_ms if any(lately) else now_ms)
             return True
         if not going.is_within(record.approved):
-            question = f"Remove {going} here, of {amount_here}?"
-            if options.every_s is not None or options.dry_run or not self._dialogue.offer(question):
+            if options.every_s is not None or options.dry_run:
+                return False
+            hide()  # the operator may never answer
+            if not self._dialogue.offer(f"Remove {going} here, of {amount_here}?"):
                 return False
         self._change(removed=Amount())
         return True

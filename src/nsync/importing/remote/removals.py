@@ -17,7 +17,7 @@ A curator accepts the loss by closing the dataset again, as beside a Rucio (`com
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from typing import NamedTuple
 
@@ -26,8 +26,8 @@ from sqlalchemy import select
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did
-from nsync.importing.remote.calls import DIDS_MAX, RucioCalls
-from nsync.importing.remote.choice import LocalScopes
+from nsync.importing.remote.calls import DIDS_MAX, RucioCalls, SourceRow
+from nsync.importing.remote.choice import LocalScopes, UnfitData
 from nsync.importing.remote.reading import ReadDid
 from nsync.importing.remote.tables import Amount, SourceRecord, total
 from nsync.importing.writer.desired_state import AT
@@ -94,23 +94,57 @@ def is_small(record: SourceRecord, going: Amount, percent_max: float, now_ms: in
 # ---- lost files
 
 
-def lost_files(calls: RucioCalls, scopes: LocalScopes, dataset: ReadDid, unlisted: Sequence[Did]) -> list[Did]:
-    """Returns the lost ones of the files that a dataset lists no more, by their names here. Raises
-    SourceError and UnfitData."""
-    row = dataset.planned.row
-    is_short = not row.is_open and (row.length or 0) > dataset.files.counts["files"]
-    marked_lost, erased = set(), set(unlisted)
-    for chunk in _chunks([Did(scope, did.name) for did in unlisted for scope in scopes.at_source(did.scope)]):
-        for at_source, columns in calls.columns(chunk).items():
-            erased.discard(scopes.did(at_source))
-            if columns.get("availability") == "LOST":
-                marked_lost.add(at_source)
-    if marked_lost:
-        marked_lost -= calls.detached_before_closing(dataset.planned.did)
-    lost = set(map(scopes.did, marked_lost))
-    if is_short:
+SourceNames = Mapping[Did, set[Did]]
+"""DIDs by their names here, each with the names that it can have at the source."""
+
+
+def source_names(scopes: LocalScopes, dids: Iterable[Did]) -> SourceNames:
+    """Gives DIDs their names at the source."""
+    return {did: {Did(scope, did.name) for scope in scopes.at_source(did.scope)} for did in dids}
+
+
+def lost_files(calls: RucioCalls, dataset: ReadDid, unlisted: SourceNames) -> list[Did]:
+    """Returns those of the files that a dataset lists no more whose loss no curator has accepted.
+    Raises SourceError and UnfitData."""
+    did, row = dataset.planned.did, dataset.planned.row
+    lost, erased = _marked_lost_and_erased(calls, unlisted)
+    if lost:
+        accepted = calls.detached_before_closing(did)
+        lost = {file for file in lost if accepted.isdisjoint(unlisted[file])}
+    if shortfall := _shortfall(row, dataset.files.counts["files"]):
+        if len(erased) > shortfall:
+            raise UnfitData(
+                f"of {len(erased)} erased files, some were detached before; accept the loss of the others by opening"
+                " and closing the dataset at the source"
+            )
         lost |= erased
     return sorted(lost)
+
+
+def detached_files(calls: RucioCalls, dataset: Did, row: SourceRow, listed: int, unlisted: SourceNames) -> set[Did]:
+    """Returns those that no daemon has taken out of a dataset, which now has `listed` files."""
+    lost, erased = _marked_lost_and_erased(calls, unlisted)
+    if row.is_open:  # its length tells nothing, but the reaper marks it as incomplete
+        is_reaped = calls.columns([dataset]).get(dataset, {}).get("complete") is False
+    else:
+        is_reaped = len(erased) <= _shortfall(row, listed)
+    return unlisted.keys() - lost - (erased if is_reaped else set())
+
+
+def _marked_lost_and_erased(calls: RucioCalls, files: SourceNames) -> tuple[set[Did], set[Did]]:
+    names_here = {name: file for file, names in files.items() for name in names}
+    lost, erased = set(), set(files)
+    for chunk in _chunks(list(names_here)):
+        for name, columns in calls.columns(chunk).items():
+            erased.discard(names_here[name])
+            if columns.get("availability") == "LOST":
+                lost.add(names_here[name])
+    return lost, erased
+
+
+def _shortfall(row: SourceRow, listed: int) -> int:
+    """Returns how many files the reaper has taken out of a closed dataset since its close."""
+    return 0 if row.is_open else max((row.length or 0) - listed, 0)
 
 
 def without_replicas(database: RucioDatabase, stated: dict[Did, bytes]) -> Iterator[list[ImportedFile]]:

@@ -3,35 +3,39 @@
 A round follows suspensions first. Then it reads what is new or has changed, and then what was read
 longest ago: no listing tells of a lost replica, a new DOI or a changed document. A *pass* is over
 when all was read once. All that takes something away is postponed until the end of the round, and
-is read a second time before it is written.
+is read a second time before it is written. Last, `hiding` looks at all that still differs.
 """
 
 from __future__ import annotations
 
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import suppress
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import nullcontext, suppress
+from functools import partial
 from typing import Any, NamedTuple, Optional
 
-from nsync.core.namespace.fields import CONTAINER, SUSPENDED
+from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
 from nsync.importing.remote import removals, tables
 from nsync.importing.remote.calls import RucioCalls
-from nsync.importing.remote.choice import COLLECTIONS, LocalScopes, SourceChoice, UnfitData
+from nsync.importing.remote.choice import COLLECTIONS, OPEN_DATA, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError
-from nsync.importing.remote.plan import MISCOUNTED, PlannedDid, Planner
+from nsync.importing.remote.hiding import Hiding
+from nsync.importing.remote.plan import MISCOUNTED, ListedStates, PlannedDid, Planner, has_states, listed_open_data
 from nsync.importing.remote.reading import ReadDid, Reading, SourceReader, Spool, batches
+from nsync.importing.remote.report import FAILED, SKIPPED, WAITING, RoundReport
 from nsync.importing.remote.storage import SourceStorage
+from nsync.importing.remote.suspensions import Suspensions
 from nsync.importing.remote.tables import Amount, SourceDid, total
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, ImportedDid, ImportOutcome
+from nsync.store.inheritance import reached_from
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import writing_unlocked
 from nsync.wording import counted
-
-FAILED, SKIPPED, WAITING = "failed", "skipped", "waiting"
-"""The results that a DID can have here, beside those of the importer."""
 
 PLANS_MAX = 3
 """Limits how often a round lists containers that disagree with the source's count."""
@@ -41,35 +45,6 @@ REMOVED_MAX = 200
 """Limits the DIDs that one transaction removes."""
 
 
-class RoundReport:
-    """Collects what a round has done. `tell` gets each outcome when it is known."""
-
-    def __init__(self, tell: Callable[[ImportOutcome], None]) -> None:
-        self._tell = tell
-        self.results: Counter[str] = Counter()
-        self.files = self.replicas = self.nowhere = self.lacking = self.drafts = 0
-        self.selected = self.read_before = self.due = self.done = 0
-        self.problem = ""
-        """What has failed first."""
-        self.error: Optional[str] = None
-        """Why the round has ended early."""
-        self.is_unreachable = self.is_empty = False
-        self.warnings: list[str] = []
-        self.waiting = Amount()
-        self.is_cut = False
-        """Tells whether its time was over before the pass."""
-        self.files_read: Callable[[], int] = lambda: 0
-
-    def add(self, outcome: ImportOutcome) -> None:
-        """Counts an outcome."""
-        self.results[outcome.result] += 1
-        if outcome.result in (FAILED, REFUSED):
-            self.problem = self.problem or f"{outcome.did}: {'; '.join(text for _, text in outcome.notes)}"
-        elif outcome.result not in (SKIPPED, WAITING) and outcome.notes:
-            self.lacking += 1
-        self._tell(outcome)
-
-
 class RoundTerms(NamedTuple):
     """Holds what a round is told."""
 
@@ -77,8 +52,10 @@ class RoundTerms(NamedTuple):
     now_ms: int
     pass_ms: int
     reading_s_max: float
-    may_remove: Callable[[Amount, Amount, bool], bool]
-    """Decides from what is here, what would go, and whether only an empty list says so."""
+    is_rechosen: bool
+    may_remove: Callable[[Amount, Amount, bool, Callable[[], None]], bool]
+    """Decides from what is here, what would go, and whether only an empty list says so. It calls
+    the last argument before it asks the operator."""
 
 
 class ImportRound:
@@ -97,7 +74,14 @@ class ImportRound:
         self._going: set[Did] = set()
         """Those that are to be removed whole."""
         self._postponed: dict[Did, tuple[PlannedDid, Amount]] = {}
-        """Those that would lose something, each with how much."""
+        """Those that would lose something, each with how much, and the containers that wait for
+        them."""
+        self._selected: dict[Did, PlannedDid] = {}
+        self._children: dict[Did, set[Did]] = {}
+        self._equal: set[Did] = set()
+        """Those that this round has made equal to the source."""
+        self._suspensions = Suspensions(calls, importer, self._scopes, self._rows.values(), report)
+        self._hiding = Hiding(calls, importer, terms.choice, self._scopes, terms.is_rechosen)
 
     @property
     def amount_here(self) -> Amount:
@@ -110,21 +94,37 @@ class ImportRound:
         return min((self._rows[did].read_ms or self._terms.now_ms for did in self._here), default=self._terms.now_ms)
 
     def run(self) -> None:
-        """Plans, reads, writes and removes."""
-        count, began_s = self._calls.connection.limits.parallel, time.monotonic()
-        with ThreadPoolExecutor(count) as asking, ThreadPoolExecutor(count) as self._reading:
+        """Suspends, plans, reads, writes, removes and hides."""
+        count = self._calls.connection.limits.parallel
+        with ThreadPoolExecutor(count) as self._asking, ThreadPoolExecutor(count) as self._reading:
             try:
-                self._run(asking, began_s)
+                self._run()
             except BaseException:
                 self._calls.connection.stopped.set()
                 raise
 
-    def _run(self, asking: Executor, began_s: float) -> None:
+    def _run(self) -> None:
+        began_s, listed = time.monotonic(), listed_open_data(self._calls, self._terms.choice)
+        # Suspensions come first, so that no later failure of the round delays them.
+        self._suspensions.follow(self._calls, listed)
+        with self._suspensions.watched() if has_states(self._calls, self._terms.choice) else nullcontext():
+            try:
+                self._claim()
+                self._update(listed, began_s)
+            except (SourceError, ConfigError):
+                self._hide()
+                raise
+            self._hide()
+        unread = [self._rows[did] for did in self._suspensions.written & self._here]
+        self._store([row._replace(state=SUSPENDED, stamp="") for row in unread if row.state != SUSPENDED])
+
+    def _update(self, listed: ListedStates, began_s: float) -> None:
         """Writes all that takes nothing away. Then it removes the rest, if that is allowed."""
         report = self._report
         amount_before = self.amount_here  # removals are compared with this, not with what the round adds
-        planner, storage, selected = self._plan(asking)
-        self._reader = SourceReader(self._calls, asking, storage, self._terms.choice, self._scopes)
+        planner, storage, selected = self._plan(listed)
+        self._selected, self._children = selected, {did: set(planned.children) for did, planned in selected.items()}
+        self._reader = SourceReader(self._calls, self._asking, storage, self._terms.choice, self._scopes)
         report.selected, report.files_read = len(selected), lambda: self._reader.files_read
         for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in (*selected, *planner.failed)}):
             report.warnings.append(f"nothing is selected in --scope {scope}; is that its name at the source?")
@@ -142,32 +142,48 @@ class ImportRound:
         whole_dids = [Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._going]
         losses = [loss for _, loss in self._postponed.values()]
         going = total([*whole_dids, *losses])
-        if not any(going) or self._terms.may_remove(amount_before, going, planner.is_unproven):
+        if not any(going) or self._terms.may_remove(amount_before, going, planner.is_unproven, self._hide):
             self._remove()
         else:
             self._wait(going)
 
     # ---- planning
 
-    def _plan(self, asking: Executor) -> tuple[Planner, SourceStorage, dict[Did, PlannedDid]]:
-        """Finds what is selected and what is gone, and writes the suspensions and the RSEs."""
+    def _claim(self) -> None:
+        """Takes up the DIDs that no round has read: suspended files, and what a restored sidecar
+        has got back. The source may have erased these since, and would then never name them."""
+        recovered = self._importer.recovered(self._scopes.is_selected_here)
+        types = {did: entry.identity.type for did, entry in recovered.items()}
+        types |= {did: FILE for did, kind in self._importer.known().items() if kind == FILE and did not in self._here}
+        rows = []
+        for did, names in removals.source_names(self._scopes, types).items():
+            existing = self._calls.rows(sorted(names)) if len(names) > 1 else {}
+            has_own_state = did in recovered and self._terms.choice.select == OPEN_DATA
+            state = recovered[did].opendata if has_own_state else None
+            rows.append(SourceDid(did, min(existing or names, default=did).scope, types[did], state))
+        self._store(rows)
+        self._here.update(types)
+        begins_pass = self._terms.pass_ms == self._terms.now_ms
+        for dids in chunks(self._here if begins_pass else recovered):
+            self._importer.claim(dids)
+
+    def _plan(self, listed: ListedStates) -> tuple[Planner, SourceStorage, dict[Did, PlannedDid]]:
+        """Finds what is selected and what is gone, and writes the RSEs."""
         imported = self._imported_by_source_name()
-        planner = Planner(self._calls, asking, self._terms.choice, self._scopes, imported, self._terms.pass_ms)
-        # Suspensions come first, so that no later failure of the round delays them.
-        self._suspend([imported[did] for did in planner.suspended()])
+        new_planner = partial(Planner, self._calls, self._asking, self._terms.choice, self._scopes, imported)
+        planner, attached_files = new_planner(self._terms.pass_ms, listed), self._attached_files(imported.values())
         storage = SourceStorage(self._calls, self._terms.choice)
         self._report.warnings += storage.left_out + storage.unused_options
         self._report.lacking += len(storage.unsupported)
         self._importer.storage(list(storage.rses.values()))
         self._report.warnings += self._importer.sharing_warnings([rse.name for rse in storage.rses.values()])
 
-        selected = planner.selected(storage.names)
+        selected = planner.selected(storage.names, attached_files)
         for _ in range(PLANS_MAX - 1):
             if MISCOUNTED in planner.failed.values():
                 # With the present as the start of the pass, no stored list of children is trusted.
-                planner = Planner(self._calls, asking, self._terms.choice, self._scopes, imported, self._terms.now_ms)
-                planner.suspended()
-                selected = planner.selected(storage.names)
+                planner = new_planner(self._terms.now_ms, listed_open_data(self._calls, self._terms.choice))
+                selected = planner.selected(storage.names, attached_files)
         unchanged, now_ms = planner.unchanged(selected), self._terms.now_ms
         skipped = planner.skipped | {did: f"{planner.skipped[did]}; it stays here as it was" for did in unchanged}
         # These were looked at, so the source is not stale. With a problem, each round asks again.
@@ -186,11 +202,13 @@ class ImportRound:
         rows = (self._rows[did] for did in self._here)
         return {row.at_source: row for row in rows if self._local(row.at_source) == row.did}
 
-    def _suspend(self, rows: Sequence[SourceDid]) -> None:
-        for outcome in self._importer.suspend([row.did for row in rows]):
-            if outcome.result != UNCHANGED:
-                self._report.add(outcome)
-        self._store([row._replace(state=SUSPENDED) for row in rows])
+    def _attached_files(self, rows: Iterable[SourceDid]) -> set[Did]:
+        """Returns the files among `rows` that are in this source's datasets, by their names
+        there."""
+        files = {row.did: row.at_source for row in rows if row.did_type == FILE}
+        with self._database.reading() as tx:
+            content = tx.rows.ancestors_of(files)
+        return {files[child] for parent in content.keys() & self._here for child in content[parent] if child in files}
 
     def _due(self, selected: Iterable[PlannedDid]) -> list[PlannedDid]:
         """Returns what is to be read: first what is new or has changed, then what was not read in
@@ -201,7 +219,7 @@ class ImportRound:
         containers: list[PlannedDid] = []
         for planned in selected:
             row = self._rows.get(self._local(planned.did))
-            if row is None or row.stamp != planned.stamp:
+            if row is None or _has_changed(row, planned):
                 queue = changed
             elif row.problem:
                 queue = failed
@@ -216,6 +234,7 @@ class ImportRound:
         def read_ms(planned: PlannedDid) -> int:
             return self._row(planned).read_ms
 
+        changed.sort(key=lambda planned: not planned.was_imported)  # only these can take something back
         return [*changed, *sorted(old, key=read_ms), *sorted(failed, key=read_ms), *containers]
 
     def _drops_removed_child(self, planned: PlannedDid) -> bool:
@@ -274,15 +293,27 @@ class ImportRound:
         # A row is stored before its DID is written, so that a later round knows of the DID even if
         # this process ends in between.
         self._store([self._row(read.planned) for read in ready if self._local(read.planned.did) not in self._rows])
-        outcomes = self._write_items([read.item for read in ready if read.item is not None])
+        with self._suspensions.lock:
+            ready, suspended = self._with_suspended_parts(ready)
+            outcomes = self._write_items([read.item for read in ready if read.item is not None], suspended)
         self._store([self._written(read, outcome) for read, outcome in zip(ready, outcomes)])
+
+    def _with_suspended_parts(self, ready: Sequence[ReadDid]) -> tuple[list[ReadDid], list[Did]]:
+        """Returns the DIDs of which it is known which parts are SUSPENDED, and these parts."""
+        known, suspended = [], []
+        for read in ready:
+            try:
+                suspended += self._suspensions.among(read.item) if read.item else []
+                known.append(read)
+            except (SourceError, UnfitData) as error:
+                self._leave(read.planned, FAILED, f"it is not known whether a part of it is SUSPENDED: {error}")
+        return known, suspended
 
     def _ready(
         self, batch: Sequence[PlannedDid], readings: Sequence[Reading], allowed: dict[Did, Amount]
     ) -> list[ReadDid]:
         """Returns the DIDs that can be written now. The others are reported or postponed."""
         ready: list[ReadDid] = []
-        coming: set[Did] = set()
         for planned, read in zip(batch, readings):
             if isinstance(read, Exception):
                 self._leave(planned, FAILED if isinstance(read, SourceError) else REFUSED, str(read))
@@ -290,21 +321,24 @@ class ImportRound:
                 self._leave(planned, SKIPPED, read.waits)
             elif self._is_elsewhere(read):
                 self._leave(planned, SKIPPED, f"it has no state, and no file at --rse {self._terms.choice.rse}")
-            elif lacking := set(read.item.children) - self._here - self._would_be - coming:
-                if not self._report.is_cut:  # otherwise the child may only be waiting for the next round
+            elif lacking := set(read.item.children) - self._here - self._would_be:
+                if lacking <= self._postponed.keys():
+                    self._postponed[read.item.did] = (planned, Amount())
+                elif not self._report.is_cut:  # otherwise the child may only be waiting for the next round
                     self._leave(planned, SKIPPED, f"it waits for {min(lacking)}, which is not imported", is_read=False)
+            elif cause := self._would_show(planned, read.item):
+                self._leave_or_postpone(planned, cause, allowed)
             elif not self._must_wait(read, allowed):
                 ready.append(read)
-                coming.add(read.item.did)
         return ready
 
-    def _write_items(self, items: Sequence[ImportedDid]) -> list[ImportOutcome]:
+    def _write_items(self, items: Sequence[ImportedDid], suspended: Sequence[Did]) -> list[ImportOutcome]:
         """Writes items. In a dry run, a container is written without the children that earlier
         batches would have added, and its outcome says that it would gain them."""
         reduced = []
         for item in items:
             reduced.append(item._replace(children=[did for did in item.children if did not in self._would_be]))
-        outcomes = self._importer.write(reduced)
+        outcomes = self._importer.write(reduced, suspended=suspended)
         for index, (item, written) in enumerate(zip(items, reduced)):
             if outcomes[index].result == UNCHANGED and len(written.children) < len(item.children):
                 outcomes[index] = outcomes[index]._replace(result=CHANGED, changes=("collections added",))
@@ -343,7 +377,7 @@ class ImportRound:
         """Adds the files that the source has lost to those that were read. Returns what would still
         go here, which includes their replicas. Raises SourceError and UnfitData."""
         unlisted = removals.unlisted(self._database, self._local(read.planned.did), read.files)
-        lost = removals.lost_files(self._calls, self._scopes, read, list(unlisted.files))
+        lost = removals.lost_files(self._calls, read, removals.source_names(self._scopes, unlisted.files))
         for files in removals.without_replicas(self._database, {did: unlisted.files[did] for did in lost}):
             read.files.add_lost(files)
         return Amount(0, len(unlisted.files) - len(read.files.lost), unlisted.replicas)
@@ -360,6 +394,7 @@ class ImportRound:
             problem = "; ".join(text for _, text in outcome.notes)
             return self._row(planned)._replace(stamp=planned.stamp, problem=problem)
 
+        self._equal.add(outcome.did)
         if not self._importer.dry_run:
             self._here.add(outcome.did)
         elif outcome.did not in self._here:
@@ -397,7 +432,9 @@ class ImportRound:
     def _warn_of_unused_names(self, storage: SourceStorage) -> None:
         """Warns only after a round that has read all, since any file may have another scope."""
         report = self._report
-        if report.selected and not (report.read_before or report.is_cut or report.results[FAILED]):
+        if report.selected and not (
+            report.read_before or report.is_cut or report.results[FAILED] or report.lacking or self._postponed
+        ):
             report.warnings += self._scopes.unused_options(storage.names)
 
     def _warn_of_file_metadata(self) -> None:
@@ -431,11 +468,65 @@ class ImportRound:
         self._report.waiting = amount
         for planned, lost in self._postponed.values():
             what = f"{counted(lost.files, 'file')} and {counted(lost.replicas, 'replica')}"
-            self._leave(planned, WAITING, f"it would lose {what if any(lost) else 'a collection'}")
+            if any(lost) or self._drops_removed_child(planned):
+                self._leave(planned, WAITING, f"it would lose {what if any(lost) else 'a collection'}")
+            else:
+                self._leave(planned, WAITING, "it holds a collection that differs from the source")
         for did in sorted(self._going):
             self._report.add(
                 ImportOutcome(did, WAITING, self._rows[did].files, notes=((WAITING, "it would be removed"),))
             )
+
+    # ---- hiding
+
+    def _hide(self) -> None:
+        """Asks about all that still differs from the source. What a cut round has not reached comes
+        first in the next one."""
+        rows, doubtful = {did: self._rows[did] for did in self._here}, []
+        for did in sorted(self._here - self._equal):
+            row, planned = rows[did], self._selected.get(rows[did].at_source)
+            is_left_behind = bool(row.problem) or did in self._going or did in self._postponed
+            was_reached = row.did_type == CONTAINER or not self._report.is_cut
+            if planned is None or is_left_behind or (was_reached and _has_changed(row, planned)):
+                doubtful.append(row)
+        # Nothing is shown again unless all in it is known to be as the source has it.
+        hidden = [rows[did].at_source for did in self._importer.hidden() & self._here]
+        causes = self._hiding.causes(self._asking, {*doubtful, *self._unproven_below(hidden)})
+        with self._suspensions.lock:
+            self._hiding.write(causes, rows, self._report)
+
+    def _would_show(self, container: PlannedDid, item: ImportedDid) -> Optional[str]:
+        """Says why a container must not get its state or its new children yet: readers would get
+        something that the source has taken out of them."""
+        if not self._unproven_below(container.children):
+            return None
+        with self._database.reading() as tx:
+            row = tx.rows.read_states([item.did]).get(item.did)
+        is_public = row is not None and row.opendata == PUBLIC
+        shown = set(container.children)
+        if is_public or item.opendata is None or item.opendata.state != PUBLIC:
+            shown -= set(self._row(container).children)
+        causes = self._hiding.causes(self._asking, self._unproven_below(shown))
+        return min((cause.text for cause in causes.values() if cause.hides_parents), default=None)
+
+    def _unproven_below(self, start: Iterable[Did]) -> list[SourceDid]:
+        """Returns the collections at or below `start` that may have more here than at the
+        source."""
+        unproven = []
+        for did in reached_from(start, self._children):
+            if did in self._selected and self._local(did) in self._here and self._local(did) not in self._equal:
+                planned, row = self._selected[did], self._rows[self._local(did)]
+                is_changed = _has_changed(row, planned) or row.did in self._postponed
+                if is_changed or row.problem or not planned.row.counts_content:
+                    unproven.append(row)
+        return unproven
+
+    def _leave_or_postpone(self, planned: PlannedDid, cause: str, allowed: dict[Did, Amount]) -> None:
+        """The removals at the end of the round may end the cause."""
+        if self._local(planned.did) in allowed:
+            self._leave(planned, FAILED, f"it stays as it is, since {cause}")
+        else:
+            self._postponed[self._local(planned.did)] = (planned, Amount())
 
     # ---- what is remembered
 
@@ -451,6 +542,10 @@ class ImportRound:
         if values and not self._importer.dry_run:
             with writing_unlocked(self._database.engine) as connection:
                 write(connection, self._importer.source, values)
+
+
+def _has_changed(row: SourceDid, planned: PlannedDid) -> bool:
+    return (row.stamp, row.children) != (planned.stamp, planned.children)
 
 
 def _lost(files: Sequence[Did]) -> str:

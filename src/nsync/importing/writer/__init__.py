@@ -6,13 +6,16 @@ its own DID and each DID in it. For each part, the importer stores the values th
 It may change a row that still has such a value. Any other value belongs to somebody else.
 
     items.py          what a source gives, and what it gets back
-    importer.py       the transactions, the order of the steps, and dry runs
+    importer.py       the transactions, and the order of the steps
+    dry_runs.py       remembers what a dry run would have written
     desired_state.py  turns an item into the values that each of its parts is to have
     parts.py          stages these values, and reads Rucio's rows and what was written before
     refusals.py       finds the items that cannot be written whole
     merging.py        decides the values of one DID, without I/O
     writing.py        writes what differs, and tells Rucio's daemons
     prune.py          removes what no item lists any more
+    ownership.py      says whose a DID is, also after a restore
+    states.py         suspends open data, or hides them for a while
     rses.py           makes the RSEs
     reports.py        collects what has happened to each item
 """

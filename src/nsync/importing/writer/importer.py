@@ -7,13 +7,9 @@ for them. Only the commit of a corrected file takes the write lock (R7.3).
 
 from __future__ import annotations
 
-import pickle
-import sqlite3
-import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain
-from typing import Any, Optional
+from typing import Optional, TypeVar
 
 from rucio.common.types import InternalAccount
 from rucio.db.sqla import models
@@ -22,23 +18,25 @@ from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
 from nsync.clocks import wall_ms
+from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.importing.writer import prune
+from nsync.importing.writer import prune, states
 from nsync.importing.writer.desired_state import DesiredState, DesiredStates, can_be_stored
+from nsync.importing.writer.dry_runs import DryRunMemory
 from nsync.importing.writer.items import (
     CHANGED,
     CREATED,
     REFUSED,
     REMOVED,
     ImportedDid,
-    ImportedFile,
     ImportedRse,
     ImportOutcome,
 )
+from nsync.importing.writer.ownership import HasScope
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
@@ -58,7 +56,7 @@ ITEMS, PARTS = schema.imported, schema.imported_part
 PATIENCE_S = 600
 """How long an import waits for rows that others have locked. Nothing waits for it meanwhile."""
 
-_Step = Callable[["_Import"], list[ImportOutcome]]
+T = TypeVar("T")
 
 
 class Importer:
@@ -89,19 +87,14 @@ class Importer:
     def sharing_warnings(self, rses: Sequence[str]) -> list[str]:
         """Returns a warning for each of these RSEs that is not shared. It is a step of the import,
         so that a dry run sees the RSEs that it would have made."""
-        expression = config.rse_expression()
-        warnings: list[str] = []
+        return self._run(lambda steps: steps.sharing_warnings(rses, config.rse_expression()))
 
-        def inspect(steps: _Import) -> list[ImportOutcome]:
-            warnings[:] = steps.sharing_warnings(rses, expression)
-            return []
-
-        self._run(inspect)
-        return warnings
-
-    def write(self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse] = ()) -> list[ImportOutcome]:
+    def write(
+        self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse] = (), suspended: Collection[Did] = ()
+    ) -> list[ImportOutcome]:
         """Writes each item whole, or refuses it. Returns their outcomes, in their order. Of `rses`,
-        it makes or changes those at which a written item has a file."""
+        it makes or changes those at which a written item has a file. The parts in `suspended` get
+        that state in the same transaction."""
         if not items:
             return []
         # A dry run has rolled back its earlier batches, so it repeats what these items depend on.
@@ -109,7 +102,11 @@ class Importer:
 
         def write_batch(steps: _Import) -> list[ImportOutcome]:
             steps.write(repeated)
-            return steps.write_at(rses, items)
+            outcomes = steps.write_at(rses, items)
+            if suspended:
+                writer = steps.writer()
+                states.follow_suspensions(writer, writer.ownership.trusted(suspended, lambda _: False))
+            return outcomes
 
         try:
             outcomes = self._run(write_batch)
@@ -142,6 +139,31 @@ class Importer:
         can make them PUBLIC again."""
         return self._run(lambda steps: steps.suspend(dids)) if dids else []
 
+    def trusted(self, dids: Collection[Did], has_scope: HasScope) -> set[Did]:
+        """Returns those of `dids` that this source may suspend."""
+        return self._run(lambda steps: steps.writer().ownership.trusted(dids, has_scope))
+
+    def follow_suspensions(self, dids: Collection[Did]) -> list[Did]:
+        """Suspends `trusted` DIDs, whether or not they are items. Returns the changed ones."""
+        return self._run(lambda steps: states.follow_suspensions(steps.writer(), dids))
+
+    def hidden(self) -> set[Did]:
+        """Returns the items that `hide` has suspended."""
+        with self.database.engine.connect() as connection:
+            return states.hidden(connection, self.source)
+
+    def hide(self, hiding: Collection[Did], showing: Collection[Did]) -> dict[Did, str]:
+        """Hides some items, and shows others again (`states.hide`)."""
+        return self._run(lambda steps: states.hide(steps.writer(), hiding, showing))
+
+    def recovered(self, has_scope: HasScope) -> dict[Did, DidEntry]:
+        """Returns what a restored sidecar has got back of this source, and is no item yet."""
+        return self._run(lambda steps: steps.writer().ownership.recovered(has_scope))
+
+    def claim(self, dids: Collection[Did]) -> None:
+        """On a sidecar, takes the rows of these items as written by this source."""
+        self._run(lambda steps: steps.writer().ownership.claim(dids))
+
     def known(self) -> dict[Did, str]:
         """Returns the items that this source has imported, with their types."""
         query = select(ITEMS.c.scope, ITEMS.c.name, ITEMS.c.type)
@@ -149,18 +171,17 @@ class Importer:
             rows = tx.session.execute(query.where(ITEMS.c.source == self.source, ITEMS.c.type.is_not(None)))
             return {Did(external(scope), name): kind for scope, name, kind in rows}
 
-    def _run(self, step: _Step) -> list[ImportOutcome]:
+    def _run(self, step: Callable[[_Import], T]) -> T:
         return retry_conflicts(lambda: self._try(step), PATIENCE_S)
 
-    def _try(self, step: _Step) -> list[ImportOutcome]:
+    def _try(self, step: Callable[[_Import], T]) -> T:
         """Takes a step in one transaction, which a dry run rolls back. Raises StaleSnapshot if it
         must be repeated because others have written the same rows."""
-        outcomes: list[ImportOutcome] = []
         try:
             with suppress(_DryRunEnded), self.database.importing() as tx:
                 steps = _Import(tx, self.source, _account(tx, self.account))
                 steps.storage(list(self._dry_run_memory.rses.values()) if self._dry_run_memory else [])
-                outcomes = step(steps)
+                result = step(steps)
                 failpoint("import-written")
                 if self.dry_run:
                     raise _DryRunEnded
@@ -171,7 +192,7 @@ class Importer:
             if is_key_violation(error):
                 raise StaleSnapshot(f"others changed the same rows during the import: {error.orig}") from error
             raise
-        return outcomes
+        return result
 
     def _require_unshared(self, tx: RucioTransaction, corrected: Sequence[Did]) -> None:
         """Raises StaleSnapshot if the old content of a corrected file was shared during the import.
@@ -229,9 +250,8 @@ class _Import:
         self._types: dict[int, Optional[str]] = {}
         """The types of the known items, by their ids."""
 
-    def storage(self, rses: Sequence[ImportedRse]) -> list[ImportOutcome]:
+    def storage(self, rses: Sequence[ImportedRse]) -> None:
         self.rses.write(rses)
-        return []
 
     def sharing_warnings(self, rses: Sequence[str], expression: str) -> list[str]:
         return list(sharing_warnings(self._tx, rses, expression))
@@ -254,7 +274,8 @@ class _Import:
 
     def _write(self, items: Sequence[ImportedDid]) -> list[ItemReport]:
         """Writes or refuses items that do not depend on each other. Returns a report for each."""
-        writer = self._writer()
+        writer = self.writer()
+        writer.ownership.claim([item.did for item in items])
         reports = list(self._reports([item.did for item in items]).values())
         for item, report in zip(items, reports):
             report.replaced = item.replaced
@@ -324,12 +345,12 @@ class _Import:
         self, items: Sequence[ImportedDid], reports: Sequence[ItemReport]
     ) -> Iterator[tuple[int, Did, DesiredState]]:
         """Yields each part with the index of its item. An item with a malformed part is refused."""
-        states = DesiredStates(self._tx)
+        desired = DesiredStates(self._tx)
         for index, (item, report) in enumerate(zip(items, reports)):
             if report.is_refused:
                 continue
             try:
-                for did, state in states.of(item, report):
+                for did, state in desired.of(item, report):
                     yield index, did, state
             except ItemRefused as refusal:
                 report.refuse(*refusal.args)
@@ -353,7 +374,7 @@ class _Import:
 
     def suspend(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         reports = self._reports(dids)
-        prune.suspend(self._writer(), list(reports.values()))
+        prune.suspend(self.writer(), list(reports.values()))
         return [reports[did].outcome() for did in dids]
 
     def _reports(self, dids: Sequence[Did]) -> dict[Did, ItemReport]:
@@ -367,7 +388,7 @@ class _Import:
     @collector_paused()
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         """Removes items with their parts. Returns their outcomes, in their order."""
-        session, writer = self._tx.session, self._writer()
+        session, writer = self._tx.session, self.writer()
         reports = self._reports(dids)
         imported = [report for report in reports.values() if report.id]
         pruner = prune.Pruner(writer)
@@ -387,7 +408,7 @@ class _Import:
         session.execute(delete(ITEMS).where(is_removed, ~exists().where(PARTS.c.item == ITEMS.c.id)))
         return [reports[did].outcome() for did in dids]
 
-    def _writer(self) -> ImportWriter:
+    def writer(self) -> ImportWriter:
         return ImportWriter(self._tx, Stage(self._tx.session), self._source, self._account)
 
     def _identify(self, reports: Sequence[ItemReport]) -> dict[Did, str]:
@@ -445,83 +466,3 @@ def _independent(items: Sequence[ImportedDid]) -> Iterator[list[ImportedDid]]:
             batch[item.did] = item
     if batch:
         yield list(batch.values())
-
-
-# ---- Remembers what a dry run would have written, since each of its transactions is rolled back.
-#
-# A later batch may depend on an earlier one: a container needs its datasets, and a DOI or a file
-# may be there already. So the items that last named the same things are written again before it.
-# One long transaction would instead lock Rucio's rows until the import ends.
-
-
-_TABLES = """
-    CREATE TABLE item (id INTEGER PRIMARY KEY, item BLOB);
-    CREATE TABLE file (item INTEGER, file BLOB);
-    CREATE INDEX of_item ON file (item);
-    CREATE TABLE named (name TEXT PRIMARY KEY, item INTEGER) WITHOUT ROWID;
-    """
-
-
-class DryRunMemory:
-    """Stores the items of a dry run in a temporary file of this process."""
-
-    def __init__(self) -> None:
-        self.rses: dict[str, ImportedRse] = {}
-        self._file = sqlite3.connect("", check_same_thread=False)
-        self._file.executescript(_TABLES)
-        weakref.finalize(self, self._file.close)
-
-    def add(self, item: ImportedDid) -> None:
-        """Remembers an item that would have been written."""
-        data = item.opendata and item.opendata._replace(
-            document=item.opendata.document and dict(item.opendata.document)
-        )
-        plain = item._replace(files=(), children=tuple(item.children), metadata=dict(item.metadata), opendata=data)
-        number = self._file.execute("INSERT INTO item (item) VALUES (?)", [pickle.dumps(plain)]).lastrowid
-        files = (pickle.dumps(file._replace(metadata=dict(file.metadata))) for file in item.files)
-        self._file.executemany("INSERT INTO file VALUES (?, ?)", ((number, file) for file in files))
-        self._file.executemany("REPLACE INTO named VALUES (?, ?)", ((name, number) for name in _names(item)))
-
-    def before(self, items: Sequence[ImportedDid]) -> list[ImportedDid]:
-        """Returns the items on which `items` depend, in the order in which they were written."""
-        needed: dict[int, ImportedDid] = {}
-        numbers = self._last_to_name(name for item in items for name in chain(_children(item), _names(item)))
-        while numbers := numbers - needed.keys():
-            needed.update((number, self._item(number)) for number in numbers)
-            numbers = self._last_to_name(name for number in numbers for name in _children(needed[number]))
-        return [needed[number] for number in sorted(needed)]
-
-    def _last_to_name(self, names: Iterable[str]) -> set[int]:
-        return {
-            item for name in names for (item,) in self._file.execute("SELECT item FROM named WHERE name = ?", [name])
-        }
-
-    def _item(self, number: int) -> ImportedDid:
-        item: ImportedDid = _loaded(self._file.execute("SELECT item FROM item WHERE id = ?", [number]).fetchone()[0])
-        return item._replace(files=_RememberedFiles(self._file, number))
-
-
-class _RememberedFiles:
-    """Reads the files of an item, as often as it is asked."""
-
-    def __init__(self, file: sqlite3.Connection, item: int) -> None:
-        self._file, self._item = file, item
-
-    def __iter__(self) -> Iterator[ImportedFile]:
-        return (_loaded(file) for (file,) in self._file.execute("SELECT file FROM file WHERE item = ?", [self._item]))
-
-
-def _loaded(raw: bytes) -> Any:
-    return pickle.loads(raw)  # noqa: S301 - only this process has the file
-
-
-def _names(item: ImportedDid) -> Iterator[str]:
-    """Yields what an item takes for itself: its DID, those of its files, its DOI and record id."""
-    yield ascii((item.did.scope, item.did.name))
-    yield from (ascii((file.scope, file.name)) for file in item.files)
-    if item.opendata is not None:
-        yield from (ascii(value) for value in (item.opendata.doi, item.opendata.record_id) if value is not None)
-
-
-def _children(item: ImportedDid) -> Iterator[str]:
-    return (ascii((child.scope, child.name)) for child in item.children)

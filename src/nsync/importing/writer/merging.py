@@ -9,6 +9,9 @@ ask for now.
 |                            | the old value. It goes when no item asks for it any more.         |
 
 So a second import changes nothing, even if two items disagree.
+
+A sidecar has no users. There, a value that no item remembers has come back after a restore, and
+follows the source. Only another open-data state stays, since the operator may have set it.
 """
 
 from __future__ import annotations
@@ -34,7 +37,11 @@ class MergedValues(NamedTuple):
 
 
 def merged(
-    current: Values, parts: Mapping[int, ImportedPart], desired: Mapping[int, Values], source: str
+    current: Values,
+    parts: Mapping[int, ImportedPart],
+    desired: Mapping[int, Values],
+    source: str,
+    is_sidecar: bool = False,
 ) -> MergedValues:
     """Decides each value of a DID whose rows have the values `current`.
 
@@ -47,7 +54,8 @@ def merged(
         written = {item: part.values[key] for item, part in parts.items() if key in part.values}
         asked = {item: values[key] for item, values in desired.items() if key in values}
 
-        if in_row is None or in_row in written.values():  # the value is the importer's to change
+        is_recovered = is_sidecar and (key != fields.OPENDATA or in_row in asked.values())
+        if in_row is None or in_row in written.values() or is_recovered:  # the importer may change it
             outside = _asked_outside_batch(written, parts, desired)
             is_pinned = _is_pinned(in_row, outside, parts, source)
             target = in_row if is_pinned else _chosen(in_row, written, asked, outside)

@@ -21,13 +21,13 @@ from sqlalchemy import text
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.failpoints import failpoint
+from nsync.importing.writer import states
 from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.items import UNCHANGED
 from nsync.importing.writer.merging import MergedValues
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart
 from nsync.importing.writer.reports import ChangeKind, ItemReport
 from nsync.importing.writer.writing import ImportWriter
-from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
 
@@ -188,14 +188,9 @@ def suspend(writer: ImportWriter, reports: Sequence[ItemReport]) -> list[tuple[I
     cases = writer.parts.read([ImportCase(report.did) for report in imported])
     present = [(report, case) for report, case in zip(imported, cases) if report.id in case.parts]
     public = [(report, case) for report, case in present if case.values.get(fields.OPENDATA) == fields.PUBLIC]
-    opendata.suspend(writer.tx.session, [case.did for _, case in public])
-    # The items remember the state as their own, so that a later import can make them PUBLIC again.
-    parts = {}
-    for report, case in public:
-        part = case.parts[report.id]
-        parts[case.did, report.id] = part._replace(values={**part.values, fields.OPENDATA: fields.SUSPENDED})
+    states.write(writer, [case for _, case in public], fields.SUSPENDED)
+    for report, _ in public:
         report.change(f"set to {fields.SUSPENDED}")
-    writer.parts.write(parts)
     return present
 
 

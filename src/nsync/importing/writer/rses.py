@@ -106,15 +106,15 @@ def _own_rse(tx: RucioTransaction, source: str, name: str) -> LocalRse:
     rse_id = tx.session.execute(select(RSES.c.id).where(RSES.c.rse == name)).scalar()
     if rse_id is None:
         rse_id = add_rse(name, **foreign_rses.READ_ONLY, session=tx.session)
-        add_rse_attribute(rse_id, SOURCE, _source_mark(source), session=tx.session)
+        add_rse_attribute(rse_id, SOURCE, source_mark(source), session=tx.session)
     local = tx.rows.rses([rse_id])[rse_id]
     if local.deleted:
         raise ConfigError(f"RSE {name} was deleted here, and Rucio keeps its name; choose another one")
-    if local.attributes.get(SOURCE) != _source_mark(source) or local.deterministic:
+    if local.attributes.get(SOURCE) != source_mark(source) or local.deterministic:
         raise ConfigError(f"RSE {name} exists here, and no import of {source} has made it; choose another name")
     return local
 
 
-def _source_mark(source: str) -> str:
+def source_mark(source: str) -> str:
     """Returns the value of the attribute. Rucio would read a name like `1` as true."""
     return f"import {source}"[:255]

@@ -33,6 +33,7 @@ from nsync.failpoints import failpoint
 from nsync.importing.writer.desired_state import AT, MADE, Values
 from nsync.importing.writer.items import CREATED, DRAFT
 from nsync.importing.writer.merging import MergedValues, merged, with_state
+from nsync.importing.writer.ownership import Ownership
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart, PartStore
 from nsync.importing.writer.reports import ChangeKind, ItemReport
 from nsync.rucio_access.database import RucioTransaction
@@ -76,6 +77,7 @@ class ImportWriter:
     def __init__(self, tx: RucioTransaction, stage: Stage, source: str, account: InternalAccount) -> None:
         self.tx, self.source, self.account = tx, source, account
         self.parts = PartStore(tx.session, stage)
+        self.ownership = Ownership(tx, self.parts, source)
         self.removal, self.keeper = Removal(tx, stage), Keeper(tx, stage)
         self.daemons = DaemonMessages(tx.session, account)
         self.reports: dict[int, ItemReport] = {}
@@ -182,7 +184,7 @@ class ImportWriter:
         if case.row is None and len(desired) == 1:  # the usual case, with nothing to merge
             ((item, values),) = desired.items()
             return MergedValues(dict(values), {item: values}, [])
-        result = merged(case.values, case.parts, desired, self.source)
+        result = merged(case.values, case.parts, desired, self.source, self.ownership.is_sidecar)
         for item, key in result.overruled:
             value = desired[item][key]
             # Closing and suspending win even against a value that was set here (R6.5).
