@@ -74,6 +74,7 @@ nav:
           - operator/storage.md
           - operator/readers.md
           - operator/guests.md
+          - operator/large_sites.md
           - operator/sidecar.md
           - operator/following.md
           - repository/deploy/README.md

@@ -73,3 +73,24 @@ tests:
             exp_annotations:
               summary: cms has the problem mirror-stuck.
               description: "'nsync status' says what to do."
+
+  - name: one follower has gone, one has trouble, and one has taken over from a daemon with old values
+    interval: 1m
+    input_series:
+      - {series: 'daemons_nsync_follow_last_round_time{instance="a", vo="ali"}', values: 0+60x3}
+      - {series: 'daemons_nsync_follow_last_round_time{instance="b", vo="cms"}', values: 0+60x70}
+      - {series: 'daemons_nsync_follow_sidecar_running{instance="b", vo="cms"}', values: 0x70}
+      - {series: 'daemons_nsync_follow_misfits{instance="b", vo="cms", code="withdrawn"}', values: 1x70}
+      - {series: 'daemons_nsync_follow_misfits{instance="b", vo="cms", code="bad-name"}', values: 1x70}
+      - {series: 'daemons_nsync_follow_last_round_time{instance="c", vo="ska"}', values: 0x70}
+      - {series: 'daemons_nsync_follow_misfits{instance="c", vo="ska", code="withdrawn"}', values: 1x70}
+      - {series: 'daemons_nsync_follow_last_round_time{instance="d", vo="ska"}', values: 1+60x70}
+      - {series: 'daemons_nsync_follow_misfits{instance="d", vo="ska", code="not-chosen"}', values: 1x70}
+    promql_expr_test:
+      - expr: count by (alertname, vo) (ALERTS{alertstate="firing", vo!=""})
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="NsyncFollowerStopped", vo="ali"}', value: 1}
+          - {labels: '{alertname="NsyncFollowerBehind", vo="cms"}', value: 1}
+          - {labels: '{alertname="NsyncFollowerKeepsWithdrawn", vo="cms"}', value: 1}
+          - {labels: '{alertname="NsyncFollowerIncomplete", vo="cms"}', value: 1}

@@ -23,6 +23,7 @@ from nsync import metrics
 from nsync.cli.main import cli
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import files_of
+from nsync.follower import daemon, state
 from nsync.instance import systemd
 from nsync.instance.option_table import OPTIONS
 from nsync.monitoring.checks.table import CHECKS, Cost
@@ -174,7 +175,19 @@ def test_metrics_exist() -> None:
 def test_an_alert_has_each_check_of_readiness() -> None:
     codes = [set(one.split("|")) for one in named(r'code[=!]~"(.*?)"')]
     assert {one.code for one in CHECKS.values() if one.cost == Cost.PROBE and not one.is_note} in codes
-    assert set().union(*codes) <= CHECKS.keys()
+    assert set().union(*codes) <= CHECKS.keys() | {code.value for code in state.Code}
+
+
+def test_the_follower_can_run_among_the_daemons_of_rucio():
+    folder = Path(__file__).parents[2] / "deploy/follower"
+    deployment, config = yaml.safe_load_all((folder / "deployment.yaml").read_text())
+    for resource in (deployment, config):
+        kubernetes_validate.validate(resource, "1.30", strict=True)
+    assert json.loads(config["data"]["follow.json"])[daemon.SECTION].keys() <= set(daemon.OPTIONS)
+    variables = {
+        one["name"]: one.get("value") for one in deployment["spec"]["template"]["spec"]["containers"][0]["env"]
+    }
+    assert "--status" in run(Path(sys.executable).with_name(f"rucio-{variables['RUCIO_DAEMON']}"), "--help")
 
 
 def test_the_chart_can_run_verify_beside_the_node() -> None:

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from itertools import islice
 from typing import Optional
 
+from rucio.db.sqla.constants import DIDType
 from rucio.db.sqla.models import OpenDataDid
 from sqlalchemy import select
 
@@ -85,8 +86,11 @@ def _read_feed(site: Site, state: State, position: Position) -> None:
             position.must_review = site.has_met_withdrawal = True
             return
         changed = list(islice(change.dids("all"), site.reads_max + 1))
+        withdrawn = {}
         for page in pages(did for did, entry in changed if entry is None):
-            _hide_withdrawn(site, state, page)
+            withdrawn.update(_hide_withdrawn(site, state, page))
+        if _lacks_content(site, withdrawn):
+            position.compared_at_s = position.retry_at_s = 0
         if len(changed) > site.reads_max:
             position.must_review = True
             return
@@ -96,6 +100,13 @@ def _read_feed(site: Site, state: State, position: Position) -> None:
         reads += max(len(changed), READS_PER_WRITE)  # a small change still takes its queries
         if reads >= site.reads_max:
             return
+
+
+def _lacks_content(site: Site, withdrawn: dict[Did, Did]) -> bool:
+    """Tells whether a change withdraws a collection whose content had left before. Only a
+    comparison of everything finds that content."""
+    alone = set(withdrawn.values()) - {named for did, named in withdrawn.items() if did != named}
+    return any(site.is_followed(row) and row.did_type != DIDType.FILE for row in site.did_rows(alone).values())
 
 
 def _may_have_ended(entry: Optional[DidEntry]) -> bool:
@@ -116,12 +127,14 @@ def _review(site: Site, state: State, position: Position) -> None:
     position.reviewed_until = public_here[-1] if position.must_review else None
 
 
-def _hide_withdrawn(site: Site, state: State, gone: list[Did]) -> None:
-    """Rucio lists all content of a PUBLIC collection, so that is hidden until it is detached."""
+def _hide_withdrawn(site: Site, state: State, gone: list[Did]) -> dict[Did, Did]:
+    """Rucio lists all content of a PUBLIC collection, so that is hidden until it is detached.
+    Returns what is withdrawn of `gone`."""
     if withdrawn := site.namespace.withdrawn_with(gone):
         site.has_met_withdrawal = True
         _suspend(site, state, site.with_ancestors(withdrawn))
         state.replace(Kind.DID, [], withdrawals.duties(site, withdrawn).values())
+    return withdrawn
 
 
 def _suspend(site: Site, state: State, dids: set[Did]) -> None:

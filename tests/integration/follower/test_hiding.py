@@ -97,14 +97,18 @@ def test_a_full_list_hides_no_withdrawal(site, monkeypatch):
     assert "secret" not in str(listed(site))
 
 
-def test_withdrawn_files_lose_their_addresses_and_metadata(site):
+@pytest.mark.parametrize("has_left", [False, True])
+def test_withdrawn_files_lose_their_addresses_and_metadata(site, has_left):
     values = {"campaign": "embargoed", "guid": "a" * 32, "events": 5, "colour": "embargoed"}
     site.follow(
         public("a"),
         nsync.set_metadata("atlas.open:a.000", values),
         nsync.set_metadata("atlas.open:a", "project", "embargoed"),
     )
-    assert site.follow(withdrawal("a")) == {}
+    statements = withdrawal("a")
+    if has_left:
+        site.follow(statements.pop(0))
+    assert site.follow(statements) == {}
     assert (site.urls("a.000", all_states=True), site.metadata("a.000")["events"]) == ([], None)
     assert [word for word in ("embargoed", "a" * 32) if word in str(site.rows())] == []
     with site.session() as session:
