@@ -110,7 +110,8 @@ def test_withdrawn_files_lose_their_addresses_and_metadata(site, has_left):
         site.follow(statements.pop(0))
     assert site.follow(statements) == {}
     assert (site.urls("a.000", all_states=True), site.metadata("a.000")["events"]) == ([], None)
-    assert [word for word in ("embargoed", "a" * 32) if word in str(site.rows())] == []
+    assert "embargoed" not in str(site.rows())
+    assert site.metadata("a.000")["guid"] is None
     with site.session() as session:
         counter = models.UpdatedRSECounter
         assert session.execute(select(func.sum(counter.files), func.sum(counter.bytes))).one() == (0, 0)

@@ -61,6 +61,7 @@ def test_a_vo_with_the_rules_of_cms_receives_after_the_change_of_the_manual(post
             dataset = {"scope": "atlas.open", "name": "a"}
             assert site.client("get_opendata_did", **dataset)["state"] == "PUBLIC"
             assert [list(file["rses"]) for file in site.client("list_replicas", [dataset])] == [["ATLAS_DISK"]] * 2
+            assert re.match(re.search('REGEXP = r"(.*)"', changes)[1], "/cms/store/a").groups() == ("cms", "/store/a")
             site.client("add_rse", "T2_CH_CERN")
             site.client("set_local_account_limit", "root", "T2_CH_CERN", 100)
             assert len(site.client("add_replication_rule", [dataset], 1, "T2_CH_CERN")) == 1
