@@ -5,6 +5,7 @@ the same writers. It also obeys the publish limit, and withdraws the files that 
 """
 
 from nsync.rucio_bridge.capture.corrections import still_in_use, undo_corrections, withdraw_corrected
+from nsync.rucio_bridge.capture.outbox import capture_again
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_paused
 from nsync.rucio_bridge.keeping.keeper import Keeper
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
@@ -18,6 +19,7 @@ __all__ = [
     "PublishLimit",
     "Removal",
     "as_paused",
+    "capture_again",
     "still_in_use",
     "undo_corrections",
     "withdraw_corrected",

@@ -248,3 +248,15 @@ def test_a_document_that_oracle_sends_as_text_arrives(site):
     site.server.fault = as_text
     site.run()
     assert site.column(site.home, "dids_opendata_meta", "meta") == {"d": {"title": "Sky"}}
+
+
+def test_an_approval_that_was_too_small_covers_no_later_removal(site):
+    site.dataset("d", 3)
+    site.run()
+    detach(site, "d", "d.f0")
+    site.run(code=4)
+    assert cli.run("import", "source", "approve", site.scope, "--yes").returncode == 0
+    detach(site, "d", "d.f1")
+    site.run(code=4)
+    attach(site, "d", "d.f0")
+    assert site.results(code=4) == {"d": "waiting"}

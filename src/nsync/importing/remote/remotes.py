@@ -162,6 +162,8 @@ class RemoteImport:
         if not any(report.waiting):
             # A DID that has failed may still lose something by the new choice.
             self._change(approved=Amount(), is_rechosen=before.is_rechosen and bool(failed))
+        elif any(before.approved):  # more would go than was approved, so the operator must look again
+            self._change(approved=Amount())
 
     def _may_remove(
         self, report: RoundReport, amount_here: Amount, going: Amount, is_unproven: bool, hide: Callable[[], None]

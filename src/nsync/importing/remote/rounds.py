@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, some_of
 from nsync.importing.remote import removals, tables
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import COLLECTIONS, OPEN_DATA, LocalScopes, SourceChoice, UnfitData
@@ -41,6 +41,8 @@ PLANS_MAX = 3
 """Limits how often a round lists containers that disagree with the source's count."""
 READING_PER_PLANNING = 4
 """How many times longer than it has planned a round may read, at least."""
+RECOVERY_S_MAX = 70
+"""How long a round waits for the node, which tries parked rows every 30 s."""
 REMOVED_MAX = 200
 """Limits the DIDs that one transaction removes."""
 
@@ -109,20 +111,23 @@ class ImportRound:
         self._suspensions.follow(self._calls, listed)
         with self._suspensions.watched() if has_states(self._calls, self._terms.choice) else nullcontext():
             try:
+                storage = self._write_storage()
+                self._await_recovery(listed)
                 self._claim()
-                self._update(listed, began_s)
+                self._update(listed, storage, began_s)
             except (SourceError, ConfigError):
                 self._hide()
                 raise
             self._hide()
+        self._warn_of_unclaimed()
         unread = [self._rows[did] for did in self._suspensions.written & self._here]
         self._store([row._replace(state=SUSPENDED, stamp="") for row in unread if row.state != SUSPENDED])
 
-    def _update(self, listed: ListedStates, began_s: float) -> None:
+    def _update(self, listed: ListedStates, storage: SourceStorage, began_s: float) -> None:
         """Writes all that takes nothing away. Then it removes the rest, if that is allowed."""
         report = self._report
         amount_before = self.amount_here  # removals are compared with this, not with what the round adds
-        planner, storage, selected = self._plan(listed)
+        planner, selected = self._plan(listed, storage)
         self._selected, self._children = selected, {did: set(planned.children) for did, planned in selected.items()}
         self._reader = SourceReader(self._calls, self._asking, storage, self._terms.choice, self._scopes)
         report.selected, report.files_read = len(selected), lambda: self._reader.files_read
@@ -149,6 +154,45 @@ class ImportRound:
 
     # ---- planning
 
+    def _write_storage(self) -> SourceStorage:
+        storage = SourceStorage(self._calls, self._terms.choice)
+        self._report.warnings += storage.left_out + storage.unused_options
+        self._report.lacking += len(storage.unsupported)
+        self._importer.storage(list(storage.rses.values()))
+        self._report.warnings += self._importer.sharing_warnings([rse.name for rse in storage.rses.values()])
+        return storage
+
+    def _await_recovery(self, listed: ListedStates) -> None:
+        """What a restored sidecar gets back may wait for the RSEs. Without its rows, a record would
+        look new, and be published with all that the logs have in it. Raises SourceError."""
+        until_s, has_waited = time.monotonic() + RECOVERY_S_MAX, False
+        while self._importer.is_recovering(self._scopes.is_selected_here):
+            if self._importer.dry_run or time.monotonic() >= until_s:
+                raise SourceError(
+                    "nothing is imported, since the node has not written all that it got back after a restore; start"
+                    " it, see 'nsync conflict list', and run the import again without --dry-run"
+                )
+            has_waited = True
+            time.sleep(1)
+        if has_waited:
+            self._suspensions.follow(self._calls, listed)
+
+    def _warn_of_unclaimed(self) -> None:
+        if self._importer.dry_run or self._report.is_cut:
+            return
+        dids = self._importer.unclaimed(self._scopes.is_selected_here)
+        with self._database.reading() as tx:
+            public = sorted(
+                str(did)
+                for did, entry in tx.catalogue.entries(dids).items()
+                if getattr(entry, "opendata", None) == PUBLIC
+            )
+        if public:
+            self._report.warn(
+                f"no import has followed these PUBLIC data since a restore: {some_of(public)}; run their own import"
+                " again, or take them back with 'nsync did withdraw'"
+            )
+
     def _claim(self) -> None:
         """Takes up the DIDs that no round has read: suspended files, and what a restored sidecar
         has got back. The source may have erased these since, and would then never name them."""
@@ -167,17 +211,11 @@ class ImportRound:
         for dids in chunks(self._here if begins_pass else recovered):
             self._importer.claim(dids)
 
-    def _plan(self, listed: ListedStates) -> tuple[Planner, SourceStorage, dict[Did, PlannedDid]]:
-        """Finds what is selected and what is gone, and writes the RSEs."""
+    def _plan(self, listed: ListedStates, storage: SourceStorage) -> tuple[Planner, dict[Did, PlannedDid]]:
+        """Finds what is selected and what is gone."""
         imported = self._imported_by_source_name()
         new_planner = partial(Planner, self._calls, self._asking, self._terms.choice, self._scopes, imported)
         planner, attached_files = new_planner(self._terms.pass_ms, listed), self._attached_files(imported.values())
-        storage = SourceStorage(self._calls, self._terms.choice)
-        self._report.warnings += storage.left_out + storage.unused_options
-        self._report.lacking += len(storage.unsupported)
-        self._importer.storage(list(storage.rses.values()))
-        self._report.warnings += self._importer.sharing_warnings([rse.name for rse in storage.rses.values()])
-
         selected = planner.selected(storage.names, attached_files)
         for _ in range(PLANS_MAX - 1):
             if MISCOUNTED in planner.failed.values():
@@ -195,7 +233,7 @@ class ImportRound:
         renamed = self._here - {row.did for row in imported.values()}
         self._going = renamed | {imported[did].did for did in planner.gone(selected)}
         self._drop(self._rows.keys() - self._here - set(map(self._local, selected)))
-        return planner, storage, selected
+        return planner, selected
 
     def _imported_by_source_name(self) -> dict[Did, SourceDid]:
         """Returns the imported DIDs, except those to which the options now give another name."""

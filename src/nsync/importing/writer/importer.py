@@ -156,6 +156,14 @@ class Importer:
         """Hides some items, and shows others again (`states.hide`)."""
         return self._run(lambda steps: states.hide(steps.writer(), hiding, showing))
 
+    def is_recovering(self, has_scope: HasScope) -> bool:
+        """Tells whether a restored sidecar still lacks rows that this source may have."""
+        return self._run(lambda steps: steps.writer().ownership.is_recovering(has_scope))
+
+    def unclaimed(self, has_scope: HasScope) -> list[Did]:
+        """Returns the open data of a restored sidecar that no import follows."""
+        return self._run(lambda steps: steps.writer().ownership.unclaimed(has_scope))
+
     def recovered(self, has_scope: HasScope) -> dict[Did, DidEntry]:
         """Returns what a restored sidecar has got back of this source, and is no item yet."""
         return self._run(lambda steps: steps.writer().ownership.recovered(has_scope))

@@ -4,26 +4,32 @@ The parts are in no log. After a restore, the node gets the newer rows back from
 import remembers them. Two things still tell whose they are:
 
 - A sidecar has no users, so an import has made each of its own DIDs and attachments.
-- The replicas of imported files are at the RSEs of their source.
+- The replicas of imported files are at the RSEs of their source, or the logs say that they were.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property
 from itertools import islice
 
-from sqlalchemy import text
+from sqlalchemy import select, text
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.importing.writer.desired_state import MADE, can_be_stored
 from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, ImportedPart, PartStore, streamed
 from nsync.importing.writer.rses import SOURCE, source_mark
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import sidecar
+from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.own_rows import capture_again
+from nsync.store import schema
+from nsync.store.parked_codes import BatchKind, ReasonCode
+from nsync.store.sql.queries import chunks
 
 HasScope = Callable[[str], bool]
 """Tells whether the options of a source select DIDs of a local scope."""
@@ -50,14 +56,46 @@ class Ownership:
                 trusted.add(case.did)
         return trusted
 
+    def is_recovering(self, has_scope: HasScope) -> bool:
+        """Tells whether the node of a sidecar has got DIDs back, and has not written their rows."""
+        if not self.is_sidecar:
+            return False
+        row = schema.parked.c
+        waits = (row.author == self._tx.me.name) & row.kind.in_([BatchKind.WHOLE.value, BatchKind.PARTIAL.value])
+        scopes = self._session.scalars(select(row.scope).where(waits, row.name.is_not(None)).distinct())
+        return any(self._is_own(scope) and has_scope(scope) for scope in scopes)
+
+    def unclaimed(self, has_scope: HasScope) -> list[Did]:
+        """Returns the open data that this sidecar has published, and that no import remembers."""
+        if not self.is_sidecar:
+            return []
+        scopes = self._session.scalars(text("SELECT scope FROM scopes"))
+        chosen = [scope for scope in scopes if self._is_own(external(scope)) and has_scope(external(scope))]
+        records = [Did(external(scope), name) for scope, name in self._session.execute(_RECORDS, {"scopes": chosen})]
+        return [case.did for case in self._available(records)]
+
+    def share_again(self, facts: Iterable[Fact]) -> None:
+        """An import lists these facts. If it had removed them after the backup of a sidecar, their
+        restored rows are parked as leftovers."""
+        if not self.is_sidecar or not parked.has_any(self._session):
+            return
+        row, tx = schema.parked.c, self._tx
+        is_left = (row.kind == BatchKind.LEFTOVER.value) & (row.code == ReasonCode.LOCAL.value)
+        if left := set(parked.coded_reasons(tx.connection, list(facts), is_left)):
+            parked.release(self._session, left)
+            links = tx.rows.links_of([fact for fact in left if isinstance(fact, Did)])
+            capture_again(tx.connection, left | links, tx.me.name)
+            replicas = replica_marks.by_row(tx.rows, [link for link in links if isinstance(link, Replica)])
+            for (*_, rse_id), replica in replicas.items():  # the source has just listed them
+                replica_marks.confirm(tx.connection, rse_id, [replica.did])
+
     def recovered(self, has_scope: HasScope) -> dict[Did, DidEntry]:
         """Returns the open data and collections of this source that are no items, on a sidecar."""
         if not self.is_sidecar:
             return {}
-        scopes = self._session.scalars(text("SELECT scope FROM scopes"))
-        chosen = [scope for scope in scopes if self._is_own(external(scope)) and has_scope(external(scope))]
-        records = [Did(external(scope), name) for scope, name in self._session.execute(_RECORDS, {"scopes": chosen})]
-        level = set(filter(self._has_file_at_source, records))
+        level = {
+            did for did in self.unclaimed(has_scope) if self._has_file_at_source(did) or self._had_file_at_source(did)
+        }
         children = self._session.execute(_IN_CONTAINERS, {"source": self._source})
         level.update(Did(external(scope), name) for scope, name in children)
         recovered: dict[Did, DidEntry] = {}
@@ -120,6 +158,16 @@ class Ownership:
         values = {"scope": scope, "name": name, "key": SOURCE, "mark": source_mark(self._source)}
         return self._session.execute(_FILE_AT_SOURCE, values).first() is not None
 
+    def _had_file_at_source(self, did: Did) -> bool:
+        """Asks the logs. A backup that is older than an RSE gets none of its replicas back."""
+        marked = self._session.scalars(_MARKED_RSES, {"key": SOURCE, "mark": source_mark(self._source)})
+        rses = {Rse(self._tx.me.name, name) for name in marked}
+        for dids in chunks(sorted(self._tx.rows.with_content(did))):
+            keys = (key for about in self._tx.catalogue.about(dids).values() for key in about.slots)
+            if any(isinstance(key, Replica) and key.rse in rses for key in keys):
+                return True
+        return False
+
 
 def _sources(case: ImportCase) -> set[str]:
     """Returns the sources that have written more of a DID than an attachment."""
@@ -131,6 +179,9 @@ _RECORDS = text(
     SELECT scope COLLATE "C", name COLLATE "C" FROM dids_opendata WHERE scope = ANY(CAST(:scopes AS text[]))
     EXCEPT SELECT scope, name FROM nsync_imported
     """
+)
+_MARKED_RSES = text(
+    "SELECT r.rse FROM rses r JOIN rse_attr_map a ON a.rse_id = r.id WHERE key = :key AND value = :mark"
 )
 _OF_ITEM = 'c.scope = i.scope COLLATE "default" AND c.name = i.name COLLATE "default"'
 """Finds the attachments `c` of the item `i`. Rucio's index needs its own collation."""

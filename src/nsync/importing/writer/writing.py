@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
@@ -101,6 +102,8 @@ class ImportWriter:
         new_links = self._missing_attachments(cases, batch)
         self._attach(new_links)
         self._announce_new_children(cases, new_links)
+        links = (Attachment(batch[index].did, case.did) for case in cases for index, _ in case.desired)
+        self.ownership.share_again(chain((case.did for case in cases), links))
         failpoint("import-attached")
         # Last, since a part records whether it was attached, and must not be older than its DID.
         self._record_parts(cases, results, batch, new_links)
@@ -192,6 +195,8 @@ class ImportWriter:
                 result.changed[key] = result.stated[item][key] = value
             else:
                 why = "since a user, a daemon or another record has given it another value"
+                if key == fields.OPENDATA and self.ownership.is_sidecar:
+                    why += ", or an import after the backup; suspend it at the source for one round to let it follow"
                 self.reports[item].note("left", f"the {self._describe(key)} of {case.did} stays as it is here, {why}")
         return result
 

@@ -1,0 +1,113 @@
+"""Tests the import on a sidecar whose database is really restored, and gets its log from a peer."""
+
+from __future__ import annotations
+
+import pytest
+
+from nsync.core.namespace.keys import Did
+from nsync.importing.remote import remotes, rounds
+from nsync.rucio_bridge import parked
+from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
+from tests.bridge.remote.test_taking_back import FREELY, STRICTLY, attach, detach
+from tests.support.bridge.restoring import machines as machines
+from tests.support.databases.rucio_postgres import PostgresInstance
+
+
+@pytest.fixture
+def sidecar(site, postgres_server, rucio_on_postgres, monkeypatch):
+    """Provides the site with a sidecar and a peer of its own, since a restore forks the log."""
+    with (
+        postgres_server.database(template=rucio_on_postgres) as first,
+        postgres_server.database(template=rucio_on_postgres) as second,
+    ):
+        home, peer = PostgresInstance(first, "atlas"), PostgresInstance(second, "cms")
+        for instance in (home, peer):
+            instance.move_disk()
+            instance.bridge.share([])
+        home.edit(
+            "INSERT INTO configs (section, opt, value, created_at, updated_at)"
+            " VALUES ('nsync', 'sidecar', 'x', now(), now())"
+        )
+        monkeypatch.setattr(remotes, "own_database", lambda: home.bridge.database)
+        yield site._replace(home=home, peer=peer)
+        home.close()
+        peer.close()
+
+
+@pytest.fixture
+def restore(sidecar, machines, monkeypatch):
+    def restored(backup):
+        sidecar.at_peer()
+        site = sidecar._replace(home=machines.start(backup, sidecar.home))
+        monkeypatch.setattr(remotes, "own_database", lambda: site.home.bridge.database)
+        site.at_peer()
+        return site
+
+    return restored
+
+
+def test_a_backup_from_before_the_first_import(sidecar, machines, restore):
+    backup = machines.back_up(sidecar.home)
+    for name in ("hidden", "suspended", "erased", "open", "same"):
+        sidecar.dataset(name)
+    sidecar.dataset("empty", 0)
+    sidecar.run()
+    sidecar.at_peer()
+    detach(sidecar, "hidden", "hidden.f0")
+    sidecar.run(*STRICTLY, code=4)
+    sidecar.set_state("suspended", "SUSPENDED")
+    for name in ("erased", "empty"):
+        sidecar.source.delete_did(sidecar.scope, name)
+    sidecar.source.set_open(sidecar.scope, "open", True)
+    detach(sidecar, "open", "open.f0")
+    site = restore(backup)
+    (warning,) = site.run(*STRICTLY, code=4)["warnings"]
+    assert f"PUBLIC data since a restore: {site.scope}:empty;" in warning
+    assert site.readable() == {"empty", "same", "same.f0", "same.f1"}
+
+
+def test_nothing_is_imported_before_the_node_has_written_what_it_got_back(sidecar, monkeypatch):
+    sidecar.dataset("d")
+    did, batch = Did(sidecar.scope, "d"), parked.Batch("atlas 1-9", BatchKind.WHOLE, "atlas")
+    with sidecar.home.bridge.database.writing_rucio() as tx:
+        parked.park(tx.session, batch, [did], {did: Reason(ReasonCode.LOCAL, "its RSE is missing")}, 1)
+    monkeypatch.setattr(rounds, "RECOVERY_S_MAX", 0)
+    assert "the node has not written all" in sidecar.run(code=1)["error"]
+    assert sidecar.home.names(sidecar.scope) == set()
+    assert (sidecar.rse,) in sidecar.home.query("SELECT rse FROM rses")
+
+
+def test_a_file_that_was_removed_after_the_backup_is_attached_again(sidecar, machines, restore):
+    sidecar.dataset("old")
+    sidecar.run()
+    sidecar.at_peer()
+    backup = machines.back_up(sidecar.home)
+    sidecar.dataset("new")
+    sidecar.run()
+    sidecar.at_peer()
+    for name in ("old", "new"):
+        detach(sidecar, name, f"{name}.f0")
+    sidecar.run(*FREELY)
+    site = restore(backup)
+    for name in ("old", "new"):
+        attach(site, name, f"{name}.f0")
+    site.run()
+    assert site.readable() == {"old", "old.f0", "old.f1", "new", "new.f0", "new.f1"}
+    assert len(site.column(site.peer, "replicas", "state")) == 4
+
+
+def test_a_record_that_was_hidden_after_the_backup_follows_by_the_advice(sidecar, machines, restore):
+    sidecar.dataset("d")
+    sidecar.run()
+    sidecar.at_peer()
+    backup = machines.back_up(sidecar.home)
+    detach(sidecar, "d", "d.f0")
+    sidecar.run(*STRICTLY, code=4)
+    site = restore(backup)
+    site.run(*STRICTLY, code=4)
+    assert site.readable() == set()
+    assert "suspend it at the source for one round" in str(site.run(*FREELY, code=4))
+    for state in ("SUSPENDED", "PUBLIC"):
+        site.set_state("d", state)
+        site.run()
+    assert site.readable() == {"d", "d.f1"}
