@@ -7,5 +7,5 @@ charter = trial_charter({"atlas": key})
 with Namespace.open("sqlite://", charter, key) as here, Namespace.open("sqlite://", charter) as there:
     here.publish(dataset("atlas.open:d1"), file("atlas.open:f1", size=10), attach("atlas.open:d1", "atlas.open:f1"))
     there.pull(here)
-    assert there["atlas.open:d1"] == here["atlas.open:d1"]
-    print(*there.dids(scope="atlas.open"), sep="\n")
+    for did, entry in there.files("atlas.open:d1"):
+        print(f"the copy has {did}, with {entry.size} bytes, from {entry.origin}")

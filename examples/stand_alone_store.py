@@ -18,8 +18,9 @@ with tempfile.TemporaryDirectory() as directory:
         everything = {head.author: [] for head in author.log.heads()}
         first, *rest = [segment.frame for segment in author.log.segments_after(everything, 1 << 20)]
         altered = first[:-1] + bytes([first[-1] ^ 1])
-        for frames in (rest, [altered], [first, *rest, *rest]):
+        deliveries = {"without the first": rest, "altered": [altered], "all, some twice": [first, *rest, *rest]}
+        for how, frames in deliveries.items():
             receipt = reader.log.receive(frames, "somebody")
-            print(f"stored {receipt.stored}, refused {[text for _, text in receipt.refusals]}")
+            print(f"{how}: {receipt.stored} stored, {len(receipt.refusals)} refused")
         print(f"{reader.pull(author)} changesets took effect")
         assert list(reader.dids()) == list(author.dids())

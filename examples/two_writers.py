@@ -22,6 +22,7 @@ with (
     cms.pull(atlas)
 
     assert list(atlas.dids()) == list(cms.dids()) and atlas.conflicts() == cms.conflicts()
-    print(atlas.explain("atlas.shared:f2").text())
+    print("both show in d1:", *(did.name for did, _ in atlas.files("atlas.shared:d1")))
     for about, conflict in atlas.conflicts():
-        print(f"{about}: {conflict.rule}; {conflict.winner} is kept, {conflict.loser} is not: {conflict.resolve}")
+        print(f"{about}: {conflict.rule}")
+        print(f"{conflict.winner} is kept, {conflict.loser} is not")

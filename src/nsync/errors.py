@@ -58,6 +58,10 @@ class ConfigError(NsyncError):
     """Reports a configuration, a key file or a charter that cannot be used."""
 
 
+WAITS = ": it waits"
+"""Follows the statement in a reason, if it can still take effect."""
+
+
 class _WithoutEffect(Exception):
     def __init__(self, outcome: str, reasons: Sequence[str], count: int) -> None:
         super().__init__(outcome, reasons, count)
@@ -68,15 +72,20 @@ class _WithoutEffect(Exception):
     def __str__(self) -> str:
         first = self.reasons[:3]
         more = f"; and {self.count - len(first)} more" if self.count > len(first) else ""
-        return f"{self.args[0]}. Without effect: {'; '.join(first)}{more}"
+        groups = {
+            "Without effect": [reason for reason in first if WAITS not in reason],
+            "Not yet in effect": [reason for reason in first if WAITS in reason],
+        }
+        told = [f"{title}: {'; '.join(reasons)}" for title, reasons in groups.items() if reasons]
+        return ". ".join([self.args[0], *told]) + more
 
 
 class NoEffect(_WithoutEffect, NsyncError):
-    """Reports statements that would have no effect. Nothing was signed."""
+    """Reports statements that would have no effect, or would wait. Nothing was signed."""
 
 
 class NoEffectWarning(_WithoutEffect, UserWarning):
-    """Reports statements that are published, and have no effect, or none yet."""
+    """Reports statements that have no effect, or that wait. The others are in effect."""
 
 
 def some_of(names: Sequence[str], most: int = 3) -> str:

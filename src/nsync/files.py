@@ -6,7 +6,8 @@ import errno
 import os
 import secrets
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from nsync.core.charter.saved_text import decoded
@@ -14,6 +15,8 @@ from nsync.errors import ConfigError
 
 _NOT_REPLACEABLE = (errno.EACCES, errno.EPERM, errno.EBUSY, errno.EROFS)
 """The directory is closed, the file is of another user, or it is mounted by itself."""
+_NO_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
+"""The file system has no hard links, as on a memory stick."""
 
 
 def read_text(path: Path) -> str:
@@ -47,6 +50,7 @@ def replace(path: Path, data: bytes) -> None:
             with target.open("r+b") as file:
                 file.write(data)
                 file.truncate()
+                os.fsync(file.fileno())
     except OSError as error:
         raise ConfigError(f"{path} cannot be written: {error.strerror}") from error
 
@@ -71,20 +75,68 @@ def _replaced(target: Path, data: bytes) -> bool:
 def write_atomically(path: Path, text: str, mode: int = 0o666) -> None:
     """Writes a file that only nsync keeps, in one step: a reader, or another writer, finds the old
     content or the new one. Raises OSError."""
-    fresh = path.with_name(f"{path.name}.{secrets.token_hex(4)}.new")
-    try:
-        write_new(fresh, text.encode(), mode)
-        fresh.replace(path)
-    finally:
-        fresh.unlink(missing_ok=True)
+    with _draft(path, text.encode(), mode) as draft:
+        draft.replace(path)
 
 
 def write_new(path: Path, data: bytes, mode: int) -> None:
-    """Makes a file, and never follows a link. Raises OSError, also if it exists."""
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
+    """Makes a file that is whole or absent, also after a power cut, and never follows a link.
+    Raises OSError, also if it exists."""
+    if os.path.lexists(path):
+        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
+    with _draft(path, data, mode) as draft:
+        try:
+            os.link(draft, path)  # unlike a rename, it fails if another process was faster
+        except OSError as error:
+            if error.errno not in _NO_LINKS:
+                raise
+            draft.rename(path)
+
+
+def write_key(path: Path, data: bytes, mode: int = 0o600) -> None:
+    """Makes the file of a key. Only `take_place` replaces one. Raises ConfigError."""
+    try:
+        write_new(path, data, mode)
+    except FileExistsError as error:
+        raise ConfigError(f"key file {path} exists already; a key is never overwritten") from error
+    except OSError as error:
+        raise ConfigError(f"key file {path} cannot be written: {error.strerror}") from error
+
+
+def make_private_folder(folder: Path) -> None:
+    """Makes a missing folder for keys, so that it outlasts a power cut too. Raises OSError."""
+    missing = [path for path in (folder, *folder.parents) if not path.exists()]
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for path in missing:
+        _flush_folder(path.parent)
+
+
+@contextmanager
+def _draft(path: Path, data: bytes, mode: int) -> Iterator[Path]:
+    """Provides a flushed file beside `path`, to be put in its place. Then flushes the folder."""
+    draft = path.with_name(f".{secrets.token_hex(8)}.new")
+    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(descriptor)
+        yield draft
+    finally:
+        draft.unlink(missing_ok=True)
+    _flush_folder(path.parent)
+
+
+def _flush_folder(folder: Path) -> None:
+    try:
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EACCES, errno.EINVAL, errno.EOPNOTSUPP):  # not all systems can do it
+            raise
 
 
 def take_place(fresh: Path, target: Path) -> None:
@@ -97,3 +149,4 @@ def take_place(fresh: Path, target: Path) -> None:
         shutil.copystat(target, fresh)
         os.utime(fresh)  # the node notices a new key by this time
     fresh.replace(target)
+    _flush_folder(target.parent)

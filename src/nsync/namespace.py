@@ -1,7 +1,8 @@
 """Lets programs read the shared namespace, follow its changes and publish in it.
 
 Namespace.open("sqlite:///here.db", charter, key)    in a database of its own
-Namespace.join("directory", invitation, …)           the same, as a member of a federation
+Namespace.found("directory", …)                      the same, as the first member of a federation
+Namespace.join("directory", invitation, …)           the same, as a later member
 Namespace.of_rucio()                                 beside a Rucio, to read
 Namespace.of_sidecar(url)                            from another host, to read
 """
@@ -11,8 +12,9 @@ from __future__ import annotations
 import math
 import re
 import warnings
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union, overload
@@ -31,7 +33,7 @@ from nsync.core.namespace.fields import JSON_PREFIX
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
 from nsync.core.namespace.large_values import large_field
 from nsync.core.namespace.ops import Grant
-from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
+from nsync.errors import WAITS, ConfigError, NoEffectWarning, RejectedSegment, TransportError
 from nsync.library import arguments, clock_guard, duties, guards, packing, reading
 from nsync.library.arguments import Name
 from nsync.library.changes import ChangeStream
@@ -57,6 +59,7 @@ from nsync.store.transaction import Transaction
 if TYPE_CHECKING:  # these load aiohttp
     from nsync.federation.instance_files import InstanceFiles
     from nsync.library.gossiping import Gossiping
+    from nsync.library.joining import Applicant
 
 __all__ = ["Namespace", "attach", "container", "dataset", "detach", "file", "grant"]
 
@@ -68,7 +71,7 @@ T = TypeVar("T")
 
 class Namespace:
     """Reads the shared namespace from one database, and publishes in it. Any thread may use it. Get
-    it from `open`, `join`, `of_rucio` or `of_sidecar`."""
+    it from `open`, `found`, `join`, `of_rucio` or `of_sidecar`."""
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey] = None, moment: Optional[Transaction] = None) -> None:
         self.log = log
@@ -85,7 +88,8 @@ class Namespace:
 
         `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. `key` is the
         key of the instance that publishes here. Raises ConfigError, also for a key on the
-        database of a Rucio that has nsync installed.
+        database of a Rucio that has nsync installed. The database of another federation than
+        that of `charter` can only be read.
         """
         if not isinstance(charter, Charter) or not isinstance(key, (SigningKey, type(None))):
             raise TypeError("open() needs a Charter, and to publish a SigningKey, such as SigningKey.load(path)")
@@ -94,6 +98,31 @@ class Namespace:
             opened._database.upgrade()
             opened._opened = stack.pop_all()
         return opened
+
+    @classmethod
+    def found(
+        cls,
+        directory: Union[str, Path],
+        *,
+        name: str,
+        url: str,
+        scopes: Sequence[str],
+        dois: Sequence[str] = (),
+        federation: Optional[str] = None,
+        database: Optional[str] = None,
+        own_tls: bool = True,
+        proxy: Optional[str] = None,
+    ) -> Namespace:
+        """Founds a federation, as the home of the prefixes `scopes` and `dois`. Called again, it
+        only opens the database. Others come in by `invite`.
+
+        `federation` is its name, by default "opendata". The other arguments are those of `join`.
+        Raises ConfigError.
+        """
+        from nsync.library import joining
+
+        me = joining.Applicant(name, url, scopes, dois, own_tls)
+        return cls._of_member(directory, database, me, proxy, partial(joining.found, federation=federation))
 
     @classmethod
     def join(
@@ -116,21 +145,34 @@ class Namespace:
         `directory` gets the keys, and the database unless `database` is the URL of another one.
         Peers will call `url`; without `own_tls`, a web server ends TLS there. `proxy` is the URL of
         a web proxy for calls to peers. Raises ConfigError, and TransportError if the members have
-        not approved within `wait` seconds.
+        not approved within `wait` seconds. A silent member can add 30 s to that.
         """
         from nsync.library import joining
 
-        if isinstance(scopes, str) or isinstance(dois, str):
+        enter = partial(joining.join, invited=Invitation.read(invitation), wait_s=wait)
+        return cls._of_member(directory, database, joining.Applicant(name, url, scopes, dois, own_tls), proxy, enter)
+
+    @classmethod
+    def _of_member(
+        cls,
+        directory: Union[str, Path],
+        database: Optional[str],
+        me: Applicant,
+        proxy: Optional[str],
+        enter: Callable[[Engine, InstanceFiles, Applicant, EgressProxy], Charter],
+    ) -> Namespace:
+        from nsync.library import joining
+
+        if isinstance(me.scopes, str) or isinstance(me.dois, str):
             raise TypeError("scopes and dois are lists of prefixes, such as ['ska.']")
-        invited, me = Invitation.read(invitation), joining.Applicant(name, url, scopes, dois, own_tls)
         files = joining.files_in(Path(directory).resolve())
         with ExitStack() as stack:
             engine = _engine(database or f"sqlite:///{files.directory / 'nsync.db'}", stack, signs=True)
             with guards.public_errors(engine):
-                charter = joining.join(engine, files, invited, me, EgressProxy(proxy), wait)
+                charter = enter(engine, files, me, EgressProxy(proxy))
             opened = cls(PeerLog(engine, charter, verify), SigningKey.load(files.key))
             opened._database.upgrade()
-            opened._database.adopt_documents(organisation_of(name))
+            opened._database.adopt_documents(organisation_of(me.name))
             opened._files, opened._proxy, opened._opened = files, EgressProxy(proxy), stack.pop_all()
         return opened
 
@@ -210,12 +252,17 @@ class Namespace:
 
         Each statement sees those before it. It is safe to repeat a call, also with `strict`.
 
-        Statements without effect cause a NoEffectWarning. With `strict` they raise NoEffect, and
-        nothing is signed. The warning also tells if a wrong stamp keeps the peers waiting. Also
+        A statement that has no effect is left out, and one that waits is signed. Both cause a
+        NoEffectWarning. With `strict` they raise NoEffect and nothing is signed, unless they only
+        wait for the home. The warning also tells if a wrong stamp keeps the peers waiting. Also
         raises ConfigError, and RejectedSegment if no peer would accept a statement.
+
+        Without any statement it signs nothing, and returns "".
         """
         me, key = self._database.signer()
         packed = packing.pack(said, me.name)  # before the lock, since a stream may read the namespace
+        if not packed:
+            return ""
         if (reason := self._database.why_not_signing(self._proxy)) is not None:
             raise ConfigError(f"nothing is published: {reason}")
         with self._database.writing() as tx:
@@ -225,7 +272,7 @@ class Namespace:
             why_peers_wait = clock_guard.why_peers_wait(tx, me)
         self._database.wake_gossip()
         if why_peers_wait is not None:
-            reasons = [f"all of it at the peers, since {why_peers_wait}"]
+            reasons = [f"all of it{WAITS} at the peers, since {why_peers_wait}"]
             warnings.warn(NoEffectWarning(f"{name} is published", reasons, 1), stacklevel=2)
         if (told := publication.without_effect).count:
             warnings.warn(NoEffectWarning(f"{name} is published", told.reasons, told.count), stacklevel=2)
@@ -264,8 +311,8 @@ class Namespace:
         with them, and does the duties of a home.
 
         It listens at its URL in the charter, or at `listen`, "HOST:PORT". New changesets are sent
-        at once; about every `interval` seconds it also asks for what it has missed. After `join`,
-        the certificate in the directory is used. Raises ConfigError.
+        at once; about every `interval` seconds it also asks for what it has missed. After `found`
+        or `join`, the certificate in the directory is used. Raises ConfigError.
         """
         from nsync.library.gossiping import Gossiping, GossipOptions
         from nsync.transport.http import tls
@@ -277,6 +324,19 @@ class Namespace:
             tls_cert, tls_key = self._files.directory / "tls.pem", self._files.directory / "tls.key"
         context = tls.listener_context(me, Path(tls_cert) if tls_cert else None, Path(tls_key) if tls_key else None)
         return Gossiping(self._database, GossipOptions(listen, interval, context, self._proxy))
+
+    def invite(self) -> str:
+        """Returns an invitation for `join` and `nsync join`, which is valid for seven days. Those
+        who use it appear in `proposals`, if this namespace gossips. Raises ConfigError."""
+        from nsync.federation import founding
+
+        if self._files is None:
+            raise ConfigError(
+                "only a namespace of Namespace.found or join can invite; beside a Rucio, run 'nsync invite'"
+            )
+        me, _ = self._database.signer()
+        with self._database.writing() as tx:
+            return str(founding.invite(tx.connection, me))
 
     def proposals(self) -> dict[str, str]:
         """Returns the changes of the charter that wait for approval: for each id, a text with all
@@ -292,7 +352,9 @@ class Namespace:
         from nsync.library import joining
 
         if self._files is None:
-            raise ConfigError("only a namespace of Namespace.join can approve; beside a Rucio, run 'nsync approve'")
+            raise ConfigError(
+                "only a namespace of Namespace.found or join can approve; beside a Rucio, run 'nsync approve'"
+            )
         me, _ = self._database.signer()
         self._database.require_original(self._proxy)
         with self._database.writing() as tx:
@@ -300,7 +362,7 @@ class Namespace:
         self._database.wake_gossip()
 
     def rotate_key(self, **gossip: Any) -> None:
-        """Replaces the key of a member of `join`, as is needed after a restore. All that the old
+        """Replaces the key of a member, as is needed after a restore. All that the old
         one has signed stays valid, so every peer is asked first, by `self.gossip(**gossip)`.
 
         If a wrong clock has stamped a change far ahead, the new key states it and all later ones
@@ -311,7 +373,9 @@ class Namespace:
         from nsync.library import joining
 
         if self._files is None or self._database.gossip is not None:
-            raise ConfigError("only a namespace of Namespace.join can rotate its key, and not while it gossips")
+            raise ConfigError(
+                "only a namespace of Namespace.found or join can rotate its key, and not while it gossips"
+            )
         self._database.require_original(self._proxy)
         with self.gossip(**gossip) as running:
             errors = [report.error for report in running.sync() if report.error]
@@ -333,7 +397,7 @@ class Namespace:
         """Returns what this instance must correct, by its logs and by what its peers have reported
         last."""
         with self._database.reading() as tx:
-            return duties.problems(tx, self.instance or "")
+            return duties.problems(self._database, tx)
 
     # ---- follow changes
 

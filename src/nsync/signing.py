@@ -16,6 +16,7 @@ from nacl.exceptions import BadSignatureError
 
 from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
+from nsync.files import write_key
 
 PUBLIC_BYTES = 32
 SIGNATURE_BYTES = 64
@@ -59,14 +60,7 @@ class SigningKey:
     def save(self, path: Union[str, Path]) -> None:
         """Writes the key to a new file at `path` with mode 600. Raises ConfigError if the file
         exists: a key is never overwritten."""
-        try:
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        except FileExistsError as error:
-            raise ConfigError(f"key file {path} exists already; a key is never overwritten") from error
-        except OSError as error:
-            raise ConfigError(f"key file {path} cannot be written: {error.strerror}") from error
-        with os.fdopen(descriptor, "w", encoding="ascii") as file:
-            file.write(bytes(self._key).hex() + "\n")
+        write_key(Path(path), f"{bytes(self._key).hex()}\n".encode())
 
     def sign(self, purpose: str, message: bytes) -> bytes:
         """Returns the 64-byte signature of `message` for `purpose`."""

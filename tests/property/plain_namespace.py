@@ -61,8 +61,21 @@ class PlainNamespace:
     # ---- statements
 
     def say(self, statements):
+        """What a rule overrules at the end of the call is forgotten. What waits stays."""
+        first_moment = next(_MOMENTS)
         for function, *arguments in statements:
             getattr(self, function)(*arguments)
+        links, owner = self.links(), self.doi_owner()
+        for link, moment in list(self.attached.items()):
+            if moment > first_moment and link not in links and set(link) <= self.dids and not self.is_late(link):
+                del self.attached[link]
+        for did, moment in list(self.claimed.items()):
+            if moment > first_moment and did in self.dids and did != owner:
+                del self.claimed[did]
+
+    def is_late(self, link):
+        parent, _ = link
+        return self.is_closed(parent) and self.attached[link] > self.closing.get(parent, (0, False))[0]
 
     def say_again(self, statements):
         """A retry changes nothing that is shown."""
@@ -78,9 +91,8 @@ class PlainNamespace:
 
     def attach(self, parent, child):
         link, before = (parent, child), dict(self.attached)
-        was_shown = link in self.links()
         self.attached[link] = next(_MOMENTS)
-        if was_shown and link not in self.links():
+        if link in before and set(link) <= self.dids and link not in self.links():
             self.attached = before
 
     def detach(self, parent, child):
@@ -98,7 +110,7 @@ class PlainNamespace:
         self.states[did] = state
 
     def doi(self, did):
-        if self.doi_owner() != did:
+        if did not in self.claimed or did not in self.dids:
             self.claimed[did] = next(_MOMENTS)
 
     def set_metadata(self, did, key, value):

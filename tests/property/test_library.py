@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from contextlib import suppress
 from itertools import chain, permutations
+from unittest.mock import patch
 
 import pytest
 from hypothesis import example, given, settings
@@ -13,7 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 import nsync
 from nsync import Namespace, NoEffect, NoEffectWarning, SigningKey
-from nsync.library import duties, inventories
+from nsync.library import duties, inventories, packing
 from tests.property.plain_namespace import PlainNamespace
 from tests.support.plugins.repetitions import times
 
@@ -144,12 +145,15 @@ class Histories(RuleBasedStateMachine):
     def say_what_may_have_no_effect(self, name, statement):
         namespace = self.namespaces[name]
         duties.answer_grantees(namespace._database)  # any changeset would acknowledge their removals
-        before = facts(namespace)
+        before, all_before = facts(namespace), (shown(namespace), namespace.conflicts())
         with warnings.catch_warnings(record=True) as caught, suppress(NoEffect):
             warnings.simplefilter("always")
             namespace.publish(statement)
         if caught and isinstance(statement, nsync.Assert):
             assert before <= facts(namespace)
+            if "Without effect" in str(caught[0].message):
+                assert shown(namespace) == all_before[0]
+                assert set(namespace.conflicts()) <= set(all_before[1])
         self.follow(name)
 
     @rule(name=st.sampled_from(["atlas", "cms"]))
@@ -296,12 +300,11 @@ TestOneHome.settings = settings(max_examples=times(8, 200), stateful_step_count=
 
 
 LATE, CLOSE = ("attach", C[1], D[0]), ("close", C[1])
-KNOWN_FAULT = pytest.mark.xfail(raises=AssertionError, strict=True, reason="docs/reference/python.md names this fault")
 
 
 @pytest.mark.parametrize(
     "calls",
-    [[[CLOSE], [LATE]], [[LATE, CLOSE]], pytest.param([[CLOSE, LATE]], marks=KNOWN_FAULT)],
+    [[[CLOSE], [LATE]], [[LATE, CLOSE]], [[CLOSE, LATE]]],
     ids=["two calls", "attached first", "closed first"],
 )
 def test_another_close_accepts_a_late_attachment_that_is_repeated(calls):
@@ -331,12 +334,8 @@ def test_one_changeset_with_sheets_shows_what_single_statements_show(before, aft
         Namespace.open("sqlite://", CHARTER, KEYS["atlas"]) as packed,
         Namespace.open("sqlite://", CHARTER, KEYS["atlas"]) as single,
     ):
-        try:
-            publish(packed, said)
-        except NoEffect:  # other content, with a replica of its own
-            assert packed.log.heads() == []
-            return
-        for item in said:
-            for statement in item if isinstance(item, list) else [item]:
-                publish(single, statement)
+        statements = [statement for item in said for statement in (item if isinstance(item, list) else [item])]
+        publish(packed, said)
+        with patch.object(packing._Stretch, "take", return_value=False):
+            publish(single, statements)
         assert shown(packed) == shown(single)

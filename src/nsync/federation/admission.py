@@ -21,7 +21,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.net import EgressProxy
 from nsync.signing import verify
 from nsync.store.join_requests import encode
-from nsync.transport.http.client import ask_unauthenticated, fetch_documents
+from nsync.transport.http.client import REQUEST_S_MAX, ask_unauthenticated, fetch_documents
 from nsync.transport.protocol import messages
 
 POLL_S = 2.0
@@ -37,16 +37,23 @@ class Admission:
     can be tried again."""
 
     def __init__(
-        self, invited: Invitation, mine: Callable[[], KnownDocuments], proxy: EgressProxy, dialogue: Dialogue
+        self,
+        invited: Invitation,
+        mine: Callable[[], KnownDocuments],
+        proxy: EgressProxy,
+        dialogue: Dialogue,
+        wait_s: float = math.inf,
     ) -> None:
-        """`mine` reads the documents that this instance has."""
+        """`mine` reads the documents that this instance has. All steps together take at most
+        `wait_s`, and the time of one request."""
+        self._end_s = time.monotonic() + wait_s
         self._invited, self._mine, self._proxy, self._dialogue = invited, mine, proxy, dialogue
 
     def fetch(self) -> KnownDocuments:
         """Returns the documents of the inviting member, and those of this instance if it is in the
         same federation, on the line of the invitation."""
         invited = self._invited
-        texts = asyncio.run(ask(lambda: fetch_documents(invited.url, invited.pins, self._proxy)))
+        texts = self._ask(lambda: fetch_documents(invited.url, invited.pins, self._proxy))
         fetched, _ = KnownDocuments().with_documents(map(documents.decode, texts), verify)
         if invited.charter not in fetched.lines.versions:
             raise ConfigError(f"{invited.url} is not in the federation of this invitation; ask for a new one")
@@ -75,19 +82,21 @@ class Admission:
                 raise
             return
         self._dialogue.note(
-            f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}', and"
-            f" should compare your root key through another channel: {', '.join(entry['roots'])}"
+            f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}' or"
+            " Namespace.approve, and should"
+            f" compare your root key through another channel: {', '.join(entry['roots'])}"
         )
 
-    def wait(self, theirs: KnownDocuments, entry: dict[str, Any], wait_s: float = math.inf) -> KnownDocuments:
+    def wait(self, theirs: KnownDocuments, entry: dict[str, Any]) -> KnownDocuments:
         """Waits until enough members have approved. Returns the documents by which the organisation
         is a member."""
-        at_first, end_s = theirs, time.monotonic() + wait_s
+        at_first = theirs
         while member_of(theirs, entry) is None:
             _require_one_line(self._invited, at_first, theirs, entry)
-            if time.monotonic() >= end_s:
+            if time.monotonic() >= self._end_s:
                 raise TransportError(
-                    f"not enough members have run 'nsync approve {entry['name']}' yet; try again later"
+                    f"not enough members have run 'nsync approve {entry['name']}' yet, or called Namespace.approve;"
+                    " try again later"
                 )
             time.sleep(POLL_S)
             with suppress(TransportError):
@@ -101,7 +110,14 @@ class Admission:
         )
 
     def _post(self, verb: str, body: bytes) -> None:
-        asyncio.run(ask(lambda: ask_unauthenticated(self._invited.url, self._invited.pins, verb, body, self._proxy)))
+        self._ask(lambda: ask_unauthenticated(self._invited.url, self._invited.pins, verb, body, self._proxy))
+
+    def _ask(self, request: Callable[[], Awaitable[T]]) -> T:
+        left_s = self._end_s + REQUEST_S_MAX - time.monotonic()
+        try:
+            return asyncio.run(asyncio.wait_for(ask(request), None if left_s == math.inf else left_s))
+        except asyncio.TimeoutError as error:
+            raise TransportError(f"{self._invited.url} has not answered in time; try again later") from error
 
 
 async def ask(request: Callable[[], Awaitable[T]]) -> T:

@@ -55,9 +55,7 @@ class InstanceFiles(NamedTuple):
 
     def make_certificate(self) -> bytes:
         """Returns the pin of the TLS certificate. Makes one if there is none."""
-        if not (self.directory / "tls.pem").exists():
-            (self.directory / "tls.key").unlink(missing_ok=True)
-            tls.make_certificate(self.directory, datetime.datetime.now(datetime.timezone.utc))
+        tls.complete_certificate(self.directory, datetime.datetime.now(datetime.timezone.utc))
         return tls.pin(self.directory / "tls.pem")
 
     def write_unit(self) -> None:
@@ -70,7 +68,7 @@ def files_of(config: Path, key: Optional[Path] = None) -> InstanceFiles:
     directory `nsync` beside rucio.cfg. Makes the directory. Raises ConfigError."""
     instance_files = InstanceFiles(config, key or config.resolve().parent / "nsync" / "nsync.key")
     try:
-        instance_files.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        files.make_private_folder(instance_files.directory)
     except OSError as error:
         raise ConfigError(
             f"{instance_files.directory} cannot be made: {error.strerror}; choose another directory with --dir"

@@ -5,19 +5,17 @@ Each step does only what is missing. So a procedure that was interrupted can be 
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
-from nsync.clocks import wall_ms
 from nsync.core.charter import amendments, documents, prefixes, requests, roots, splits
 from nsync.core.charter.documents import CHARTER, Document
-from nsync.core.charter.invitation import SECRET_BYTES, Invitation
+from nsync.core.charter.invitation import Invitation
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError, NsyncError
-from nsync.federation import stored
+from nsync.federation import founding, stored
 from nsync.federation.admission import Admission, member_of
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.instance_setup import InstanceSetup
@@ -29,11 +27,8 @@ from nsync.instance.config import egress_proxy
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge.capture import triggers
-from nsync.store import join_requests, migrations
+from nsync.store import migrations
 from nsync.store.sql.transactions import writing
-
-FEDERATION = "opendata"
-"""Names a new federation if its founder does not."""
 
 
 class Joined(NamedTuple):
@@ -65,16 +60,15 @@ def found(
     organisation = site.desired.organisation
     stored.require_present(known, organisation)
 
-    first_charter: list[Document] = []
     next_charter: list[Document] = []
     if len(known):
         _check_membership(known, organisation, federation, dialogue)
         next_charter = _other_prefixes(known, site.desired, removed_dois)
+        made = [*next_charter, *_manifest(known, site)]
     elif removed_dois:
         raise ConfigError("there is no charter here yet, so no prefix can be removed; leave out --remove-doi")
     else:
-        first_charter = [documents.new_charter(federation or FEDERATION, [site.organisation(signing)])]
-    made = [*first_charter, *next_charter, *_manifest(known, site, first_charter)]
+        made = founding.first_documents(federation, site.organisation(signing), site.instance)
 
     # The operator sees what will be shared before he signs, and signs before Rucio is changed.
     check_competing(known, next_charter, organisation, signing, dialogue)
@@ -90,13 +84,8 @@ def found(
 def invite() -> Invitation:
     """Returns a new invitation, with which other organisations can ask this node to join."""
     settings = config.read()
-    known = stored.known(get_engine())
-    # The settings have an old address and old pins until the node has put the manifest in effect.
-    me = known.charter().by_name(settings.me.name) or settings.me
-    invitation = Invitation(me.url, known.charter_chain()[-1], secrets.token_bytes(SECRET_BYTES), me.tls)
     with writing(get_engine()) as connection:
-        join_requests.invite(connection, invitation.secret, wall_ms())
-    return invitation
+        return founding.invite(connection, settings.me)
 
 
 def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Dialogue) -> Joined:
@@ -119,7 +108,7 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
 
     entry = _entry(describing_me, site, signing)
     next_charter = _other_prefixes(theirs, site.desired) if member_of(theirs, entry) else []
-    made = [*next_charter, *_manifest(describing_me, site, [])]
+    made = [*next_charter, *_manifest(describing_me, site)]
     check_competing(theirs, next_charter, site.desired.organisation, signing, dialogue)
     site.preview(theirs, changes_prefixes=bool(next_charter))
     signed = sign(theirs, made, signing, site.files.root, dialogue)
@@ -230,13 +219,10 @@ def _other_prefixes(known: KnownDocuments, desired: DesiredSetup, removed_dois: 
     return [charter]
 
 
-def _manifest(known: KnownDocuments, site: InstanceSetup, charter: Sequence[Document]) -> list[Document]:
-    """Returns the next manifest of the organisation, without signatures; none if nothing changes.
-    `charter` is the first one, if there is none yet."""
+def _manifest(known: KnownDocuments, site: InstanceSetup) -> list[Document]:
+    """Returns the next manifest of the organisation, without signatures; none if nothing
+    changes."""
     desired = site.desired
-    if charter:
-        federation = documents.charter_body(charter[0]).federation
-        return [_checked(documents.new_manifest(federation, desired.organisation, 1, [site.instance(federation)]))]
     before = amendments.instance_entries(known, desired.organisation).get(desired.name)
     entry = site.instance(known.federation, before)
     return [] if entry == before else [_checked(amendments.manifest_with(known, desired.organisation, entry))]

@@ -257,8 +257,14 @@ def _peers(settings: Settings) -> list[Instance]:
 
 def _fetch_from_peers(settings: Settings, dialogue: Dialogue) -> None:
     peer_log = PeerLog(get_engine(), settings.charter, verify)
-    for peer in _peers(settings):
+
+    async def fetch(peer: Instance) -> None:
         try:
-            peer_log.learn(asyncio.run(ask(partial(fetch_documents, peer.url, peer.tls, egress_proxy()))))
+            peer_log.learn(await ask(partial(fetch_documents, peer.url, peer.tls, egress_proxy())))
         except NsyncError as error:
             dialogue.warn(f"{peer.name} may have newer manifests, and does not answer: {error}")
+
+    async def fetch_all() -> None:
+        await asyncio.gather(*map(fetch, _peers(settings)))
+
+    asyncio.run(fetch_all())

@@ -20,7 +20,7 @@ from nsync.instance import options, saved_charter
 from nsync.instance.config import egress_proxy
 from nsync.rucio_access.host.engine import get_engine
 from nsync.signing import SigningKey
-from nsync.store import documents, migrations
+from nsync.store import documents, federation_id, migrations
 from nsync.store.sql.transactions import writing
 from nsync.transport import clone_check
 from nsync.transport.http.client import ask_unauthenticated
@@ -67,6 +67,8 @@ def save(
         if anchor is not None:
             documents.store(connection, documents.known(connection).anchored(anchor))
         saved = documents.known(connection)
+        if len(saved):
+            federation_id.require(connection, saved.federation, "run 'nsync bridge remove --tables' to give them up")
         failpoint("documents-before-commit")
     failpoint("documents-after-commit")
     saved_charter.save(saved, key_file)
@@ -95,20 +97,25 @@ def send(known: KnownDocuments, peers: Iterable[Instance]) -> list[str]:
     peer passes them on. Returns the texts of the documents in their answers. Raises TransportError
     if nobody answers."""
     body = messages.encode_documents(sorted(known.digests), [document.text() for document in known])
-    answered, failures = False, []
-    received: list[str] = []
-    for peer in peers:
+    answers: list[Sequence[str]] = []
+    failures: list[str] = []
+
+    async def send_to(peer: Instance) -> None:
         try:
-            answer = asyncio.run(ask_unauthenticated(peer.url, peer.tls, "documents", body, egress_proxy()))
-            received += messages.decode_documents(answer).texts
-            answered = True
+            answer = await ask_unauthenticated(peer.url, peer.tls, "documents", body, egress_proxy())
+            answers.append(messages.decode_documents(answer).texts)
         except NsyncError as error:
             failures.append(str(error))
-    if failures and not answered:
+
+    async def send_to_all() -> None:
+        await asyncio.gather(*map(send_to, peers))
+
+    asyncio.run(send_to_all())
+    if failures and not answers:
         raise TransportError(
             f"no peer has received the new charter or manifest yet; run this again: {'; '.join(failures)}"
         )
-    return received
+    return [text for answer in answers for text in answer]
 
 
 def require_present(known: KnownDocuments, organisation: str) -> None:

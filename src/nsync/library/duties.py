@@ -20,6 +20,8 @@ from nsync.core.namespace.keys import Scope
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, encode_op
 from nsync.library import clock_guard, inventories
 from nsync.library.database import LibraryDatabase
+from nsync.library.effects import telling_accepted
+from nsync.peer_texts import REFUSES_SEGMENT
 from nsync.store import feed, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.feed import FeedCursor
@@ -40,7 +42,7 @@ def answer_grantees(database: LibraryDatabase) -> None:
             return
     if database.why_not_signing() is not None:
         return
-    with database.writing() as tx:
+    with database.writing() as tx, telling_accepted(tx, me):
         list(tx.publish_all(_owed(tx, me), me.author, key.sign, wall_ms()))  # it adds the closes
 
 
@@ -100,14 +102,20 @@ def status_report(tx: Transaction) -> PeerStatusReport:
     )
 
 
-def problems(tx: Transaction, instance: str) -> list[str]:
+def problems(database: LibraryDatabase, tx: Transaction) -> list[str]:
     """Returns what `nsync status` at the peers asks of this instance."""
-    found, me = clock_guard.stamp_problems(tx, instance), tx.charter.by_name(instance)
+    instance = database.instance or ""
+    found, me = (
+        database.federation_problems(tx) + clock_guard.stamp_problems(tx, instance),
+        tx.charter.by_name(instance),
+    )
     if me is not None and len(tx.branches.of(me.author)) > 1:
         found.append(
             "two databases have signed with this key, as after a restore; stop the other one, and rotate the key"
         )
     for peer in peer_table.load(tx.connection):
+        if REFUSES_SEGMENT in peer.reason:
+            found.append(peer.reason)
         parked = None if peer.compared is None else peer.compared.parked_of(instance)[0]
         if parked is not None:
             batch, reason = parked

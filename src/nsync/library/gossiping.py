@@ -369,7 +369,7 @@ class _Session:
             state = (heads, feed.newest(tx.connection))
             if state != self._told or report is None or report.pending:
                 self._told, self._gossip.status_report = state, duties.status_report(tx)
-            before, self._problems = self._problems, set(duties.problems(tx, self._me.name))
+            before, self._problems = self._problems, set(duties.problems(self._database, tx))
         for problem in sorted(self._problems - before):
             LOG.warning("%s", problem)
         return [head for head in heads if head.author == self._me.author]

@@ -24,6 +24,15 @@ BESIDE_RUCIO = (
     " Namespace.of_rucio()"
 )
 
+OF_ANOTHER_FEDERATION = (
+    "this database belongs to another federation than the given charter. Open it with the call that has made it, or"
+    " use a new database. Other names or keys in trial_charter make another federation; one of Namespace.found can grow"
+)
+OF_TWO_FEDERATIONS = (
+    "this database has changes that were signed for another federation, so peers refuse them and all later ones."
+    " Read its data here, and publish them in a new database and federation"
+)
+
 _TRIGGERS = "nsync_capture_"
 """Begins the names of the bridge's triggers (`rucio_bridge.capture.triggers`)."""
 _IN_SQLITE = text("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name GLOB :triggers || '*' LIMIT 1")

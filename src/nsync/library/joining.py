@@ -1,4 +1,4 @@
-"""Makes a program a member of a federation, and lets it vote and rotate its key.
+"""Makes a program the founder or a member of a federation, and lets it vote and rotate its key.
 
 Its directory has the files of a node: `nsync.key`, `root.key`, `tls.pem` and `tls.key`. Each step
 does only what is missing, so a join can be repeated.
@@ -8,29 +8,30 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Engine
+from sqlalchemy import Connection, Engine
 
 from nsync.clocks import wall_ms
-from nsync.core.charter import amendments, documents, requests, splits
-from nsync.core.charter.charter import Charter, Instance, author_id, organisation_of
+from nsync.core.charter import amendments, documents, prefixes, requests, splits
+from nsync.core.charter.charter import Charter, FederationId, Instance, author_id, organisation_of
 from nsync.core.charter.documents import Document
 from nsync.core.charter.invitation import Invitation
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
-from nsync.federation import proposals
+from nsync.federation import founding, proposals
 from nsync.federation.admission import Admission
 from nsync.federation.branch_ends import applied_ends
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.signing import Signing, check_competing, sign
-from nsync.files import take_place
+from nsync.files import make_private_folder, take_place
 from nsync.instance.dialogue import Dialogue
 from nsync.net import EgressProxy
 from nsync.signing import SigningKey, verify
 from nsync.store import documents as stored
-from nsync.store import restating
+from nsync.store import federation_id, join_requests, restating
 from nsync.store.restating import WayBack
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
@@ -39,9 +40,11 @@ from nsync.transport.http import tls
 
 LOG = logging.getLogger(__name__)
 
+_BEGIN_ANEW = "use a new directory and database"
+
 
 class Applicant(NamedTuple):
-    """The arguments of `Namespace.join` that describe the program."""
+    """The arguments of `Namespace.found` and `join` that describe the program."""
 
     name: str
     url: str
@@ -60,14 +63,43 @@ class _Aloud(Dialogue):
 def files_in(directory: Path) -> InstanceFiles:
     """Returns the files of a member without a rucio.cfg, and makes their directory."""
     try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_private_folder(directory)
     except OSError as error:
         raise ConfigError(f"directory={str(directory)!r} cannot be made: {error.strerror}") from error
     return InstanceFiles(directory / "rucio.cfg", directory / "nsync.key")
 
 
+def found(
+    engine: Engine, files: InstanceFiles, me: Applicant, proxy: EgressProxy, federation: Optional[str]
+) -> Charter:
+    """Founds a federation, or gives its founder another address. Returns the charter as `join`
+    does. Raises ConfigError."""
+    with engine.connect() as connection:
+        known, charter = stored.known(connection), stored.in_effect(connection)
+    if charter is None:
+        made = founding.first_documents(federation, _organisation(files, me), partial(_instance, files, me, []))
+        prefixes.check_added(None, documents.charter_body(made[0]).organisations[0])
+    else:
+        if federation not in (None, charter.name):
+            raise ConfigError(f"this database belongs to another federation, {charter.name!r}; {_BEGIN_ANEW}")
+        _require_same_member(charter, me, newest_key(charter, files))
+        if (manifest := _manifest(known, files, me)) is None:
+            return charter
+        clone_check.require_original(engine, files.make_key().public, proxy)
+        made = [manifest]
+
+    with writing(engine) as connection:
+        federation_id.require(connection, (charter or documents.charter_body(made[0])).federation, _BEGIN_ANEW)
+        _sign_and_store(connection, files, made)
+        return charter or stored.put_in_effect(connection, organisation_of(me.name))
+
+
+def _organisation(files: InstanceFiles, me: Applicant) -> dict[str, Any]:
+    return founding.organisation_entry(organisation_of(me.name), [files.make_root().public.hex()], me.scopes, me.dois)
+
+
 def join(
-    engine: Engine, files: InstanceFiles, invited: Invitation, me: Applicant, proxy: EgressProxy, wait_s: float
+    engine: Engine, files: InstanceFiles, me: Applicant, proxy: EgressProxy, invited: Invitation, wait_s: float
 ) -> Charter:
     """Joins, unless this has joined by the same invitation and with the same address before.
     Raises ConfigError, and TransportError if it can be tried again.
@@ -88,20 +120,19 @@ def join(
         clone_check.require_original(engine, files.make_key().public, proxy)
 
     organisation, root = organisation_of(me.name), files.make_root()
-    entry = {
-        "name": organisation,
-        "roots": [root.public.hex()],
-        "threshold": 1,
-        "scopes": [*me.scopes],
-        "dois": [*me.dois],
-    }
-    admission = Admission(invited, mine=lambda: known, proxy=proxy, dialogue=_Aloud())
+    entry = _organisation(files, me)
+    admission = Admission(invited, mine=lambda: known, proxy=proxy, dialogue=_Aloud(), wait_s=wait_s)
     theirs = admission.fetch()
-    _require_same_federation(engine, known, theirs, has_joined=charter is not None)
+    _require_same_federation(engine, charter, theirs)
+    if (namesake := theirs.member(organisation)) is not None and root.public not in namesake.roots:
+        raise ConfigError(
+            f"name={me.name!r}: the federation has such a member with other root keys; give the directory with which"
+            " it has joined, or another name"
+        )
 
     manifest = _manifest(theirs, files, me)  # before the request, since it checks the arguments
     admission.request(theirs, entry, me.url)
-    theirs = admission.wait(theirs, entry, wait_s)
+    theirs = admission.wait(theirs, entry)
     if manifest is not None:  # only now, since it is refused until the charter lists its organisation
         theirs, refused = theirs.with_documents([manifest.with_signature(root)], verify)
         if refused:
@@ -114,15 +145,11 @@ def join(
         return charter or stored.put_in_effect(connection, organisation)
 
 
-def _require_same_federation(engine: Engine, mine: KnownDocuments, theirs: KnownDocuments, has_joined: bool) -> None:
-    """Raises ConfigError if the database is in use for another federation than that of `theirs`."""
+def _require_same_federation(engine: Engine, charter: Optional[Charter], theirs: KnownDocuments) -> None:
+    if charter is not None and charter.federation != theirs.federation:
+        raise ConfigError(f"this database belongs to another federation; {_BEGIN_ANEW}")
     with engine.connect() as connection:
-        if has_joined:
-            is_of_another = mine.federation != theirs.federation
-        else:  # any log in it was stored without a join
-            is_of_another = bool(Transaction(connection, theirs.charter()).stored_heads())
-    if is_of_another:
-        raise ConfigError("this database belongs to another federation; join with a new directory and database")
+        federation_id.require(connection, theirs.federation, _BEGIN_ANEW)
 
 
 def _require_same_member(charter: Charter, me: Applicant, key: SigningKey) -> None:
@@ -136,20 +163,25 @@ def _require_same_member(charter: Charter, me: Applicant, key: SigningKey) -> No
 def _manifest(known: KnownDocuments, files: InstanceFiles, me: Applicant) -> Optional[Document]:
     """Returns the next manifest, without signatures; None if the program is listed as it is."""
     before = amendments.instance_entries(known, organisation_of(me.name)).get(me.name)
-    keys = [] if before is None else list(before["keys"])
-    key = documents.key_entry(known.federation, me.name, files.make_key())
-    if all(listed["key"] != key["key"] for listed in keys):
-        keys.append(key)
-    entry: dict[str, Any] = {"name": me.name, "url": me.url.rstrip("/"), "keys": keys}
-    if me.url.startswith("https://") and me.own_tls:
-        entry["tls"] = [files.make_certificate().hex()]
+    entry = _instance(files, me, [] if before is None else before["keys"], known.federation)
     if entry == before:
         return None
-    if (reason := tls.why_not_called(Instance(me.name, me.url, ()))) is not None:
-        raise ConfigError(f"url={me.url!r}: {reason}")
     manifest = amendments.manifest_with(known, organisation_of(me.name), entry)
     documents.manifest_body(manifest)
     return manifest
+
+
+def _instance(files: InstanceFiles, me: Applicant, keys: list[Any], federation: FederationId) -> dict[str, Any]:
+    """Returns the manifest's entry for the program. `keys` are those that it lists already."""
+    if (reason := tls.why_not_called(Instance(me.name, me.url, ()))) is not None:
+        raise ConfigError(f"url={me.url!r}: {reason}")
+    key = documents.key_entry(federation, me.name, files.make_key())
+    if all(listed["key"] != key["key"] for listed in keys):
+        keys = [*keys, key]
+    entry: dict[str, Any] = {"name": me.name, "url": me.url.rstrip("/"), "keys": keys}
+    if me.url.startswith("https://") and me.own_tls:
+        entry["tls"] = [files.make_certificate().hex()]
+    return entry
 
 
 # ---- keys
@@ -179,7 +211,7 @@ def _with_new_key(tx: Transaction, files: InstanceFiles, me: Instance, entry: di
     """Adds a new key to the `entry` of `me`, and puts that manifest in effect."""
     known = stored.known(tx.connection)
     entry["keys"].append(documents.key_entry(known.federation, me.name, _fresh(files).make_key()))
-    _sign_and_store(tx, files, amendments.manifest_with(known, me.organisation, entry))
+    _sign_and_store(tx.connection, files, [amendments.manifest_with(known, me.organisation, entry)])
     return stored.put_in_effect(tx.connection, me.organisation)
 
 
@@ -200,8 +232,7 @@ def _fresh(files: InstanceFiles) -> InstanceFiles:
 
 def open_proposals(tx: Transaction) -> dict[str, str]:
     """Returns what each proposal would change, by its id."""
-    waiting = requests.waiting(stored.known(tx.connection))
-    return {request.id: "\n".join(request.description) for request in waiting if request.obstacle is None}
+    return {request.id: "\n".join(request.description) for request in _waiting(tx) if request.obstacle is None}
 
 
 class _Refusing(Dialogue):
@@ -214,17 +245,25 @@ class _Refusing(Dialogue):
 def approve(tx: Transaction, files: InstanceFiles, organisation: str, proposal: str) -> None:
     """Signs a proposal with the root key. Raises ConfigError."""
     known = stored.known(tx.connection)
-    chosen = requests.with_id(requests.waiting(known), proposal)
+    if proposal in {charter.hex() for charter in known.charter_chain()}:  # the others' votes were enough
+        return
+    chosen = requests.with_id(_waiting(tx), proposal)
     if chosen is None:
         raise ConfigError(f"proposal={proposal!r} is not open, or has changed; proposals() lists those that are open")
     charter = chosen.document
     proposals.review(tx.connection, known, charter, _Refusing())
     check_competing(known, [charter], organisation, Signing(), Dialogue())
-    _sign_and_store(tx, files, charter)
+    _sign_and_store(tx.connection, files, [charter])
 
 
-def _sign_and_store(tx: Transaction, files: InstanceFiles, document: Document) -> None:
-    signed = sign(stored.known(tx.connection), [document], Signing(), files.root, Dialogue())
-    _, refused = stored.learn(tx.connection, signed)
+def _waiting(tx: Transaction) -> list[requests.Request]:
+    return requests.waiting(stored.known(tx.connection), join_requests.waiting(tx.connection, wall_ms()))
+
+
+def _sign_and_store(connection: Connection, files: InstanceFiles, made: Sequence[Document]) -> None:
+    if not files.root.exists():
+        raise ConfigError(f"nothing is signed: the root key {files.root} is missing; put it back from your backup")
+    signed = sign(stored.known(connection), made, Signing(), files.root, Dialogue())
+    _, refused = stored.learn(connection, signed)
     if refused:
         raise ConfigError("; ".join(refused))

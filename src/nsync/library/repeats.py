@@ -120,8 +120,8 @@ def _attachments_to(parents: set[Did], ops: Sequence[bytes], besides: set[Key]) 
 
 
 def _without_keys(ops: Iterable[bytes], keys: set[Key]) -> list[bytes]:
-    """Returns `ops` without their Asserts of `keys`."""
-    return [rest for op in ops for rest in packing.without(op, keys.__contains__)]
+    """Returns `ops` without their statements about `keys`."""
+    return [rest for op in ops for rest in packing.without(op, keys)]
 
 
 def shown_for_good(tx: Transaction, me: Instance, facts: Collection[Fact]) -> set[Key]:
@@ -147,7 +147,7 @@ def without_reattachments(tx: Transaction, me: Instance, ops: list[bytes], is_re
     if not staying:
         return ops
     # Both statements go, so the attachment that the home has accepted stays in effect.
-    return _without_keys((op for op in ops if not _retracts_one_of(op, staying)), staying)
+    return _without_keys(ops, staying)
 
 
 def _retracted_foreign_attachments(tx: Transaction, me: Instance, ops: Sequence[bytes]) -> set[Attachment]:
@@ -164,10 +164,6 @@ def _retracted_foreign_attachments(tx: Transaction, me: Instance, ops: Sequence[
 def _last_values(ops: Sequence[bytes], keys: Collection[Key]) -> dict[Key, object]:
     """Returns what `ops` say last about each of `keys`; None stands for a Retract."""
     return {key: value for op in ops for key, value in packing.stated_in(op) if key in keys}
-
-
-def _retracts_one_of(op: bytes, keys: set[Key]) -> bool:
-    return not is_sheet(op) and any(value is None and key in keys for key, value in packing.stated_in(op))
 
 
 def _batches(ops: Sequence[bytes]) -> Iterator[list[bytes]]:

@@ -122,7 +122,9 @@ class PeerLog:
         with self._guard(True), writing(self.engine) as connection:
             organisation = join_requests.ask(connection, request, now_ms)
         LOG.warning(
-            "%s wants to join the federation; review its request with 'nsync approve %s'", organisation, organisation
+            "%s wants to join the federation; review its request with 'nsync approve %s', or Namespace.proposals",
+            organisation,
+            organisation,
         )
 
     # ---- what peers ask

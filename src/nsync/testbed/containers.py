@@ -94,7 +94,7 @@ def make_storage_certificate(instance: RucioInstance, trusted: Path) -> None:
     own = storage_tls(instance)
     own.mkdir(mode=0o700, exist_ok=True)
     trusted.mkdir(exist_ok=True)
-    (own / "tls.key").write_bytes(made.key)
+    write_atomically(own / "tls.key", made.key.decode(), 0o600)
     for path in (own / "tls.pem", trusted_copy):  # the copy comes last, because it says that all is there
         write_atomically(path, made.certificate.decode())
 

@@ -35,12 +35,9 @@ def storage_tls(instance: RucioInstance) -> Path:
 def make_certificates(instance: RucioInstance) -> None:
     """Makes the certificate of the node and of the storage, and that of its clients."""
     made = files(instance)
-    if not (made.directory / "tls.pem").exists():
-        (made.directory / "tls.key").unlink(missing_ok=True)
-        tls.new_certificate(datetime.now(timezone.utc), LOOPBACK).save(made.directory)
+    tls.complete_certificate(made.directory, datetime.now(timezone.utc), LOOPBACK)
     both = [(made.directory / name).read_text(encoding="utf-8") for name in ("tls.key", "tls.pem")]
-    write_atomically(client_certificate(instance), "".join(both))
-    client_certificate(instance).chmod(0o600)
+    write_atomically(client_certificate(instance), "".join(both), 0o600)
 
 
 def describe(instance: RucioInstance) -> list[str]:

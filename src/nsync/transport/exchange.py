@@ -26,6 +26,7 @@ from typing import Callable, Optional, Protocol
 from nsync.clocks import monotonic_ms
 from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, RejectedSegment
+from nsync.peer_texts import REFUSES_SEGMENT
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.pull_claims import PullClaims
@@ -344,7 +345,7 @@ class Exchange:
         self.pushed += receipt.stored
         if receipt.invalid:
             reason = receipt.invalid[0].text
-            self._fail(RejectedSegment(f"{self._client.name} refuses a segment that is stored here: {reason}"))
+            self._fail(RejectedSegment(f"{self._client.name} {REFUSES_SEGMENT}: {reason}"))
         if not receipt.stored and not receipt.refusals:
             await self._check_heads_changed(theirs)
         return receipt.stored > 0

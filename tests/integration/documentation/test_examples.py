@@ -4,30 +4,35 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import subprocess
 import sys
+from functools import partial
+from hashlib import md5
 from pathlib import Path
 
 import pytest
 
-from tests.support import messages
+import nsync
+from nsync.testbed.layout import free_ports
 from tests.support.merge_rules import IDENTITY_RULE
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
-LINES_MAX = 59
+LINES_MAX = 75
 
 SAID = {
-    "hello.py": ["Did('atlas.open', 'd1'), DidEntry(", "origin='atlas'", "Did('atlas.open', 'f1')"],
+    "hello.py": ["the copy has atlas.open:f1, with 10 bytes, from atlas"],
+    "sets_and_maps.py": ["removal: run2 run3", "wins: Dimuon events", "stay: 2024 CC0"],
     "two_writers.py": [
         IDENTITY_RULE,
         "atlas: file of 1 bytes is kept, cms: file of 2 bytes is not",
     ],
-    "three_peers.py": ["cut off, cms shows ['cms.root'] {'checked_by': 'cms'}", "in the end"],
+    "three_peers.py": ["cut off, cms shows cms.root, checked by cms", "in the end"],
     "stand_alone_store.py": [
-        "a gap",
-        messages.OPS_NOT_SIGNED,
-        "stored 4, refused []",
+        "without the first: 0 stored",
+        "altered: 0 stored, 1 refused",
+        "all, some twice: 4 stored, 0 refused",
         "4 changesets took effect",
     ],
 }
@@ -36,12 +41,12 @@ ON_A_TESTBED = {"rule_daemon.py", "doi_to_plot.py"}
 """The examples that tests/integration/library/test_on_a_testbed.py runs."""
 
 
-def run(path: Path, directory: Path) -> str:
+def run(path: Path, directory: Path, *arguments: str) -> str:
     """Runs the example at `path` in `directory`, without any configuration of Rucio. Returns what
     it prints."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RUCIO_")}
     done = subprocess.run(
-        [sys.executable, "-W", "error", str(path)],
+        [sys.executable, "-W", "error", str(path), *arguments],
         cwd=directory,
         env=environment,
         capture_output=True,
@@ -54,7 +59,7 @@ def run(path: Path, directory: Path) -> str:
 
 
 def test_every_example_is_listed_here() -> None:
-    assert {path.name for path in EXAMPLES.glob("*.py")} == {*SAID, *ON_A_TESTBED}
+    assert {path.name for path in EXAMPLES.glob("*.py")} == {*SAID, *ON_A_TESTBED, "nightly.py"}
 
 
 @pytest.mark.parametrize("name", sorted(SAID))
@@ -65,10 +70,10 @@ def test_an_example_runs_and_says_what_it_should(name: str, tmp_path: Path) -> N
     assert list(tmp_path.iterdir()) == []
     if name == "three_peers.py":
         first, *others = re.findall(r"in the end, \w+ shows (.*)", said)
-        assert others == [first, first] and first.startswith("['atlas.root', 'cms.root', 'dune.root']")
+        assert others == [first, first] and first.startswith("atlas.root cms.root dune.root")
 
 
-@pytest.mark.parametrize("name", sorted({*SAID, *ON_A_TESTBED}))
+@pytest.mark.parametrize("name", sorted({*SAID, *ON_A_TESTBED, "nightly.py"}))
 def test_an_example_is_short_and_needs_nothing_of_the_tests(name: str) -> None:
     text = (EXAMPLES / name).read_text(encoding="utf-8")
     assert len(text.splitlines()) <= LINES_MAX
@@ -79,3 +84,32 @@ def test_the_page_on_python_prints_the_first_example_as_it_stands() -> None:
     page = (ROOT / "docs/reference/python.md").read_text(encoding="utf-8")
     shown = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0]
     assert (EXAMPLES / "hello.py").read_text(encoding="utf-8").split('"""\n', 1)[1].strip() == shown.strip()
+
+
+def test_the_nightly_job_keeps_a_dataset_equal_to_a_folder(tmp_path):
+    folder, url = tmp_path / "data", f"https://127.0.0.1:{free_ports(1)[0]}"
+    (folder / "sub").mkdir(parents=True)
+    for name in ("a", "sub/a", "é 1", ".env"):
+        (folder / name).write_text("first")
+    night = partial(run, EXAMPLES / "nightly.py", tmp_path, "data", "state", url)
+    opened = partial(nsync.Namespace.found, tmp_path / "state", name="lab", url=url, scopes=["lab."])
+    update = runpy.run_path(str(EXAMPLES / "nightly.py"))["update"]
+
+    assert night() == "left out: data/.env\nlab.open:survey is PUBLIC: 3 files added, 0 removed\n"
+    with opened() as lab:
+        heads = lab.log.heads()
+    night()
+    with opened() as lab, nsync.Namespace.open("sqlite://", lab.log.charter) as copy:
+        assert lab.log.heads() == heads, "a quiet night signs nothing"
+        lab.publish(nsync.opendata("lab.open:survey", "SUSPENDED"))
+        (folder / "é 1").rename(folder / "b")
+        for text in ("other", "first", "first"):
+            (folder / "a").write_text(text)
+            update(lab, folder)
+            copy.pull(lab)
+            listed = {replica.path: copy[replica.did].md5 for replica in copy.replicas("lab.open:survey")}
+            assert listed == {name: md5((folder / name).read_bytes()).hexdigest() for name in ("a", "b", "sub/a")}
+            assert (copy["lab.open:survey"].opendata, len(list(copy))) == ("SUSPENDED", 4)
+        (tmp_path / "empty").mkdir()
+        with pytest.raises(SystemExit, match="is it mounted"):
+            update(lab, tmp_path / "empty")

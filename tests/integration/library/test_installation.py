@@ -196,3 +196,11 @@ def test_the_demo_runs_outside_the_checkout(source: str, version: str) -> None:
         python = fresh(found, directory / "venv", f"rucio-nsync[testbed] @ {url}")
         report = json.loads(run(python.with_name("nsync"), "demo", "--json", cwd=directory))
     assert len(report["rows"]) == 3 and report["downloaded_files"] > 0 and report["repaired_files"] == 2
+
+
+def test_programs_federate_without_any_extra_and_one_brings_the_driver(tmp_path: Path) -> None:
+    python = fresh(sys.executable, tmp_path / "venv", str(ROOT))
+    shutil.copy(ROOT / "examples/three_peers.py", tmp_path)
+    assert run(python, "three_peers.py", cwd=tmp_path).count("shows atlas.root cms.root dune.root") == 3
+    run(python, "-m", "pip", "install", "--quiet", f"{ROOT}[postgresql]")
+    assert run(python, "-c", "import psycopg; print(psycopg.pq.__impl__)", cwd=tmp_path).strip() == "binary"

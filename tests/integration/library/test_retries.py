@@ -115,7 +115,7 @@ def test_an_attachment_does_not_pass_for_shown_while_its_removal_waits(atlas, cm
     quietly(cms, release())
     settle(atlas, cms)
     quietly(cms, nsync.detach(D, F))
-    with pytest.raises(NoEffect, match=CLOSED_RULE):
+    with pytest.raises(NoEffect, match="waits until the home publishes close"):
         cms.publish(attach(D, F), strict=True)
 
 
@@ -151,7 +151,7 @@ def test_a_retry_does_not_act_on_what_its_own_last_statements_did(atlas):
         atlas.publish(replace, strict=True)
         assert content(atlas) == [F]
     for _ in range(2):
-        with pytest.warns(NoEffectWarning, match=CLOSED_RULE):
+        with pytest.warns(NoEffectWarning, match="waits until the home publishes close"):
             atlas.publish(dataset(E), close(E), attach(E, F))
         assert content(atlas, E) == []
     with pytest.raises(NoEffect):

@@ -5,7 +5,6 @@ Other members are programs on nsync's library. What local users do is done by Ru
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -106,9 +105,7 @@ class FollowingSite:
     def publish(self, *said: Any) -> None:
         """Lets atlas publish, and the sidecar receive it."""
         self.atlas.pull(self.sidecar)
-        with warnings.catch_warnings():  # the library itself states no withdrawals
-            warnings.filterwarnings("ignore", ".*Without effect: withdrawn of")
-            self.atlas.publish(*said)
+        self.atlas.publish(*said)
         self.sidecar.pull(self.atlas)
 
     def round(self, **arguments: bool) -> Report:

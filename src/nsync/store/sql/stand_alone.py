@@ -63,7 +63,10 @@ def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
             _InMemory.keep_in(engine)
         engine.connect().close()
     except (ImportError, NoSuchModuleError) as error:
-        raise ConfigError(f"the driver of {parsed.drivername} is not installed: {error}") from error
+        raise ConfigError(
+            f"the driver of {parsed.drivername} is not installed: {error}; the extra [postgresql] of nsync has it,"
+            " or run: pip install 'psycopg[binary]'"
+        ) from error
     except DBAPIError as error:
         raise ConfigError(f"the database {parsed} cannot be opened: {error.orig}") from error
     return engine

@@ -18,23 +18,29 @@ from __future__ import annotations
 
 import datetime
 import hashlib
-import os
 import ssl
 from collections.abc import Collection
 from ipaddress import ip_address
 from pathlib import Path
-from typing import NamedTuple, Optional, Union
+from typing import Any, NamedTuple, Optional, Union
 from urllib.parse import urlsplit
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+    load_pem_private_key,
+)
 
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
+from nsync.files import write_key
 from nsync.signing import is_private, why_not_private
 
 CERTIFICATE_DAYS = 36_500
@@ -94,8 +100,8 @@ class NewCertificate(NamedTuple):
 
     def save(self, directory: Path) -> None:
         """Writes `tls.key` (mode 600) and `tls.pem`. Raises ConfigError."""
-        _write(directory / "tls.key", self.key, 0o600)
-        _write(directory / "tls.pem", self.certificate, 0o644)
+        write_key(directory / "tls.key", self.key)
+        write_key(directory / "tls.pem", self.certificate, 0o644)
 
 
 def new_certificate(
@@ -103,7 +109,10 @@ def new_certificate(
 ) -> NewCertificate:
     """Returns a new key with a certificate, without writing a file. Peers need only its pin; other
     clients need it to name the address `ip`, or else the `host_name`."""
-    key = ec.generate_private_key(ec.SECP256R1())
+    return _certified(ec.generate_private_key(ec.SECP256R1()), now, ip, host_name)
+
+
+def _certified(key: Any, now: datetime.datetime, ip: Optional[str], host_name: Optional[str]) -> NewCertificate:
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, host_name or "nsync")])
     builder = (
         x509.CertificateBuilder()
@@ -129,6 +138,22 @@ def make_certificate(directory: Path, now: datetime.datetime) -> bytes:
     made = new_certificate(now)
     made.save(directory)
     return made.pin
+
+
+def complete_certificate(directory: Path, now: datetime.datetime, ip: Optional[str] = None) -> None:
+    """Makes `tls.pem` if it is missing. A `tls.key` stays, since peers may have pinned it. Raises
+    ConfigError."""
+    key_file, certificate = directory / "tls.key", directory / "tls.pem"
+    if certificate.exists():
+        return
+    if not key_file.exists():
+        new_certificate(now, ip).save(directory)
+        return
+    try:
+        made = _certified(load_pem_private_key(key_file.read_bytes(), None), now, ip, None)
+    except (OSError, ValueError, TypeError) as error:
+        raise ConfigError(f"{key_file} has no certificate, and is no usable key; delete it to get a new one") from error
+    write_key(certificate, made.certificate, 0o644)
 
 
 def why_not_called(peer: Instance) -> Optional[str]:
@@ -205,13 +230,3 @@ def is_loopback(host: Optional[str]) -> bool:
         return host == "localhost" or ip_address(host or "").is_loopback
     except ValueError:
         return False
-
-
-def _write(path: Path, data: bytes, mode: int) -> None:
-    """Writes a new file. Never overwrites one."""
-    try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    except OSError as error:
-        raise ConfigError(f"{path} cannot be written: {error.strerror}; a key is never overwritten") from error
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)

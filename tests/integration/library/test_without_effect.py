@@ -1,0 +1,111 @@
+"""Tests that a statement without effect never acts, and that one that waits says so."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from sqlalchemy import event
+
+import nsync
+from nsync import NoEffectWarning, attach, close, container, dataset, detach, file, opendata, remove, replica
+from tests.integration.library.test_retries import C, D, E, F, atlas, cms, content, quietly, release, settle, shown
+
+__all__ = ["atlas", "cms"]
+pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
+
+NEW, INNER = "atlas.o:new", "atlas.o:inner"
+TREE = [container(C), container(INNER), attach(C, INNER)]
+
+OVERRULED = {
+    "a DOI": ([dataset(E)], opendata(E, doi="10.5072/d"), remove(D), lambda at: at[E].doi),
+    "a cycle": (TREE, attach(INNER, C), detach(C, INNER), lambda at: content(at, INNER)),
+    "another type": (TREE, attach(C, D), detach(C, INNER), lambda at: content(at, C)),
+    "other content": ([remove(F)], [file(F, 2), replica(F, "DISK", "new")], file(F, 1), lambda at: at.urls(F)),
+}
+"""What comes before a statement, the statement, what ends its obstacle, and how it would show."""
+
+
+@pytest.mark.parametrize("case", OVERRULED)
+def test_a_statement_without_effect_does_not_act_when_its_obstacle_goes(atlas, case):
+    first, statement, later, effect = OVERRULED[case]
+    atlas.publish(release(), first)
+    before = shown(atlas)
+    with pytest.warns(NoEffectWarning, match="Without effect") as told:
+        atlas.publish(statement)
+    assert "rucio " not in str(told[0].message)
+    assert (shown(atlas), atlas.conflicts()) == (before, [])
+    atlas.publish(later)
+    assert not effect(atlas)
+
+
+@pytest.mark.parametrize("case", ["a DOI", "a cycle", "another type"])
+def test_the_rest_of_a_call_can_end_the_obstacle(atlas, case):
+    first, statement, later, effect = OVERRULED[case]
+    atlas.publish(release(), first, dataset(NEW))
+    atlas.publish(statement, remove(NEW, recursive=True), later, strict=True)
+    assert effect(atlas)
+
+
+def test_a_void_statement_is_not_in_the_log(atlas):
+    quietly(atlas, dataset("lhcb:secret"), nsync.grant("cms", "lhcb", "read"), dataset(D))
+    assert atlas.progress().applied == 1
+
+
+WAITING = {
+    "for a close": ([file(NEW, 1), attach(D, NEW)], close(D), lambda at: NEW in content(at)),
+    "for a parent": (attach(E, F), dataset(E), lambda at: content(at, E)),
+    "for a DID": (nsync.set_metadata(E, "a", 1), dataset(E), lambda at: at[E].metadata),
+    "for an RSE": (replica(F, "FAR"), nsync.rse("FAR", "https://far.example.org/"), lambda at: at.urls(F)[1:]),
+}
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("case", WAITING)
+def test_a_statement_that_waits_acts_later_unless_its_advice_is_followed(atlas, case, is_cancelled):
+    statement, awaited, effect = WAITING[case]
+    atlas.publish(release())
+    with pytest.warns(NoEffectWarning, match="Not yet in effect: .*: it waits") as told:
+        atlas.publish(statement)
+    if is_cancelled:
+        advice = re.search("To cancel it, publish (.*)", told[0].message.reasons[0])[1]
+        atlas.publish(
+            eval(advice, {name: getattr(nsync, name) for name in re.findall(r"(\w+)\(", advice)}), strict=True
+        )
+    atlas.publish(awaited, strict=True)
+    assert bool(effect(atlas)) != is_cancelled
+
+
+def test_a_grantee_can_cancel_what_waits_for_the_home(atlas, cms):
+    with pytest.warns(NoEffectWarning, match=r"waits for the home.*publish reopen\('atlas.o:d'\)"):
+        cms.publish(dataset(D), close(D), strict=True)
+    quietly(cms, nsync.reopen(D))
+    settle(atlas, cms)
+    assert not atlas[D].closed
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_close_names_the_attachment_that_it_lets_in(atlas, caplog, strict):
+    atlas.publish(release())
+    quietly(atlas, file(NEW, 1), attach(D, NEW))
+    for _ in range(2):
+        atlas.publish(release(), close(D), strict=strict)
+    assert caplog.messages == [f"this close lets {NEW} into {D}; it was attached while that was closed"]
+
+
+def test_no_statement_signs_nothing(atlas):
+    assert (atlas.publish([], iter(()), strict=True), atlas.log.heads()) == ("", [])
+
+
+@pytest.mark.parametrize("recursive", [None, True])
+def test_many_removals_take_as_many_queries_as_a_few(atlas, recursive):
+    names = [f"atlas.o:g{number}" for number in range(220)]
+    atlas.publish(dataset(D), [(file(name, 1), attach(D, name)) for name in names])
+    sent, counts = [], []
+    event.listen(atlas.log.engine, "before_cursor_execute", lambda *_: sent.append(1))
+    for some in (names[:20], names[20:]):
+        sent.clear()
+        atlas.publish(([] if recursive else detach(D, name), remove(name, recursive=recursive)) for name in some)
+        counts.append(len(sent))
+    assert list(map(str, atlas)) == [D]
+    assert counts[1] < 2 * counts[0]
