@@ -20,6 +20,8 @@ DATASET, FOLDER_URL = "lab.open:survey", "https://data.example.org/survey/"
 def files_in(folder):
     """Yields all files. Unlike `rglob`, it fails at a folder that it cannot read."""
     for path in sorted(folder.iterdir()):
+        if not path.name.isprintable():
+            raise SystemExit(f"nothing is published, since no URL can have this name; rename it: {str(path)!a}")
         if path.name.startswith(".") or path.is_symlink() or not (path.is_dir() or path.is_file()):
             print(f"left out: {path}")
         elif path.is_dir():
@@ -46,6 +48,8 @@ def update(namespace, folder):
     if not wanted:
         raise SystemExit(f"{folder} has no files, so nothing is removed; is it mounted?")
     is_first = DATASET not in namespace
+    if is_first and any(storage.instance == namespace.instance for storage in namespace.rses()):
+        raise SystemExit(f"somebody has removed {DATASET}, so it is not published again")
     shown = set() if is_first else {str(did) for did, _ in namespace.files(DATASET)}
     new, gone = sorted(wanted.keys() - shown), sorted(shown - wanted.keys())
 

@@ -53,6 +53,7 @@ def vote(namespace):
     """Admits whoever asks. A real member first compares the root key in the text with its owner."""
     for proposal, _text in namespace.proposals().items():
         namespace.approve(proposal)
+        break  # a new charter gives the other proposals new ids
     time.sleep(0.2)
 
 

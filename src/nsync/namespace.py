@@ -12,14 +12,14 @@ from __future__ import annotations
 import math
 import re
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union, overload
 
-from sqlalchemy import Engine
+from sqlalchemy import URL, Engine
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
 from nsync.clocks import wall_ms
@@ -140,7 +140,7 @@ class Namespace:
         wait: float = math.inf,
     ) -> Namespace:
         """Joins the federation of an invitation, as the home of the prefixes `scopes` and `dois`.
-        Called again, it only opens the database.
+        Called again, it only opens the database; with another `url`, it tells that to the inviter.
 
         `directory` gets the keys, and the database unless `database` is the URL of another one.
         Peers will call `url`; without `own_tls`, a web server ends TLS there. `proxy` is the URL of
@@ -167,7 +167,9 @@ class Namespace:
             raise TypeError("scopes and dois are lists of prefixes, such as ['ska.']")
         files = joining.files_in(Path(directory).resolve())
         with ExitStack() as stack:
-            engine = _engine(database or f"sqlite:///{files.directory / 'nsync.db'}", stack, signs=True)
+            engine = _engine(
+                database or URL.create("sqlite", database=str(files.directory / "nsync.db")), stack, signs=True
+            )
             with guards.public_errors(engine):
                 charter = enter(engine, files, me, EgressProxy(proxy))
             opened = cls(PeerLog(engine, charter, verify), SigningKey.load(files.key))
@@ -368,17 +370,27 @@ class Namespace:
         If a wrong clock has stamped a change far ahead, the new key states it and all later ones
         again, so that the peers need not wait. For that, no peer has to answer.
 
-        Raises TransportError if a peer does not answer, and ConfigError.
+        Raises TransportError if a peer does not answer, and ConfigError, also during a gossip.
         """
         from nsync.library import joining
+        from nsync.transport import clone_check
 
         if self._files is None or self._database.gossip is not None:
             raise ConfigError(
                 "only a namespace of Namespace.found or join can rotate its key, and not while it gossips"
             )
-        self._database.require_original(self._proxy)
-        with self.gossip(**gossip) as running:
-            errors = [report.error for report in running.sync() if report.error]
+        try:
+            errors = self._ask_peers(gossip)
+        except ConfigError:
+            if (me := self._database.with_revoked_key()) is None:
+                raise
+            # The backup is older than a rotation. Its key is lost, unless this is a copy.
+            clone_check.require_original(self.log.engine, me.keys[-1].key, self._proxy)
+            with self._database.writing() as tx:
+                joining.add_key(tx, self._files, me)
+            self.log.charter, self._database.key = tx.charter, joining.newest_key(tx.charter, self._files)
+            self._database.clone_check = None
+            errors = self._ask_peers(gossip)
         if (reason := self._database.clock_problem) is not None:
             raise ConfigError(f"the key was not rotated: {reason}")
         with self._database.writing() as tx:
@@ -392,6 +404,13 @@ class Namespace:
             else:
                 joining.list_new_key(tx, self._files, me)
         self.log.charter, self._database.key = tx.charter, joining.newest_key(tx.charter, self._files)
+
+    def _ask_peers(self, gossip: Mapping[str, Any]) -> list[str]:
+        self._database.require_original(self._proxy)
+        with self.gossip(**gossip) as running:
+            errors = [report.error for report in running.sync() if report.error]
+        self._database.signer()  # they may have told that the key is revoked
+        return errors
 
     def problems(self) -> list[str]:
         """Returns what this instance must correct, by its logs and by what its peers have reported
@@ -627,7 +646,7 @@ class Namespace:
             return running_nodes.any_works(tx.connection, wall_ms())
 
 
-def _engine(url: str, stack: ExitStack, signs: bool) -> Engine:
+def _engine(url: Union[str, URL], stack: ExitStack, signs: bool) -> Engine:
     """Opens a database without a Rucio until the end of `stack`, with current tables."""
     engine = open_store(url)
     stack.callback(engine.dispose)

@@ -113,6 +113,8 @@ def problems(database: LibraryDatabase, tx: Transaction) -> list[str]:
         found.append(
             "two databases have signed with this key, as after a restore; stop the other one, and rotate the key"
         )
+    if database.gossip_failure is not None:
+        found.append(f"the gossip has ended: {database.gossip_failure}")
     for peer in peer_table.load(tx.connection):
         if REFUSES_SEGMENT in peer.reason:
             found.append(peer.reason)

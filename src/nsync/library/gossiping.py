@@ -12,6 +12,7 @@ import os
 import random
 import ssl
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, InvalidStateError, ThreadPoolExecutor, wait
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -44,6 +45,8 @@ STEP_S = 1.0
 """How often the duties are checked while nothing wakes them."""
 MEET_S_MAX = 5.0
 """How long the start waits for the peers, whose clocks show whether the local one is right."""
+RESTART_PAUSES_S = (0.3, 1.0)
+"""When a new session asks again. A peer does not listen while it adopts the new manifest."""
 CLOSE_S = 0.05
 """How long the loop runs on, since asyncio closes the socket of a TLS connection later."""
 LAST_SYNC_S_MAX = 10.0
@@ -260,7 +263,7 @@ class _Session:
         # As in a node, requests of peers have threads of their own, so that they block no step.
         self._reader, self._receiver = ThreadPoolExecutor(2, "nsync-peers"), ThreadPoolExecutor(2, "nsync-receive")
         self._writer = ThreadPoolExecutor(1, "nsync-write")
-        self._woken = asyncio.Event()
+        self._woken, self._began_s = asyncio.Event(), time.monotonic()
         self._told: object = None
         """The state of the database that `Gossip.status_report` describes."""
         self._own_heads: object = None
@@ -380,11 +383,15 @@ class _Session:
         """Exchanges until all that the peers have reported is applied, and they have the answers of
         this home."""
         reports = await self._gossip.sync_once()
+        pauses_s = list(RESTART_PAUSES_S) if self._follows_documents else []
         while True:
             await self._work()
             latest = await self._gossip.sync_once()
             reports = [total.then(report) for total, report in zip(reports, latest)]
-            if not any(report.pulled for report in latest) or not await self._gossip.count_missing_ops():
+            is_young = time.monotonic() - self._began_s < MEET_S_MAX
+            if pauses_s and is_young and any(report.error for report in latest):
+                await asyncio.sleep(pauses_s.pop(0))
+            elif not any(report.pulled for report in latest) or not await self._gossip.count_missing_ops():
                 break
         await self._work()
         await self._peer_table.write()

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
+from urllib.parse import urlsplit
 
 from sqlalchemy import Connection, Engine
 
@@ -77,12 +78,14 @@ def found(
     with engine.connect() as connection:
         known, charter = stored.known(connection), stored.in_effect(connection)
     if charter is None:
+        if files.key.exists():
+            _warn_of_lost_database(files)
         made = founding.first_documents(federation, _organisation(files, me), partial(_instance, files, me, []))
         prefixes.check_added(None, documents.charter_body(made[0]).organisations[0])
     else:
         if federation not in (None, charter.name):
             raise ConfigError(f"this database belongs to another federation, {charter.name!r}; {_BEGIN_ANEW}")
-        _require_same_member(charter, me, newest_key(charter, files))
+        _require_same_member(charter, me, _stored_key(charter, files))
         if (manifest := _manifest(known, files, me)) is None:
             return charter
         clone_check.require_original(engine, files.make_key().public, proxy)
@@ -110,7 +113,7 @@ def join(
     with engine.connect() as connection:
         known, charter = stored.known(connection), stored.in_effect(connection)
     if charter is not None:
-        _require_same_member(charter, me, newest_key(charter, files))
+        _require_same_member(charter, me, _stored_key(charter, files))
         # The history of the charter can split into competing lines, between which an invitation
         # decides. So there is nothing to do only if this one is on the own line, and no other line
         # waits for a decision.
@@ -131,6 +134,8 @@ def join(
         )
 
     manifest = _manifest(theirs, files, me)  # before the request, since it checks the arguments
+    if charter is None and namesake is not None and manifest is None:
+        _warn_of_lost_database(files)
     admission.request(theirs, entry, me.url)
     theirs = admission.wait(theirs, entry)
     if manifest is not None:  # only now, since it is refused until the charter lists its organisation
@@ -145,6 +150,22 @@ def join(
         return charter or stored.put_in_effect(connection, organisation)
 
 
+def _warn_of_lost_database(files: InstanceFiles) -> None:
+    LOG.warning(
+        "%s has keys already, but the database is new. Is its URL right? If the old one is lost, gossip until the"
+        " peers have brought its data, and call rotate_key()",
+        files.directory,
+    )
+
+
+def _stored_key(charter: Charter, files: InstanceFiles) -> SigningKey:
+    if not files.key.exists():
+        raise ConfigError(
+            f"this database is a member's, whose keys are not in {files.directory}; give its own, or {_BEGIN_ANEW}"
+        )
+    return newest_key(charter, files)
+
+
 def _require_same_federation(engine: Engine, charter: Optional[Charter], theirs: KnownDocuments) -> None:
     if charter is not None and charter.federation != theirs.federation:
         raise ConfigError(f"this database belongs to another federation; {_BEGIN_ANEW}")
@@ -155,7 +176,10 @@ def _require_same_federation(engine: Engine, charter: Optional[Charter], theirs:
 def _require_same_member(charter: Charter, me: Applicant, key: SigningKey) -> None:
     listed, member = charter.by_author(author_id(key.public)), charter.organisation(organisation_of(me.name))
     if listed is None or member is None or listed.name != me.name:
-        raise ConfigError(f"name={me.name!r}: no manifest lists the key in this directory under that name")
+        raise ConfigError(
+            f"name={me.name!r}: no manifest lists the key in this directory under that name; do the name,"
+            " the directory and the database belong together?"
+        )
     if missing := sorted({*me.scopes}.difference(member.scopes) | {*me.dois}.difference(member.dois)):
         raise ConfigError(f"{member.name} was admitted without the prefixes {', '.join(missing)}; leave them out")
 
@@ -166,6 +190,9 @@ def _manifest(known: KnownDocuments, files: InstanceFiles, me: Applicant) -> Opt
     entry = _instance(files, me, [] if before is None else before["keys"], known.federation)
     if entry == before:
         return None
+    for other in known.charter().instances:
+        if other.url == entry["url"] and other.name != me.name and not other.is_closed:
+            raise ConfigError(f"url={me.url!r} is that of {other.name}; give the address at which this program listens")
     manifest = amendments.manifest_with(known, organisation_of(me.name), entry)
     documents.manifest_body(manifest)
     return manifest
@@ -173,6 +200,8 @@ def _manifest(known: KnownDocuments, files: InstanceFiles, me: Applicant) -> Opt
 
 def _instance(files: InstanceFiles, me: Applicant, keys: list[Any], federation: FederationId) -> dict[str, Any]:
     """Returns the manifest's entry for the program. `keys` are those that it lists already."""
+    if not _is_url(me.url):
+        raise ConfigError(f"url={me.url!r} should be https://HOST[:PORT][/PATH], with a port from 1 to 65535")
     if (reason := tls.why_not_called(Instance(me.name, me.url, ()))) is not None:
         raise ConfigError(f"url={me.url!r}: {reason}")
     key = documents.key_entry(federation, me.name, files.make_key())
@@ -184,7 +213,23 @@ def _instance(files: InstanceFiles, me: Applicant, keys: list[Any], federation: 
     return entry
 
 
+def _is_url(text: str) -> bool:
+    try:
+        url = urlsplit(text)
+        return url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0
+    except ValueError:
+        return False
+
+
 # ---- keys
+
+
+def add_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
+    """Lists a further key. With it, a program that has lost its valid key can ask the peers what
+    that has signed."""
+    tx.adopt(
+        _with_new_key(tx, files, me, amendments.instance_entry(stored.known(tx.connection), me.name, me.organisation))
+    )
 
 
 def list_new_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:

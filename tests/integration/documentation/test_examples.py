@@ -110,6 +110,9 @@ def test_the_nightly_job_keeps_a_dataset_equal_to_a_folder(tmp_path):
             listed = {replica.path: copy[replica.did].md5 for replica in copy.replicas("lab.open:survey")}
             assert listed == {name: md5((folder / name).read_bytes()).hexdigest() for name in ("a", "b", "sub/a")}
             assert (copy["lab.open:survey"].opendata, len(list(copy))) == ("SUSPENDED", 4)
+        lab.publish(nsync.remove("lab.open:survey", recursive=True))
+        with pytest.raises(SystemExit, match="somebody has removed"):
+            update(lab, folder)
         (tmp_path / "empty").mkdir()
         with pytest.raises(SystemExit, match="is it mounted"):
             update(lab, tmp_path / "empty")

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
-
-from nsync import Assert, Did, Grant, Namespace, NoEffectWarning, Retract, attach, dataset, file
+from nsync import Assert, Did, Grant, Namespace, Retract, attach, dataset, file
 from nsync.core.namespace.keys import Attribute, Replica, Rse
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from tests.support.charters import after, founded, key, listed, naming
 from tests.support.fixed_keys import known
+from tests.support.unchecked import publish_unchecked
 
 ONE = founded("atlas")
 TWO = after(ONE, listed("cms"), by=[key("atlas")])
@@ -40,8 +39,7 @@ def test_a_mirror_changes_no_did_no_metadata_and_no_replica_of_others() -> None:
         home.publish(file(did, 1), dataset(parent), Grant("cms", "atlas.open", "", ("replica",), None))
         mirror.pull(home)
         refused = [dataset("atlas.open:new"), attach(parent, did), Assert(Attribute(did, "meta.project"), "x")]
-        with pytest.warns(NoEffectWarning):
-            mirror.publish(*refused, Retract(did), Retract(there), Retract(mirrored))
+        publish_unchecked(mirror, NODES["cms"], *refused, Retract(did), Retract(there), Retract(mirrored))
         segments = mirror.log.segments_after({KNOWN.charter().by_name("cms").author: []}, 1 << 20)
         home.log.receive([segment.frame for segment in segments], "cms")
         with writing(home.log.engine) as connection:

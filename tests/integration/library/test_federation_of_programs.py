@@ -5,6 +5,7 @@ Each history has a founder, an early and a late member, a partition, a rotation 
 
 from __future__ import annotations
 
+import shutil
 import tempfile
 import warnings
 from contextlib import suppress
@@ -15,7 +16,7 @@ from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from nsync import Namespace, NoEffectWarning, TransportError, attach, dataset, file, grant, remove
+from nsync import ConfigError, Namespace, NoEffectWarning, TransportError, attach, dataset, file, grant, remove
 from nsync.testbed.layout import free_ports
 from tests.support.plugins.repetitions import times
 from tests.support.waiting import wait_until
@@ -124,9 +125,42 @@ class Programs(RuleBasedStateMachine):
                     self.join_late("early")
                 self.heal()
         finally:
-            for namespace in self.namespaces.values():
-                namespace.close()
-            self.folder.cleanup()
+            self.close()
+
+    def close(self):
+        for namespace in self.namespaces.values():
+            namespace.close()
+        self.folder.cleanup()
+
+
+def test_a_backup_from_before_a_rotation_gets_a_new_key(request):
+    programs = Programs()
+    request.addfinalizer(programs.close)
+    programs.found()
+    folder, backup = (Path(programs.folder.name, name) for name in ("early", "backup"))
+    with pytest.raises(ConfigError, match="is that of lab"):
+        Namespace.join(
+            folder.with_name("x"),
+            programs.invitations["early"],
+            name="x",
+            url=programs.urls["lab"],
+            scopes=["x."],
+            wait=0,
+        )
+    programs.restart("early")
+    shutil.copytree(folder, backup)
+    programs.rotate("early")
+    programs.write("early", 0)
+    programs.heal()
+    programs.cut_off("early")
+    programs.namespaces["early"].close()
+    shutil.rmtree(folder)
+    backup.rename(folder)
+    programs.open("early")
+    programs.namespaces["early"].rotate_key()
+    programs.write("early", 1)
+    programs.heal()
+    assert [key.ends is None for key in programs.namespaces["lab"].log.charter.by_name("early").keys].count(True) == 1
 
 
 TestPrograms = Programs.TestCase

@@ -100,3 +100,18 @@ def test_a_silent_member_ends_a_join_after_one_attempt(tmp_path, monkeypatch):
     monkeypatch.setattr(admission, "REQUEST_S_MAX", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(TransportError, match="not answered in time"):
         nsync.Namespace.join(tmp_path, f"http://127.0.0.1:{silent.getsockname()[1]}/#{'A' * 43}", **LAB, wait=0)
+
+
+@pytest.mark.parametrize("name", ["state?1", "my%20lab"])
+def test_the_database_lies_in_the_directory_and_its_loss_is_told(tmp_path, name, caplog):
+    Namespace.found(tmp_path / name, **LAB).close()
+    assert ([path.name for path in tmp_path.iterdir()], caplog.text.count("database is new")) == ([name], 0)
+    (tmp_path / name / "nsync.db").unlink()
+    Namespace.found(tmp_path / name, **LAB).close()
+    assert "has keys already, but the database is new" in caplog.text
+
+
+@pytest.mark.parametrize("url", ["127.0.0.1:1", "https://127.0.0.1:0", "https://127.0.0.1:99999"])
+def test_an_address_that_nobody_can_call_is_refused(tmp_path, url):
+    with pytest.raises(nsync.ConfigError, match="should be https://HOST"):
+        Namespace.found(tmp_path, **{**LAB, "url": url})

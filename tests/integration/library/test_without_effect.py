@@ -9,7 +9,7 @@ from sqlalchemy import event
 
 import nsync
 from nsync import NoEffectWarning, attach, close, container, dataset, detach, file, opendata, remove, replica
-from tests.integration.library.test_retries import C, D, E, F, atlas, cms, content, quietly, release, settle, shown
+from tests.integration.library.test_retries import C, D, E, F, atlas, cms, content, quietly, release, shown
 
 __all__ = ["atlas", "cms"]
 pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
@@ -48,7 +48,7 @@ def test_the_rest_of_a_call_can_end_the_obstacle(atlas, case):
 
 
 def test_a_void_statement_is_not_in_the_log(atlas):
-    quietly(atlas, dataset("lhcb:secret"), nsync.grant("cms", "lhcb", "read"), dataset(D))
+    quietly(atlas, dataset("cms:secret"), nsync.grant("cms", "lhcb", "read"), dataset(D))
     assert atlas.progress().applied == 1
 
 
@@ -76,21 +76,13 @@ def test_a_statement_that_waits_acts_later_unless_its_advice_is_followed(atlas, 
     assert bool(effect(atlas)) != is_cancelled
 
 
-def test_a_grantee_can_cancel_what_waits_for_the_home(atlas, cms):
-    with pytest.warns(NoEffectWarning, match=r"waits for the home.*publish reopen\('atlas.o:d'\)"):
-        cms.publish(dataset(D), close(D), strict=True)
-    quietly(cms, nsync.reopen(D))
-    settle(atlas, cms)
-    assert not atlas[D].closed
-
-
 @pytest.mark.parametrize("strict", [False, True])
 def test_a_close_names_the_attachment_that_it_lets_in(atlas, caplog, strict):
     atlas.publish(release())
     quietly(atlas, file(NEW, 1), attach(D, NEW))
     for _ in range(2):
         atlas.publish(release(), close(D), strict=strict)
-    assert caplog.messages == [f"this close lets {NEW} into {D}; it was attached while that was closed"]
+    assert caplog.messages == [f"this close or reopening lets {NEW} into {D}; it was attached while that was closed"]
 
 
 def test_no_statement_signs_nothing(atlas):
@@ -109,3 +101,24 @@ def test_many_removals_take_as_many_queries_as_a_few(atlas, recursive):
         counts.append(len(sent))
     assert list(map(str, atlas)) == [D]
     assert counts[1] < 2 * counts[0]
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_a_grantee_cancels_its_close_and_not_that_of_the_home(atlas, cms, is_closed):
+    atlas.publish(dataset(D), [nsync.close(D)] if is_closed else [], nsync.grant("cms", "atlas", "write"))
+    cms.pull(atlas)
+    with pytest.warns(nsync.NoEffectWarning) as told:
+        cms.publish(nsync.close(D))
+    advice = str(told[0].message).partition("To cancel it, publish ")[2]
+    with pytest.warns(nsync.NoEffectWarning, match="waits for the home"):
+        cms.publish(eval(advice, {name: getattr(nsync, name) for name in ("Retract", "Attribute", "Did")}))
+    atlas.pull(cms)
+    atlas.publish(dataset(NEW))
+    assert atlas[D].closed == is_closed
+
+
+def test_a_removal_that_cancels_something_is_not_called_without_effect(atlas):
+    quietly(atlas, nsync.set_metadata(D, "k", 1))
+    atlas.publish(remove(D), strict=True)
+    atlas.publish(dataset(D))
+    assert atlas[D].metadata == {}

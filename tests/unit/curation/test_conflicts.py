@@ -17,6 +17,7 @@ from nsync.core.namespace.ops import Assert
 from nsync.curation import conflicts
 from nsync.store.transaction import Transaction
 from tests.support import messages
+from tests.support.unchecked import publish_unchecked
 
 KEYS = {name: SigningKey(bytes(31) + bytes([number])) for number, name in enumerate(("atlas", "cms"), 1)}
 CHARTER = trial_charter(KEYS)
@@ -39,14 +40,20 @@ def test_each_merge_rule_has_a_row() -> None:
     assert rules - never_a_conflict | set(opendata.UNIQUE_RULES.values()) == set(conflicts.RESOLVED_BY)
 
 
-@pytest.mark.filterwarnings("ignore::nsync.NoEffectWarning")
 def test_the_instance_whose_statement_lost_must_act(both: list[Namespace]) -> None:
     atlas, cms = both
-    atlas.publish(dataset("atlas:paper"), doi("atlas", "paper", "10.5072/a"), dataset("atlas:d"), file("atlas:f", 1))
+    publish_unchecked(
+        atlas,
+        KEYS["atlas"],
+        dataset("atlas:paper"),
+        doi("atlas", "paper", "10.5072/a"),
+        dataset("atlas:d"),
+        file("atlas:f", 1),
+    )
     cms.pull(atlas)
-    cms.publish(dataset("cms:paper"), doi("cms", "paper", "10.5072/a"))
-    cms.publish(dataset("cms:outer"), attach("cms:outer", "atlas:d"))
-    atlas.publish(file("atlas:f", 2))
+    publish_unchecked(cms, KEYS["cms"], dataset("cms:paper"), doi("cms", "paper", "10.5072/a"))
+    publish_unchecked(cms, KEYS["cms"], dataset("cms:outer"), attach("cms:outer", "atlas:d"))
+    publish_unchecked(atlas, KEYS["atlas"], file("atlas:f", 2))
     atlas.pull(cms)
     cms.pull(atlas)
     for one in both:
@@ -59,12 +66,15 @@ def test_the_instance_whose_statement_lost_must_act(both: list[Namespace]) -> No
         }
 
 
-@pytest.mark.filterwarnings("ignore::nsync.NoEffectWarning")
 def test_of_too_many_conflicts_the_own_ones_are_read(both: list[Namespace]) -> None:
     atlas, cms = both
-    atlas.publish(*(one for name in "abcd" for one in (dataset(f"atlas:{name}"), doi("atlas", name, "10.5072/a"))))
+    publish_unchecked(
+        atlas,
+        KEYS["atlas"],
+        *(one for name in "abcd" for one in (dataset(f"atlas:{name}"), doi("atlas", name, "10.5072/a"))),
+    )
     cms.pull(atlas)
-    cms.publish(dataset("cms:z"), doi("cms", "z", "10.5072/a"))
+    publish_unchecked(cms, KEYS["cms"], dataset("cms:z"), doi("cms", "z", "10.5072/a"))
     with cms.log.engine.connect() as connection:
         ((found, more),) = conflicts.first_of_each_rule(Transaction(connection, CHARTER), "cms", 2)
     assert ([one.who for one in found], more) == ([("cms",), ("atlas",)], 2)

@@ -11,7 +11,7 @@ import os
 import sqlite3
 import threading
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any, ClassVar, Optional
+from typing import Any, ClassVar, Optional, Union
 from weakref import WeakSet, WeakValueDictionary, finalize
 
 from sqlalchemy import URL, Connection, Engine, event, make_url
@@ -41,7 +41,7 @@ AFTER_FORK = (
 """SQLite would believe that the child holds the locks of its parent."""
 
 
-def open_store(url: str, *, only_writer: bool = WAL_RESET_BUG) -> Engine:
+def open_store(url: Union[str, URL], *, only_writer: bool = WAL_RESET_BUG) -> Engine:
     """Opens a stand-alone database. Rucio's is opened by rucio_access.host.engine.
 
     `url` is `sqlite:///FILE`, `sqlite://` for memory, or `postgresql+psycopg://…`. What is
