@@ -342,7 +342,9 @@ paths:
         '200':
           description: >-
             The `document` and `doi` that the record would have, the DIDs that are in the dataset now (`content`),
-            whether anything `changes`, and `warnings` about what readers would miss.
+            whether anything `changes`, and `warnings` about what readers would miss. Also the true name, size and
+            checksums of these DIDs (`files`), the detached ones (`former`), why none can leave (`why_fixed`), whether a
+            draft `is_shared`, and the `metadata` that its citation would take.
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -561,6 +563,10 @@ components:
         document: {type: string, nullable: true, description: 'The open-data document, as a text with JSON. Without it, the stored one stays.'}
         doi: {type: string, nullable: true, description: 'Without it, the stored one stays.'}
         paths: {type: object, additionalProperties: {type: string}, description: 'The true names that do not follow from the names of their DIDs, by these names.'}
+        digest: {type: string, description: 'The first 16 digits of the SHA-256 of the DIDs that the dataset must have at the PUT, sorted and joined by spaces.'}
+        detach: {type: array, items: {type: string}, description: The DIDs that leave a draft.}
+        keeps_files: {type: boolean, description: 'Keeps the stored true names, and ignores `paths`.'}
+        take_doi: {type: boolean, description: Takes the DOI from a withdrawn record.}
         publish: {type: boolean, description: Closes the dataset and makes it PUBLIC.}
     upload:
       type: object

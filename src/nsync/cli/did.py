@@ -3,30 +3,30 @@ namespace, and decide about the local copies of what others took out."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, groupby, islice
 from operator import attrgetter
-from shlex import quote
+from shlex import join, quote
 from typing import TYPE_CHECKING, Any, Optional
 
 import click
 
 from nsync import exit_codes
 from nsync.cli import library, param_types
-from nsync.cli.options import examples, json_option
-from nsync.cli.output import Terminal, as_json, stream_json
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import AskingOnStderr, Terminal, as_json, stream_json
 from nsync.core.catalogue.entries import time_of
-from nsync.core.namespace.keys import PUBLIC, SUSPENDED
+from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did
 from nsync.crdt.clock import Stamp
 from nsync.curation.did_list import HERE, DidFilter
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, some_of
 from nsync.store.comparisons import INCOMPLETE
 from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.withdrawn_data import WithdrawalHolder, WithdrawalReport
     from nsync.rucio_bridge.keeping import KeptFile
-    from nsync.rucio_bridge.operations import Withdrawn
+    from nsync.rucio_bridge.operations import DeletedFiles, Withdrawn
 
 _STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or in other open data"
 
@@ -68,48 +68,95 @@ def unhide(did: str, json_: bool) -> None:
 
 
 @click.command(
-    short_help="Take an own DID out of the shared namespace.",
-    epilog=examples("nsync did withdraw atlas.open:run1", "nsync did withdraw --undo atlas.open:run1"),
+    short_help="Take own DIDs out of the shared namespace.",
+    epilog=examples("nsync did withdraw --with-content atlas.open:run1", "nsync did withdraw --undo atlas.open:run1"),
 )
-@click.argument("did", type=param_types.DID)
+@click.argument("did", type=param_types.DID_OR_DOI, nargs=-1, required=True)
 @click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
 @click.option(
     "--reason",
     type=param_types.TEXT,
     help="One line for the other operators. It stays in the logs of all members for ever.",
 )
+@click.option("--with-content", is_flag=True, help="Also withdraw what only DID contains, even in a shared scope.")
+@click.option("--delete-files", is_flag=True, help="Also let the reaper delete these files. Implies --with-content.")
+@yes_option("Delete the files without asking for confirmation.")
 @json_option()
-def withdraw(did: str, undo: bool, reason: Optional[str], json_: bool) -> None:
-    """Take DID (SCOPE:NAME) of this organisation out of the shared namespace, whoever holds it.
+def withdraw(
+    did: tuple[str, ...],
+    undo: bool,
+    reason: Optional[str],
+    with_content: bool,
+    delete_files: bool,
+    yes: bool,
+    json_: bool,
+) -> None:
+    """Take each DID (SCOPE:NAME or a DOI) of this organisation out of the shared namespace, whoever
+    holds it.
 
-    It stays out until --undo, and nothing changes in this Rucio. What was shared only through it
-    leaves too. Members that have a copy, or have attached it, keep their rows and are notified.
-    What was signed stays in the logs. 'nsync did withdrawn' shows who still holds the data.
+    It stays out until --undo, and only --delete-files changes this Rucio. What was shared only
+    through it leaves too. Members that have a copy, or have attached it, keep their rows and are
+    notified. What was signed stays in the logs. 'nsync did withdrawn' shows who still holds the
+    data.
 
-    Exit codes: 0 done, 1 failed or DID is still shared.
+    Exit codes: 0 done, 1 failed, a DID is still shared, or a rule keeps a file to delete.
     """
-    if undo and reason:
-        raise click.UsageError("--reason cannot be used with --undo")
-    result = library.decisions.withdraw(param_types.did_named(did), Terminal(), undo, reason or "")
+    if undo and (reason or delete_files):
+        raise click.UsageError(f"{'--reason' if reason else '--delete-files'} cannot be used with --undo")
+    taking_back = library.taking_back.of(did, AskingOnStderr(yes))
+    to_delete = taking_back.confirm_deletion() if delete_files else None
+    results = taking_back.undo() if undo else taking_back.withdraw(reason or "", with_content or delete_files)
+    still_shared = [str(named) for named, result in results.items() if result.shared and not undo]
+    deleted = taking_back.delete_files(to_delete) if to_delete and not still_shared else None
+    staying = {} if undo else taking_back.staying()
     if json_:
-        as_json({"did": did, "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))})
-    elif undo:
-        state = "is shared again" if result.shared else "will be shared when it is PUBLIC, or in a PUBLIC collection"
-        click.echo(f"the withdrawal is undone: {did} {state}")
-    elif not result.shared:
-        _print_withdrawn(did, result)
-    if result.shared and not undo:
+        as_json(_withdraw_json(results, undo, staying, deleted))
+    else:
+        for named, result in results.items():
+            (_print_undone if undo else _print_withdrawn)(str(named), result)
+        _print_content(results, staying, deleted)
+    if still_shared:
         raise ConfigError(
-            f"{did} is still in the shared namespace, although its withdrawal is recorded. To see who states it,"
-            f" run: nsync explain {quote(did)}"
+            f"{some_of(still_shared)} is still in the shared namespace, although its withdrawal is recorded. To see"
+            f" who states it, run: nsync explain {quote(still_shared[0])}"
+        )
+    if deleted is not None and deleted.kept_by:
+        raise ConfigError(
+            f"these rules still keep some of the files: {', '.join(deleted.kept_by)}. Unlock them, or detach the data"
+            " from their collections, and run this command again"
         )
 
 
+def _withdraw_json(
+    results: Mapping[Did, Withdrawn], undo: bool, staying: Mapping[Did, str], deleted: Optional[DeletedFiles]
+) -> dict[str, Any]:
+    first, *others = (
+        {"did": str(did), "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))}
+        for did, result in results.items()
+    )
+    answer = {**first, "others": others, "staying": [{"did": str(did), "why": why} for did, why in staying.items()]}
+    return answer if deleted is None else {**answer, "deleted": deleted._asdict()}
+
+
+def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Optional[DeletedFiles]) -> None:
+    for why, alike in groupby(sorted(staying, key=staying.__getitem__), staying.get):
+        click.echo(f"some of its content stays shared, since it {why}: {some_of(list(map(str, alike)))}")
+        if why == library.taking_back.IN_SHARED_SCOPE:
+            click.echo(f"to take that too, run: nsync did withdraw --with-content {join(map(str, dids))}")
+    if deleted is not None:
+        click.echo(f"Rucio's reaper now deletes {counted(deleted.replicas, 'replica')}, if it runs for their RSEs")
+
+
+def _print_undone(did: str, result: Withdrawn) -> None:
+    state = "is shared again" if result.shared else "will be shared when it is PUBLIC, or in a PUBLIC collection"
+    click.echo(f"the withdrawal is undone: {did} {state}")
+
+
 def _print_withdrawn(did: str, result: Withdrawn) -> None:
+    if result.shared:
+        return
     click.echo(f"{did} is withdrawn; the node notifies the peers. 'nsync did withdraw --undo {did}' shares it again")
     click.echo("'nsync did withdrawn' shows which members still hold its rows or files")
-    if result.holds_shared:
-        click.echo(_STAYS_SHARED)
     if did in map(str, result.open_here):
         click.echo(f"the open-data listing of this Rucio still shows it: make {did} SUSPENDED")
     if parents := ", ".join(open_did for open_did in map(str, result.open_here) if open_did != did):

@@ -11,6 +11,7 @@ from typing import Optional
 import click
 
 from nsync.cli.output import fail
+from nsync.records.true_names import composed
 
 FILTER_NAME_HELP = "Only files whose names match one of these patterns, such as '*.root,*.txt'."
 
@@ -41,14 +42,16 @@ def name_filter(patterns: Optional[str], regexp: Optional[str] = None) -> Callab
     """Returns which names are wanted. A pattern fits the last part of a name, or with a slash the
     whole name. A name can have a comma or brackets too."""
     try:
-        expression = re.compile(regexp or "")
+        expression = re.compile(composed(regexp or ""))
     except (re.error, OverflowError) as error:
         fail(f"{regexp!r} is not a regular expression: {error}")
     # The whole text is a pattern too, and brackets also stand for themselves.
     alternatives = {"*"} if patterns is None else {patterns, *map(str.strip, patterns.split(","))}
+    alternatives = set(map(composed, alternatives))
     alternatives |= {pattern.replace("[", "[[]") for pattern in alternatives}
 
     def is_wanted(name: str) -> bool:
+        name = composed(name)
         if expression.search(name) is None:
             return False
         last_part = name.rpartition("/")[2]

@@ -3,32 +3,72 @@
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import warnings
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 import click
 from rich.progress import MofNCompleteColumn, Progress, Task
 
-from nsync.cli import param_types, progress
+from nsync.cli import param_types, progress, record_review
 from nsync.cli.options import examples, json_option, yes_option
-from nsync.cli.output import AskingOnStderr, as_json, warn
+from nsync.cli.output import AskingOnStderr, as_json
 from nsync.errors import some_of
-from nsync.wording import counted, size
+from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.client import UploadedRecord
 
 NAMES_MAX = 10
 """Limits the names in the line that ends an upload."""
-LISTED_MAX = 100
-"""Limits the files that are shown one by one before a publication. More are summed by folder."""
+
+
+class _Options(NamedTuple):
+    """Holds the options that are the same at any instance."""
+
+    rse: Optional[str]
+    create: bool
+    skip: bool
+    exclude: tuple[str, ...]
+    include: tuple[str, ...]
+    record: bool
+    document: Optional[Path]
+    doi: Optional[str]
+    publish: bool
+    replace: bool
+    take_doi: bool
+    dry_run: bool
+    yes: bool
+    json_: bool
+
+    @property
+    def is_record(self) -> bool:
+        return self.record or self.publish or self.document is not None or self.doi is not None
+
+    def check(self, files: Sequence[Path]) -> None:
+        if not files and not self.is_record:
+            raise click.UsageError("Missing argument 'FILES...'.")
+        if files and self.rse is None:
+            raise click.UsageError("Missing option '--rse'.")
+        if not files and (self.exclude or self.include or self.replace):
+            raise click.UsageError("--exclude, --include and --replace need FILES")
+        if not self.is_record and (self.include or self.replace or self.take_doi or self.dry_run):
+            raise click.UsageError("--include, --replace, --take-doi and --dry-run are for records; add --record")
+
+    def as_arguments(self) -> Iterator[str]:
+        for name, given in self._asdict().items():
+            option = "--" + name.rstrip("_").replace("_", "-")
+            for value in given if isinstance(given, tuple) else [given]:
+                if value not in (None, False):
+                    yield option if value is True else f"{option}={value}"
+
+
+class _DryRun(Exception):
+    """Ends an upload after its review."""
 
 
 @click.command(
@@ -39,12 +79,28 @@ LISTED_MAX = 100
         "nsync upload --instance atlas --rse ATLAS_DISK atlas.common:together a.root b.root",
     )
 )
-@click.option("--rse", type=param_types.NAME, required=True, help="Where to store the files.")
+@click.option("--rse", type=param_types.NAME, help="Where to store the files.")
 @click.option(
     "--instance", type=param_types.NAME, help="Store the files at this instance, as 'nsync login INSTANCE' does."
 )
 @click.option("--create", is_flag=True, help="Create the dataset if it is missing, together with its files.")
-@click.option("--skip", is_flag=True, help="Report and skip empty folders, special files and broken links.")
+@click.option(
+    "--skip", is_flag=True, help="Report and skip empty folders, special files, broken links, and a record's secrets."
+)
+@click.option(
+    "--exclude",
+    multiple=True,
+    type=param_types.TEXT,
+    metavar="PATTERN",
+    help="Leave out what this pattern of .gitignore matches.",
+)
+@click.option(
+    "--include",
+    multiple=True,
+    type=param_types.TEXT,
+    metavar="PATTERN",
+    help="Let a record have what this matches, though it looks like a secret.",
+)
 @click.option("--record", is_flag=True, help="Make the dataset a draft record, whose files keep their true names.")
 @click.option(
     "--document",
@@ -53,24 +109,14 @@ LISTED_MAX = 100
 )
 @click.option("--doi", type=param_types.TEXT, metavar="DOI", help="The record's DOI. Implies --record.")
 @click.option("--publish", is_flag=True, help="Close the record and make it PUBLIC, for ever. Implies --record.")
+@click.option("--replace", is_flag=True, help="Replace and remove files of a draft without asking.")
+@click.option("--take-doi", is_flag=True, help="Take the DOI from the withdrawn record that has it.")
+@click.option("--dry-run", is_flag=True, help="Check and show the record with all its files, and change nothing.")
 @yes_option("Publish without asking for confirmation.")
 @json_option()
 @click.argument("dataset", type=param_types.DID)
-@click.argument("files", nargs=-1, required=True, type=click.Path(path_type=Path))
-def upload(
-    rse: str,
-    instance: Optional[str],
-    create: bool,
-    skip: bool,
-    record: bool,
-    document: Optional[Path],
-    doi: Optional[str],
-    publish: bool,
-    yes: bool,
-    json_: bool,
-    dataset: str,
-    files: tuple[Path, ...],
-) -> None:
+@click.argument("files", nargs=-1, type=click.Path(path_type=Path))
+def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **given: Any) -> None:
     """Upload FILES and folders into DATASET (SCOPE:NAME), which may belong to another instance.
 
     Others see all files at once, when the last one is stored. If the command is interrupted, run it
@@ -78,42 +124,68 @@ def upload(
 
     A record is created if it is missing, and consists of exactly these files. They are named after
     it, as in muons-v1--raw--a.root, so each version of a folder can be a record, and any file name
-    works. The document, the DOI and your permissions are checked before anything is stored.
+    works. The document, the DOI and your permissions are checked before anything is stored. Without
+    FILES, the record keeps its files.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
-    scope, _, name = dataset.partition(":")
+    options = _Options(**given)
+    options.check(files)
     if instance is not None:  # this replaces the process, and does not return
-        values = {"--rse": rse, "--document": document, "--doi": doi}
-        flags = {"--create": create, "--skip": skip, "--record": record, "--publish": publish, "--yes": yes}
-        _run_at(instance, [*_options(values, {**flags, "--json": json_}), "--", f'"{dataset}"', *map(str, files)])
+        _run_at(instance, [*options.as_arguments(), "--", f'"{dataset}"', *map(str, files)])
     warnings.filterwarnings("ignore", "Unverified HTTPS request")  # as the command 'rucio' does
-    from nsync.client import NsyncClient
-    from nsync.client.upload_record import read_document
-
-    made: Optional[UploadedRecord] = None
-    with closing(_UploadReport(yes)) as report:
-        callbacks: dict[str, Any] = {"on_skipped": report.skip if skip else None, "progress": report.advance}
-        if record or publish or document is not None or doi is not None:
-            content = None if document is None else read_document(document)
-            made = NsyncClient().upload_record(rse, scope, name, files, content, doi, publish, report.ask, **callbacks)
-        else:
-            NsyncClient().upload(rse, scope, name, files, create=create, **callbacks)
-    if json_:
-        of_record = {} if made is None else {"state": made.state, "doi": made.doi}
-        as_json({"dataset": dataset, "rse": rse, "files": report.total, "skipped": report.skipped, **of_record})
+    with closing(_UploadReport(options)) as report, suppress(_DryRun):
+        _upload(dataset, files, options, report)
+    made = report.record
+    if options.json_:
+        answer = {"dataset": dataset, "rse": options.rse or "", "files": report.total, "skipped": report.skipped}
+        if made is not None:
+            answer.update(files=len(made.files), state=made.state, doi=made.doi)
+        if made is not None and (made.replaced or made.removed):
+            answer.update(replaced=made.replaced, removed=made.removed)
+        as_json({**answer, "dry_run": True} if options.dry_run else answer)
+    elif options.dry_run:
+        click.echo("nothing is changed, since this is a dry run")
     else:
         click.echo(_uploaded(dataset, files, report) if made is None else _recorded(made))
 
 
-class _UploadReport:
-    """Shows on stderr what an upload does, and asks before it publishes."""
+def _upload(dataset: str, files: Sequence[Path], options: _Options, report: _UploadReport) -> None:
+    from nsync.client import NsyncClient
+    from nsync.client.upload_record import read_document
 
-    def __init__(self, yes: bool) -> None:
-        self._yes, self._shown = yes, ExitStack()
+    scope, _, name = dataset.partition(":")
+    where = (options.rse or "", scope, name)
+    common: dict[str, Any] = {"exclude": options.exclude, "on_excluded": report.skip, "progress": report.advance}
+    common["on_skipped"] = report.skip if options.skip else None
+    if not options.is_record:
+        NsyncClient().upload(*where, files, create=options.create, **common)
+        return
+    document = None if options.document is None else read_document(options.document)
+    NsyncClient().upload_record(
+        *where,
+        files or None,
+        document,
+        options.doi,
+        options.publish,
+        include=options.include,
+        replace=True,  # the review decides
+        take_doi=options.take_doi,
+        on_review=report.review,
+        on_publish=report.ask,
+        **common,
+    )
+
+
+class _UploadReport:
+    """Shows on stderr what an upload does, and asks before it publishes or replaces."""
+
+    def __init__(self, options: _Options) -> None:
+        self._options, self._shown = options, ExitStack()
         self._bar: Optional[Progress] = None
         self.total = 0
         self.skipped: list[dict[str, str]] = []
+        self.record: Optional[UploadedRecord] = None
         self._show()
 
     def close(self) -> None:
@@ -131,59 +203,29 @@ class _UploadReport:
         else:  # a new step begins
             self._bar.reset(self._task, description=step, completed=done, total=total)
 
+    def review(self, record: UploadedRecord) -> None:
+        self.close()  # the bar would overwrite a question
+        self.record, options = record, self._options
+        record_review.show_changes(record)
+        if options.dry_run:
+            record_review.show(record)
+            raise _DryRun
+        if (record.replaced or record.removed) and not options.replace:
+            record_review.confirm_changes(record, options.yes)
+        if not options.publish:
+            record_review.confirm_draft(record, options.yes)
+        self._show()
+
     def ask(self, record: UploadedRecord) -> None:
-        self.close()  # the bar would overwrite the question
-        _describe(record)
-        AskingOnStderr(self._yes).confirm(f"Publish {record.did}?")
+        self.close()
+        record_review.show(record)
+        AskingOnStderr(self._options.yes).confirm(f"Publish {record.did}?")
         self._show()
 
     def _show(self) -> None:
         columns = (*Progress.get_default_columns(), MofNCompleteColumn())
         self._bar = self._shown.enter_context(progress.shown(_progress_line, *columns))
         self._task = self._bar.add_task("listing", total=None)
-
-
-def _describe(record: UploadedRecord) -> None:
-    """Prints all that a publication makes public."""
-    from nsync.client import as_text
-    from nsync.client.reader import printable
-
-    lines = [
-        f"{record.did} becomes public, with {_amount(list(record.files.values()))}:",
-        *(f"  {line}" for line in _listed(record.files)),
-        "Its document:",
-        *(f"  {line}" for line in json.dumps(record.document, indent=2, ensure_ascii=False).split("\n")),
-        "Its citation:",
-        f"  {as_text(record.citation)}",
-    ]
-    for line in lines:
-        click.echo(printable(line), err=True)
-    if hidden := [repr(path) for path in record.files if "/." in f"/{path}"]:
-        warn(f"hidden files become public too: {some_of(hidden)}")
-    if record.citation.missing:
-        warn(f"the citation has no {', '.join(record.citation.missing)}; see --document and --doi")
-    for warning in record.warnings:
-        warn(printable(warning))
-    click.echo(
-        "Anybody can then read the files. Their names and checksums, the dataset's metadata, the document and the DOI"
-        " stay in the logs of all members for ever.",
-        err=True,
-    )
-
-
-def _listed(files: Mapping[str, int]) -> list[str]:
-    """Returns a line for each file with its size. Many files are summed by their top folder."""
-    if len(files) <= LISTED_MAX:
-        return [f"{path}  {size(count)}" for path, count in files.items()]
-    at_top = defaultdict(list)
-    for path, count in files.items():
-        first, slash, _ = path.partition("/")
-        at_top[first + slash].append(count)
-    return [f"{name}  {_amount(sizes) if name.endswith('/') else size(sizes[0])}" for name, sizes in at_top.items()]
-
-
-def _amount(sizes: Sequence[int]) -> str:
-    return f"{counted(len(sizes), 'file')} ({size(sum(sizes))})"
 
 
 def _uploaded(dataset: str, files: Sequence[Path], report: _UploadReport) -> str:
@@ -196,7 +238,7 @@ def _uploaded(dataset: str, files: Sequence[Path], report: _UploadReport) -> str
 
 
 def _recorded(record: UploadedRecord) -> str:
-    content = _amount(list(record.files.values())) + (f" and the DOI {record.doi}" if record.doi else "")
+    content = record_review.amount(record) + (f" and the DOI {record.doi}" if record.doi else "")
     if record.state == "PUBLIC":
         return f"{record.did} is PUBLIC in this Rucio, with {content}"
     return f"{record.did} is a draft with {content}; to publish it, run the same command with --publish"
@@ -205,11 +247,6 @@ def _recorded(record: UploadedRecord) -> str:
 def _progress_line(task: Task) -> str:
     files = "" if task.total is None else f", {task.completed:.0f} of {counted(int(task.total), 'file')}"
     return f"{task.description}{files}, after {task.elapsed or 0:.0f} s"
-
-
-def _options(values: Mapping[str, object], flags: Mapping[str, bool]) -> list[str]:
-    given = [f"{option}={value}" for option, value in values.items() if value is not None]
-    return given + [flag for flag, is_given in flags.items() if is_given]
 
 
 def _run_at(instance: str, arguments: Sequence[str]) -> None:

@@ -73,14 +73,8 @@ def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnSto
     """Reads, reserves, sends and registers files that were checked."""
     files, settings = _named(target, local_files), _settings(target)
     step = partial(_step, total=len(files), progress=progress)
-    on_read = step("reading")
-
-    def read(indexes: Sequence[int]) -> None:
-        for index in indexes:
-            files[index].update(local_files[index].checksums())
-            on_read(1)
-
-    _in_parts(read, range(len(files)))
+    for file, read in zip(files, with_checksums(local_files, progress)):
+        file.update(read.checksums())
     # A name is reserved for its checksums, and before anything is written under it.
     missing = target.server.reserve(files, step("reserving"))
     failpoint("upload-reserved")
@@ -110,6 +104,21 @@ def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnSto
     target.server.register()
     failpoint("upload-registered")
     on_registered(len(files))
+
+
+def with_checksums(files: Sequence[FileToUpload], progress: OnUploadStep) -> list[FileToUpload]:
+    """Reads the files whose checksums are not known yet."""
+    if not files:
+        return []
+    done, on_read = list(files), _step("reading", len(files), progress)
+
+    def read(indexes: Sequence[int]) -> None:
+        for index in indexes:
+            done[index] = files[index]._replace(known_checksums=files[index].checksums())
+            on_read(1)
+
+    _in_parts(read, range(len(files)))
+    return done
 
 
 def _named(target: UploadTarget, local_files: Sequence[FileToUpload]) -> list[dict[str, Any]]:

@@ -15,9 +15,8 @@ from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
 from nsync.rucio_access.host.engine import get_engine
-from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.operations import Accepted, Withdrawn
+from nsync.rucio_bridge.operations import Accepted
 
 # ---- parked batches
 
@@ -51,16 +50,6 @@ def hide(did: Did, dialogue: Dialogue) -> None:
 def unhide(did: Did, dialogue: Dialogue) -> None:
     """Lets the node write a hidden DID again."""
     _bridge_for(did, dialogue).unhide(did)
-
-
-def withdraw(did: Did, dialogue: Dialogue, undo: bool = False, reason: str = "") -> Withdrawn:
-    """Takes a DID of this organisation out of the shared namespace, or with `undo` ends that."""
-    bridge = _bridge_for(did, dialogue)
-    if undo:
-        return operations.undo(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note)
-    if reason:
-        dialogue.warn("the reason stays in the logs of all members for ever, also after --undo")
-    return operations.withdraw(bridge.database, bridge.publisher, did, wall_ms(), dialogue.note, reason)
 
 
 def _bridge_for(did: Did, dialogue: Dialogue) -> Bridge:

@@ -21,6 +21,15 @@ TEXT_AUTHORS_MAX = 10
 SUSPENDED = "SUSPENDED: its publisher has suspended this record"
 """Marks the citation of a record that is no longer public."""
 
+CITED_KEYS = forms.sources_of(
+    {
+        *("title", "title_additional", "subtitle", "abstract", "description", "methodology", "keywords"),
+        *("collaboration", "authors", "author", "creators", "date_published", "year", "publisher", "version"),
+        *("type", "license", "licence", "funding", "fundingReferences", "grants"),
+    }
+)
+"""The keys of the metadata that can change a citation. They need the right to publish."""
+
 _USUAL_LICENCES = (
     *("CC0-1.0", "MIT", "Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "ODbL-1.0", "ODC-By-1.0", "PDDL-1.0"),
     *(f"CC-BY{terms}-{version}.0" for terms in ("", "-SA", "-ND", "-NC", "-NC-SA", "-NC-ND") for version in (3, 4)),

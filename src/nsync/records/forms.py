@@ -7,7 +7,7 @@ itself, since curators mix them. Nothing here raises an error. The forms of an a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 UNAVAILABLE, UNKNOWN_YEAR = ":unav", "9999"
@@ -32,6 +32,26 @@ def in_plain_keys(document: Mapping[str, Any]) -> dict[str, Any]:
         if other_key in fields and not fields.get(plain_key):
             fields[plain_key] = translate(fields[other_key])
     return fields
+
+
+def sources_of(plain_keys: Collection[str]) -> set[str]:
+    """Returns these plain keys, the other keys that give one of them, and the envelopes."""
+    others = (other_key for other_key, plain_key, _ in _TRANSLATIONS if plain_key in plain_keys)
+    return {*plain_keys, *others, "attributes", "data", "metadata"}
+
+
+def states_embargo(document: Mapping[str, Any], today: str) -> bool:
+    """Tells whether a document says that its data are not open on `today`, a date of ISO 8601."""
+    fields = _unwrapped(document)
+    access = as_object(fields.get("access"))
+    embargo = fields.get("embargo") or access.get("embargo")
+    if embargo and as_object(embargo).get("active", True):
+        return True
+    rights = [entry.get("rightsUri") for entry in entries(fields.get("rightsList"))]
+    if any("embargoed" in str(text) for text in (access.get("status"), fields.get("access_right"), *rights)):
+        return True
+    dates = [entry.get("date") for entry in entries(fields.get("dates")) if entry.get("dateType") == "Available"]
+    return any(isinstance(date, str) and date[: len(today)] > today for date in (fields.get("embargo_date"), *dates))
 
 
 def entries(value: Any) -> list[dict[str, Any]]:
@@ -124,6 +144,7 @@ _TRANSLATIONS: tuple[tuple[str, str, Callable[[Any], Any]], ...] = (
     ("publication_date", "year", lambda date: date),
     ("rights", "licence", _invenio_licences),
     ("resource_type", "type", _invenio_kind),
+    ("pids", "doi", lambda pids: as_object(as_object(pids).get("doi")).get("identifier")),
     ("upload_type", "type", lambda kind: kind),
     ("links", "url", lambda links: as_object(links).get("self_html") or as_object(links).get("html")),
 )

@@ -332,3 +332,18 @@ def test_a_kept_file_is_released_only_if_the_home_sends_it(federation):
     with pytest.raises(ConfigError, match=messages.LAST_COPY_OF_UNSHARED):
         release(cms, "atlas:d.f0", outside=InProcess(cms, down=["atlas"]))
     assert release(cms, "atlas:d.f0") == (1, 0)
+
+
+def test_own_data_whose_last_replicas_can_be_reaped_are_reported_without_a_minimum(either):
+    atlas = either[0]
+
+    def faults():
+        with atlas.engine.connect() as connection:
+            return [fault.text for fault in checks.too_few(Subject(connection, wall_ms(), settings_of(atlas)))]
+
+    mirrored([atlas])
+    assert faults() == []
+    atlas.edit(BURY)
+    assert agreed([atlas]).copies == 0
+    (fault,) = faults()
+    assert fault.startswith("atlas:d has no copy")

@@ -65,6 +65,19 @@ class Shell:
     def run(self, line: str) -> Outcome:
         return self.stock.run(self.user, self.filled(line), self.folder)
 
+    def as_after_the_judge(self) -> None:
+        """Locks the attached files, and takes away the server's rules, which only guests get."""
+        with self.stock.atlas.session() as session:
+            for (name,) in self._rows("SELECT DISTINCT name FROM contents WHERE child_name LIKE :new"):
+                re_evaluate_did(InternalScope(SHARED), name, DIDReEvaluation.ATTACH, session=session)
+        for rule_id, name in self._rows("SELECT id, name FROM rules WHERE comments LIKE 'nsync:%' AND name LIKE :new"):
+            assert len(self._rows(f"SELECT 1 FROM locks WHERE name = '{name}'")) == 1
+            self.stock.atlas.edit(
+                f"DELETE FROM locks WHERE name = '{name}'",
+                f"DELETE FROM rules WHERE id = '{rule_id}'",
+                f"UPDATE replicas SET lock_cnt = 0 WHERE name = '{name}'",
+            )
+
     def prepare(self, *commands: str) -> None:
         for line in commands:
             done = self.run(line)
@@ -187,7 +200,10 @@ def test_a_guest_writes_what_a_local_user_does(mixed: StockClient, case: list[st
     for user in (LOCAL, GUEST):
         shell = Shell(mixed, user)
         shell.prepare(*case[:-1])
-        results.append({**shell.result(case[-1]), **shell.left()})
+        shell.as_after_the_judge()
+        result = shell.result(case[-1])
+        shell.as_after_the_judge()
+        results.append({**result, **shell.left()})
     assert (results[0]["code"], results[0]["errors"]) == (0, [])
     assert results[1] == results[0]
 
@@ -256,6 +272,32 @@ def test_an_upload_that_cannot_end_does_not_begin(mixed: StockClient) -> None:
     grant(mixed.atlas, "belle2", *VERB_SETS["write"])
     mixed.atlas.edit("DELETE FROM account_limits WHERE account = 'guest-belle2'")
     assert advice() == {quota}
+
+
+@pytest.mark.parametrize("how", ["", "--register-after-upload"])
+def test_an_upload_into_an_existing_dataset_counts_against_the_quota(mixed, request, how):
+    request.addfinalizer(lambda: mixed.set_quota(GUEST, "LENT"))
+    mixed.atlas.edit(
+        "DELETE FROM updated_account_counters",
+        "UPDATE account_limits SET bytes = 15 WHERE account = 'guest-cms'"
+        " AND rse_id IN (SELECT id FROM rses WHERE rse = 'LENT')",
+    )
+    first, second, line = Shell(mixed, GUEST), Shell(mixed, GUEST), f"{lines.OWN_FILE} {{s}}:inbox {how}"
+    first.prepare(line)
+    assert "9 more bytes exceed the quota of guest-cms at LENT" in second.run(line).refusals[0]
+    assert second.left()["replicas"] == []
+    first.prepare("rule add {s}:{n}.txt --copies 1 --rses LENT --lifetime 600")
+    assert mixed.atlas.query(f"SELECT expires_at IS NOT NULL FROM rules WHERE name = '{first.new}.txt'") == [(True,)]
+    assert mixed.atlas.query("SELECT sum(bytes) FROM updated_account_counters") == [(9,)]
+
+
+@pytest.mark.parametrize("key", ["author", "version", "rightsList", "metadata"])
+def test_a_guest_without_publish_sets_no_key_of_a_published_citation(mixed, key):
+    shell = Shell(mixed, GUEST)
+    assert refusal(shell, f"did metadata set {{s}}:record --key {key} --value x").endswith(f"{SHARED} publish")
+    shell.prepare(
+        "did metadata set {s}:record --key shape --value x", f"did metadata set {{s}}:inbox --key {key} --value x"
+    )
 
 
 def test_a_guest_takes_back_nothing_of_others(mixed: StockClient) -> None:

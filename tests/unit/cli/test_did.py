@@ -15,8 +15,9 @@ from tests.support import cli
     ("options", "is_shared", "code"), [([], False, 0), ([], True, 1), (["--json"], True, 1), (["--undo"], True, 0)]
 )
 def test_a_withdrawal_fails_while_its_did_is_shared(options, is_shared, code, monkeypatch):
-    decisions = SimpleNamespace(withdraw=lambda *_: Withdrawn(is_shared, (), holds_shared=True))
-    monkeypatch.setattr(did, "library", SimpleNamespace(decisions=decisions))
+    results = {"atlas:d1": Withdrawn(is_shared, (), holds_shared=True)}
+    taking = SimpleNamespace(withdraw=lambda *_: results, undo=lambda: results, staying=dict)
+    monkeypatch.setattr(did, "library", SimpleNamespace(taking_back=SimpleNamespace(of=lambda *_: taking)))
     done = cli.run("did", "withdraw", "atlas:d1", *options)
     assert done.returncode == code
     assert ("nsync explain atlas:d1" in done.stderr) == bool(code)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
 from rucio.common.checksum import adler32, md5
 
 from nsync.client import upload_files
+from nsync.client.upload_choice import FileChoice
 from nsync.client.upload_files import UploadRefused, find
 from tests.support import messages
 
@@ -65,3 +67,58 @@ def test_too_many_files_are_refused(run: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(upload_files, "FILES_MAX", 2)
     with pytest.raises(UploadRefused, match=messages.TOO_MANY_FILES.format(2)):
         find([run], None)
+
+
+KEY = "Bag Attributes\n-----BEGIN ENCRYPTED PRIVATE KEY-----\n"
+
+
+@pytest.fixture
+def checkout(run):
+    (run / ".git/refs").mkdir(parents=True)
+    for name, text in {".git/config": "", "raw/.env": "", "x509up_u7": "", "mine.txt": KEY, "ca.pem": "public"}.items():
+        (run / name).write_text(text)
+    (run / "settings").symlink_to("raw/.env")
+
+
+def names(*arguments, **options):
+    return {file.name for file in find(["."], *arguments, **options)}
+
+
+def test_a_record_takes_a_secret_only_if_it_is_included_or_there_already(checkout):
+    with pytest.raises(UploadRefused, match=r"like a secret: './.git' \(version control\)"):
+        names(None, in_record=())
+    skipped, harmless = {}, {".a", "a", "ca.pem", "raw/a"}
+    assert names(skipped.__setitem__, in_record=()) == harmless
+    assert sorted(skipped) == ["./.git", "./mine.txt", "./raw/.env", "./settings", "./x509up_u7"]
+    chosen = names(skipped.__setitem__, FileChoice(include=[".env"]), in_record=[".git/config"])
+    assert chosen == harmless | {"raw/.env", ".git/config"}
+
+
+def test_a_plain_upload_only_warns(checkout, caplog):
+    assert "run/raw/.env" in names(None, FileChoice(exclude=[".git", "*.tpm"]))
+    assert "'./raw/.env' (credentials) is uploaded too" in caplog.text
+    assert "'*.tpm' leaves nothing out" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "patterns",
+    [
+        ["a"],
+        ["/a"],
+        ["raw/"],
+        ["a/"],
+        [".*"],
+        ["*a", "!raw/a"],
+        ["raw", "!raw/a"],
+        ["raw/*", "!raw/a"],
+        ["raw/**", "!raw/a"],
+        ["*", "!*/", "!a"],
+    ],
+)
+def test_patterns_mean_what_they_mean_to_git(run, tmp_path, patterns):
+    git = ["git", f"--git-dir={tmp_path / 'git'}", "--work-tree=."]
+    subprocess.run([*git, "init", "--quiet"], check=True)
+    listed = subprocess.check_output(
+        [*git, "ls-files", "--others", *(f"--exclude={pattern}" for pattern in patterns)], text=True
+    )
+    assert names(None, FileChoice(patterns), in_record=()) == set(listed.split())

@@ -35,7 +35,7 @@ from nsync.errors import TransportError
 from nsync.records import tree_paths
 from nsync.records.replica_lists import FILES_AT_ONCE
 from nsync.records.tree_paths import FileTree, TreePath
-from nsync.records.true_names import paths_of
+from nsync.records.true_names import composed, paths_of
 
 FRESH_S = 600
 """Limits how long an answer is used. After it, a suspension or a new replica shows."""
@@ -100,20 +100,31 @@ class KnownTree:
     def __init__(self, files: list[KnownFile]) -> None:
         self._files = {file.did: file for file in files}
         self._paths = FileTree((file.did, path) for file in files for path in file.paths)
+        paths = (*self._paths.dids, *self._paths.children)
+        self._by_composed = {composed(path): path for path in paths if not path.isascii()}
+
+    def _stored(self, inner: str) -> str:
+        """Returns a path in the Unicode form that the record has."""
+        if inner in self._paths.dids or inner in self._paths.children:
+            return inner
+        return self._by_composed.get(composed(inner), inner)
 
     def file(self, inner: str) -> Optional[KnownFile]:
         """Returns the file at a path below the root, if there is one."""
-        did = self._paths.dids.get(inner)
+        did = self._paths.dids.get(self._stored(inner))
         return None if did is None else self._files[did]
 
     def is_folder(self, inner: str) -> bool:
         """Tells whether a path below the root names a folder."""
-        return inner in self._paths.children
+        return self._stored(inner) in self._paths.children
 
     def entries(self, folder: TreePath) -> list[Json]:
         """Returns fsspec's details of what is directly in a folder."""
-        children = sorted(self._paths.children[folder.inner])
-        return [tree_info(f"{folder.root}/{child}", self.file(child)) for child in children]
+        stored = self._stored(folder.inner)  # fsspec expects the children below the path as it was written
+        return [
+            tree_info(f"{folder.root}/{folder.inner}{child.removeprefix(stored)}", self.file(child))
+            for child in sorted(self._paths.children[stored])
+        ]
 
 
 def tree_info(path: str, known: Optional[Known]) -> Json:
@@ -390,8 +401,10 @@ class PathLookup:
 
     def _matching(self, known: Known, pattern: str) -> list[KnownFile]:
         plain = f"/{pattern}".replace("/**/*", "/*").replace("/**/", "/*").lstrip("/")
-        matches = re.compile(f"(?s:.*/)?{translate(plain)}").match
-        return [file for file in self.files(known) if any(map(matches, (_name(file), *file.paths)))]
+        matches = re.compile(f"(?s:.*/)?{translate(composed(plain))}").match
+        return [
+            file for file in self.files(known) if any(matches(composed(name)) for name in (_name(file), *file.paths))
+        ]
 
     def _dids_like(self, pattern: str) -> list[str]:
         with suppress(DataNotFound, InvalidName):  # the caller has understood another part of its path
@@ -447,7 +460,8 @@ def _check_absence(directory: KnownDirectory, name: str) -> None:
 def _with_name(files: list[KnownFile], name: str) -> list[KnownFile]:
     """Returns the files of this name, or else those of this true name."""
     name = name.lstrip("/")
-    return [file for file in files if _name(file) == name] or [file for file in files if name in file.paths]
+    exact = [file for file in files if _name(file) == name] or [file for file in files if name in file.paths]
+    return exact or [file for file in files if composed(name) in map(composed, file.paths)]
 
 
 def _splits(path: str) -> list[tuple[str, str]]:

@@ -6,6 +6,7 @@ import errno
 import io
 import logging
 import os
+import re
 import shutil
 import sys
 import time
@@ -23,7 +24,7 @@ from typing import Any, Callable, NamedTuple, NoReturn, Optional, Union
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.mapping import FSMap
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem, make_instance
-from fsspec.utils import isfilelike, stringify_path
+from fsspec.utils import glob_translate, isfilelike, stringify_path
 
 from nsync.client.filesystem.lookup import Known, KnownDirectory, KnownFile, PathLookup, tree_info
 from nsync.client.filesystem.ranges import RangeReader
@@ -34,6 +35,7 @@ from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.ranges import ByteRange
 from nsync.errors import ProtocolError, TransportError
 from nsync.records import tree_paths
+from nsync.records.true_names import composed
 
 FILES_AT_ONCE = 8
 """Limits the files that one call reads at a time. A browser asks a server for six."""
@@ -175,12 +177,24 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             if self._in_tree(path):
                 with _as_os_errors():  # fsspec would only find nothing
                     self._shared.lookup.divide(self._strip_protocol(path), is_pattern=True)
-                return super().glob(path, maxdepth, detail=detail, **options)
+                if str(path).isascii():
+                    return super().glob(path, maxdepth, detail=detail, **options)
+                found = self._glob_in_either_form(str(path), maxdepth, **options)
+                return found if detail else list(found)
             with _as_os_errors():
                 return _shown(self._shared.lookup.glob(self._strip_protocol(path)), detail)
         except FileNotFoundError as error:
             log.warning(error.strerror)
             return _shown([], detail)
+
+    def _glob_in_either_form(self, path: str, maxdepth: Optional[int], **options: Any) -> dict[str, Json]:
+        """Lets fsspec search without the names that have accents, and compares these in NFC."""
+        pattern = self._strip_protocol(path)
+        root, _, inner = self._shared.lookup.divide(pattern, is_pattern=True)
+        wider = "/".join([root, *(part if part.isascii() else "*" for part in inner.split("/"))])
+        found = super().glob(wider + ("/" if path.endswith("/") else ""), maxdepth, detail=True, **options)
+        matches = re.compile(glob_translate(composed(pattern))).match
+        return {name: info for name, info in found.items() if matches(composed(name))}
 
     # ---- reading
 

@@ -6,27 +6,17 @@ portal's API, with `hits` or `metadata` around the records, is read too.
 
 from __future__ import annotations
 
-import json
 import os
-import re
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NoReturn, Optional
 
-from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
+from nsync.records.saved_json import UnreadableFile as UnreadableFile
+from nsync.records.saved_json import values_in
 
 SUFFIXES = (".json", ".jsonl")
 """The endings of the files that are read in a folder."""
-FILE_BYTES_MAX = 100 << 20
-"""How large a file may be. It is read whole, and takes some five times as much memory."""
-
-_SPACE = re.compile(r"\s*")
-
-
-class UnreadableFile(ValueError):
-    """Says why no record of a file can be read."""
 
 
 def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path]:
@@ -48,23 +38,9 @@ def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path
 def records_in(path: Path) -> list[Any]:
     """Returns what a file has in place of records. Raises UnreadableFile."""
     try:
-        with path.open("rb") as file:
-            data = file.read(FILE_BYTES_MAX + 1)
-        if len(data) > FILE_BYTES_MAX:
-            raise UnreadableFile(f"it has more than {FILE_BYTES_MAX >> 20} MiB; split it")
-        records = [record for value in _values(decoded(data)) for record in _unwrapped(value)]
-    except OSError as error:
-        raise UnreadableFile(f"it cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise UnreadableFile(f"byte {error.start} is not valid {error.encoding}; save it as UTF-8") from error
-    except json.JSONDecodeError as error:
-        raise UnreadableFile(
-            f"it is not valid JSON in line {error.lineno}, column {error.colno}: {error.msg}"
-        ) from error
+        records = list(_unwrapped(values_in(path)))
     except RecursionError as error:
         raise UnreadableFile("it is nested too deeply") from error
-    except ValueError as error:
-        raise UnreadableFile(str(error)) from error
     if not records:
         raise UnreadableFile("it has no record")
     return records
@@ -87,25 +63,6 @@ def walk(folder: Path) -> Iterator[Path]:
 
 def _unlisted(error: OSError) -> NoReturn:
     raise ConfigError(f"{error.filename} cannot be listed: {error.strerror}")
-
-
-def _values(text: str) -> Iterator[Any]:
-    decoder, at = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_no_number), 0
-    while (at := _SPACE.match(text, at).end()) < len(text):  # type: ignore[union-attr]
-        value, at = decoder.raw_decode(text, at)
-        yield value
-
-
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    values = dict(pairs)
-    if len(values) < len(pairs) and any(values[key] != value for key, value in pairs):
-        key, _ = Counter(key for key, _ in pairs).most_common(1)[0]
-        raise UnreadableFile(f"the key {key!r} occurs twice in one object; keep one")
-    return values
-
-
-def _no_number(literal: str) -> NoReturn:
-    raise UnreadableFile(f"{literal} is not a JSON value; write null, or put it in quotation marks")
 
 
 def _unwrapped(value: Any) -> Iterator[Any]:

@@ -42,6 +42,27 @@ def too_few(subject: Subject) -> Iterator[Fault]:
     yield from _too_few_own(subject)
     if subject.settings.copies_min:
         yield from _too_few_orphaned(subject, subject.settings.copies_min)
+    elif not subject.has_left:
+        yield from _without_a_copy(subject)
+
+
+def _without_a_copy(subject: Subject) -> Iterator[Fault]:
+    """Finds the own datasets that have replicas, of which none counts as a copy. Other checks
+    report missing and unconfirmed replicas."""
+    datasets = (
+        dataset
+        for dataset in copies.each(subject.connection, home=subject.settings.me.organisation, fewer_than=1)
+        if not dataset.is_due and _reasons(dataset) - {"", None, holds.UNCONFIRMED}
+    )
+    for dataset in _without_lost(subject, islice(datasets, NAMED_MAX), comparisons.WITHOUT_BYTES):
+        advice = f"To do: {_advice(dataset, subject.settings)}"
+        yield Fault.advising(_describe_count(dataset), advice, f"nsync copies {quote(str(dataset.did))}")
+    if more := sum(1 for _ in datasets):
+        yield Fault(f"{more} more without a copy", "nsync copies --own --fewer-than 1", more, is_rest=True)
+
+
+def _reasons(dataset: PublicDataset) -> set[Optional[str]]:
+    return {holders.holder_of(holding, dataset.files).reason for holding in dataset.holdings}
 
 
 def orphaned(subject: Subject) -> Iterator[Fault]:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple, Optional
 
 from sqlalchemy import select, text
@@ -21,6 +22,7 @@ from nsync.rucio_bridge.capture import outbox, withdrawal_parts
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.drain.sharing import is_public
+from nsync.rucio_bridge.operations.own_content import own_content
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
@@ -52,6 +54,25 @@ class Withdrawn(NamedTuple):
     """Tells whether something that it contains is shared."""
 
 
+def check(database: RucioDatabase, publisher: Publisher, dids: Collection[Did], is_undo: bool) -> None:
+    """Raises ConfigError if one of several DIDs would be refused, before the first is changed."""
+    with database.reading() as tx:
+        for did in dids:
+            _require_right(tx, publisher, did)
+            (_require_withdrawn if is_undo else _require_known)(tx, did)
+
+
+def _require_known(tx: RucioTransaction, did: Did) -> None:
+    if not withdrawn.among(tx.connection, [did]) and not withdrawals.was_shared(tx.catalogue, did):
+        raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
+
+
+def _require_withdrawn(tx: RucioTransaction, did: Did) -> None:
+    returning = withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.PUBLIC_AGAIN)
+    if not withdrawn.among(tx.connection, [did]) and did not in returning:
+        raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists the withdrawn DIDs")
+
+
 def withdraw(
     database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info, reason: str = ""
 ) -> Withdrawn:
@@ -63,20 +84,75 @@ def withdraw(
     def begin(tx: RucioTransaction) -> None:
         """Lists the DID as withdrawn, so that the drain retracts it, and publishes the first
         part."""
-        was_shared = withdrawals.was_shared(tx.catalogue, did)
-        if not withdrawn.among(tx.connection, [did]):
-            if not was_shared:
-                raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
-            withdrawn.add(tx.connection, did, signing_ms(tx.connection, now_ms))  # it is compared with stamps
+        _require_known(tx, did)
+        _list(tx, [did], now_ms)
         if _is_inherited(tx, did):
             _hide_inherited(tx, did)
-        _capture(tx, did)
         # A name that has never left this Rucio must not get into the logs.
+        was_shared = withdrawals.was_shared(tx.catalogue, did)
         statements = _new_statements(tx, did, reason, publisher.links_max) if was_shared else []
         publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
         publisher.finish_withdrawals(tx, now_ms)
 
     return _run(database, publisher, did, now_ms, begin, tell)
+
+
+def _list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> None:
+    since_ms = signing_ms(tx.connection, now_ms)  # it is compared with stamps
+    for did in sorted(set(dids) - withdrawn.among(tx.connection, dids)):
+        withdrawn.add(tx.connection, did, since_ms)
+    _capture(tx, dids)
+
+
+def withdraw_content(
+    database: RucioDatabase, publisher: Publisher, roots: Collection[Did], now_ms: int, tell: Tell = LOG.info
+) -> dict[Did, Withdrawn]:
+    """Withdraws the own content that withdrawn collections have left in the shared namespace."""
+
+    def begin(root: Did, dids: Collection[Did], tx: RucioTransaction) -> None:
+        _list(tx, dids, now_ms)
+        reason = next((stated.reason for stated in withdrawals.of(tx.catalogue, [root]).values()), "")
+        statements = [withdrawals.statement(did, reason, is_finished=True, within=root) for did in dids]
+        publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
+
+    with database.reading() as tx:
+        own = own_content(tx, roots).own
+        shared = [did_of(fact) for dids in chunks(sorted(own)) for fact in tx.catalogue.entries(dids)]
+        # Files first, so that a collection is empty when its turn comes.
+        shared.sort(key=tx.rows.collections_below(roots, set).__contains__)
+    for root in roots:
+        for dids in _counted_down([did for did in shared if own[did] == root], publisher.links_max, tell):
+            _run(database, publisher, root, now_ms, partial(begin, root, dids), tell)
+    return {root: _run(database, publisher, root, now_ms, lambda _: None, tell) for root in roots}
+
+
+def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_ms: int, tell: Tell) -> None:
+    """Ends the withdrawals of `withdraw_content`."""
+
+    def begin(dids: Collection[Did], tx: RucioTransaction) -> None:
+        _release_restored_rows(tx, dids)
+        for did in dids:
+            withdrawn.remove(tx.connection, did)
+        outbox.capture_again(tx.connection, {*dids, *tx.rows.links_to(dids)}, tx.me.name)
+        publisher.publish(tx, now_ms, plan=PartPlan(statements=[Retract(withdrawals.key(did)) for did in dids]))
+
+    with database.reading() as tx:
+        within = {did: stated.within for did, stated in withdrawals.in_effect(tx.catalogue).items() if stated.within}
+        if not within or not withdrawn.among(tx.connection, [root]):
+            return
+        # A file of two collections that were withdrawn together names only one of them.
+        its_content = tx.rows.with_content(root) - {root}
+        own = [did for did in within if tx.charter.is_home(tx.me, did.scope)]
+        content = [did for did in own if within[did] == root or did in its_content]
+    for dids in _counted_down(sorted(content), publisher.links_max, tell):
+        _run(database, publisher, root, now_ms, partial(begin, dids), tell)
+
+
+def _counted_down(dids: Sequence[Did], size: int, tell: Tell) -> Iterator[Sequence[Did]]:
+    for start in range(0, len(dids), size):
+        if start:
+            tell(f"{counted(len(dids) - start, 'DID')} of its content left; if this command is stopped, run it again")
+        yield dids[start : start + size]
 
 
 def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:
@@ -88,13 +164,12 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         statements = []
         if withdrawals.of(tx.catalogue, [did]):
             statements.append(Retract(withdrawals.key(did)))
-            _release_restored_rows(tx, did)
+            _release_restored_rows(tx, [did])
+        _require_withdrawn(tx, did)
         if not withdrawn.remove(tx.connection, did):
-            if did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.PUBLIC_AGAIN):
-                return  # an undo was interrupted, and this one goes on with it
-            raise ConfigError(f"{did} is not withdrawn here; 'nsync did withdrawn' lists the withdrawn DIDs")
+            return  # an undo was interrupted, and this one goes on with it
         without_parent = _show_inherited(tx, did) if _is_inherited(tx, did) else []
-        _capture(tx, did)
+        _capture(tx, [did])
         outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
         # Reopened open data return whole: only their state keeps them closed for others (R6.5).
         is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
@@ -110,6 +185,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
     if is_leaving:  # what is being emptied must have left before it can return
         _run(database, publisher, did, now_ms, lambda _: None, tell)
+    _undo_content(database, publisher, did, now_ms, tell)  # first, so that it is whole when it is PUBLIC
     return _run(database, publisher, did, now_ms, begin, tell)
 
 
@@ -158,32 +234,31 @@ def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int)
     stated = withdrawals.of(tx.catalogue, [did]).get(did)
     if stated is not None:
         reason = reason or stated.reason
-        if stated.is_finished and reason == stated.reason:
+        if stated.is_finished and reason == stated.reason and stated.within is None:
             return []
     is_large = withdrawal_parts.is_large(tx.session, [did], links_max)
     return [withdrawals.statement(did, reason, is_finished=not is_large)]
 
 
-def _release_restored_rows(tx: RucioTransaction, did: Did) -> None:
-    """Lets the rows be shared again that were parked when this withdrawal came from a log. What had
-    left the namespace before it stays out."""
-    if not withdrawn.among(tx.connection, [did]):
-        return
-    since_ms = withdrawn.since_ms(tx.connection, did)
+def _release_restored_rows(tx: RucioTransaction, dids: Collection[Did]) -> None:
+    """Lets the rows be shared again that were parked when these withdrawals came from a log. What
+    had left the namespace before stays out."""
+    since_ms = {did: withdrawn.since_ms(tx.connection, did) for did in withdrawn.among(tx.connection, dids)}
     for facts in chunks([row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]):
         covering, slots = withdrawals.covering(tx.catalogue, set(map(did_of, facts))), tx.catalogue.slots(facts)
         released = []
         for fact in facts:
             withdrawal = covering.get(did_of(fact))
-            has_left_with_it = fact == did or any(slot.stamp.ms >= since_ms for slot in slots.get(fact, ()))
-            if withdrawal is not None and withdrawal.did == did and has_left_with_it:
+            if withdrawal is None or withdrawal.did not in since_ms:
+                continue
+            if fact == withdrawal.did or any(slot.stamp.ms >= since_ms[withdrawal.did] for slot in slots.get(fact, ())):
                 released.append(fact)
         parked.release(tx.session, released)
 
 
-def _capture(tx: RucioTransaction, did: Did) -> None:
-    """Lets the next drain read `did`, its replicas, and the links to its parents."""
-    outbox.capture_again(tx.connection, {did, *tx.rows.links_of([did])}, tx.me.name)
+def _capture(tx: RucioTransaction, dids: Collection[Did]) -> None:
+    """Lets the next drain read `dids`, their replicas, and the links to their parents."""
+    outbox.capture_again(tx.connection, {*dids, *tx.rows.links_of(dids)}, tx.me.name)
 
 
 def _capture_content(tx: RucioTransaction, did: Did) -> None:

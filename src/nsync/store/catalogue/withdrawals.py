@@ -34,6 +34,8 @@ class StatedWithdrawal(NamedTuple):
     instance: str
     """The instance that has stated it."""
     stated_ms: int
+    within: Optional[Did] = None
+    """The collection as whose content it was withdrawn, and with which it returns."""
 
     def __str__(self) -> str:
         reason = f" (reason: {self.reason})" if self.reason else ""
@@ -45,9 +47,9 @@ def key(did: Did) -> Attribute:
     return Attribute(did, fields.WITHDRAWN)
 
 
-def statement(did: Did, reason: str, is_finished: bool) -> Assert:
+def statement(did: Did, reason: str, is_finished: bool, within: Optional[Did] = None) -> Assert:
     """Returns the statement that withdraws a DID. Later versions may add parts to its value."""
-    return Assert(key(did), (reason, is_finished))
+    return Assert(key(did), (reason, is_finished, *(() if within is None else within.names)))
 
 
 def is_reason(text: Any) -> bool:
@@ -156,11 +158,12 @@ def _read(catalogue: Catalogue, did: Did, slots: Sequence[Slot]) -> Optional[Sta
     slot = SlotReader(catalogue.rulings).value(key(did), slots)
     if slot is None or type(slot.value) is not tuple or len(slot.value) < 2:
         return None
-    reason, is_finished, *_ = slot.value
+    reason, is_finished, *more = slot.value
     if type(reason) is not str or type(is_finished) is not bool:
         return None
     instance = catalogue.charter.name_of(slot.dot.author)
-    return StatedWithdrawal(did, reason if is_reason(reason) else "?", is_finished, instance, slot.stamp.ms)
+    within = Did(*more[:2]) if list(map(type, more[:2])) == [str, str] else None
+    return StatedWithdrawal(did, reason if is_reason(reason) else "?", is_finished, instance, slot.stamp.ms, within)
 
 
 def _dids_in(wire_keys: Iterable[Any]) -> set[Did]:

@@ -14,7 +14,7 @@ from nsync.records.facets import FACETS
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records import full_text
-from nsync.store.records.rows import id_of, row_of
+from nsync.store.records.rows import as_published, id_of, row_of
 from nsync.store.schema.records import RANKS, WORDS
 from nsync.store.sql import long_keys, named_values
 from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, among_dids, same
@@ -189,7 +189,8 @@ def _add(catalogue: Catalogue, records: Mapping[Did, DidEntry]) -> None:
     connection = catalogue.connection
     is_postgresql = connection.dialect.name == "postgresql"
     for some in chunks(sorted(records), PART_RECORDS):
-        rows = [row_of(did, records[did], _children(catalogue, did, records), is_postgresql) for did in some]
+        published = as_published(catalogue, {did: records[did] for did in some})
+        rows = [row_of(did, published[did], _children(catalogue, did, records), is_postgresql) for did in some]
         _ADD.run(connection, [[row[column.name] for column in _ROW] for row in rows])
         if not is_postgresql:
             connection.execute(_ADD_WORDS, rows)

@@ -5,20 +5,23 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import chain
 from typing import Any, NamedTuple
 
 from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attribute, Did, did_of
 from nsync.records import doi, facets, markup
 from nsync.records.authors import creators_of
+from nsync.records.citation import CITED_KEYS
 from nsync.records.description import RecordKeys, describe
 from nsync.records.file_lists import stated_name
 from nsync.records.words import IndexedWords
+from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records import full_text
 
 TITLE_CHARS_MAX = 1000
@@ -39,6 +42,26 @@ def metadata_of(entry: DidEntry) -> dict[str, Any]:
     keys = {field.removeprefix(prefix): json.loads(value) for field, value in entry.meta if field.startswith(prefix)}
     columns = ((field, value) for field, value in entry.meta if field in fields.METADATA)
     return keys | {field: value.hex() if isinstance(value, bytes) else value for field, value in columns}
+
+
+def as_published(catalogue: Catalogue, records: Mapping[Did, DidEntry]) -> dict[Did, DidEntry]:
+    """Returns the entries as readers get them. A key of a citation has the last value of those who
+    could also have written the document, so `write` neither adds nor replaces one."""
+    keys = [
+        Attribute(did, field)
+        for did, entry in records.items()
+        for field, _ in entry.meta
+        if field.removeprefix(fields.JSON_PREFIX) in CITED_KEYS
+    ]
+    slots, published = catalogue.values(keys) if keys else {}, dict(records)
+    for key in keys:
+        did, stated = did_of(key.fact), slots.get(key, ())
+        document = Attribute(did, fields.OPENDATA_META)
+        allowed = [slot for slot in stated if catalogue.rulings.ruling(document, slot).effective]
+        if len(allowed) < len(stated):
+            winner = SlotReader(catalogue.rulings).value(key, allowed)
+            published[did] = published[did].with_values({key.field: None if winner is None else winner.value})
+    return published
 
 
 def id_of(did: Did) -> int:

@@ -62,6 +62,16 @@ def test_a_record_is_a_tree_of_its_true_names(bed, fs, root):
     assert len(bed.ska.requests) == before, "one listing answers everything"
 
 
+@pytest.mark.parametrize(("stored", "typed"), [("e\u0301", "\xe9"), ("\xe9", "e\u0301")])
+def test_an_accent_is_found_in_either_form(bed, fs, tmp_path, stored, typed):
+    bed.publish("s:d1", {"f": b"1"}, doi="10.5072/d1")["f"]["path"] = f"{stored}/{stored}.csv"
+    assert fs.cat(f"{ROOT}/{typed}/{stored}.csv") == fs.cat(f"s:d1/{typed}/{typed}.csv") == b"1"
+    assert fs.glob(f"{ROOT}/{typed}/*.csv") == fs.glob(f"{ROOT}/**/{typed}.*") == [f"{ROOT}/{stored}/{stored}.csv"]
+    assert (fs.glob(f"s:d1/{typed}*"), fs.glob(f"{ROOT}/\xe8/*")) == (["s:f"], [])
+    fs.get(f"{ROOT}/{typed}", str(tmp_path / "in"), recursive=True)
+    assert contents_of(tmp_path / "in") == {f"{stored}.csv": b"1"}
+
+
 def test_released_spellings_take_true_names_and_give_dids(bed, fs, tmp_path):
     publish(bed, CONTENTS)
     assert fs.cat("10.5072/d1/README") == b"read me"

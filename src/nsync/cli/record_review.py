@@ -1,0 +1,100 @@
+"""Shows a curator on stderr what `nsync upload` is about to do to a record, and asks."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+import click
+
+from nsync.cli.output import Terminal, warn
+from nsync.errors import ConfigError
+from nsync.records import forms
+from nsync.wording import counted, size
+
+if TYPE_CHECKING:
+    from nsync.client import UploadedRecord
+
+
+def amount(record: UploadedRecord) -> str:
+    """Returns a text such as "2 files (7 B)"."""
+    return f"{counted(len(record.files), 'file')} ({size(sum(record.files.values()))})"
+
+
+def show_changes(record: UploadedRecord) -> None:
+    """Lists each file that a draft loses."""
+    _print([*(f"to replace: {path}" for path in record.replaced), *(f"to remove: {path}" for path in record.removed)])
+
+
+def confirm_changes(record: UploadedRecord, yes: bool) -> None:
+    """Asks for these changes. --yes is no answer: older scripts give it, and rely on a refusal."""
+    answer = Terminal(yes).offer(f"Change these files of {record.did}?")
+    if answer is None:
+        raise ConfigError(f"{record.did} has other files, so nothing is changed; if the folder is right, add --replace")
+    if not answer:
+        raise click.Abort
+
+
+def confirm_draft(record: UploadedRecord, yes: bool) -> None:
+    """Warns of what matters for a draft. One that is shared is shown whole, and a terminal
+    asked."""
+    if not record.is_shared:
+        _warn(record)
+        return
+    show(record)
+    if Terminal(yes).offer(f"Share the files of {record.did}?") is False:
+        raise click.Abort
+
+
+def show(record: UploadedRecord) -> None:
+    """Prints all of a record. The warnings come last, where a long list does not hide them."""
+    from nsync.client import as_text
+
+    is_public = record.state == "PUBLIC"
+    _print([f"{record.did} {'becomes public' if is_public else 'is a draft'}, with {amount(record)}:"])
+    _print(f"  {path}  {size(count)}" for path, count in record.files.items())
+    _print(["Its document:"])
+    _print(f"  {line}" for line in json.dumps(record.document, indent=2, ensure_ascii=False).split("\n"))
+    if record.metadata:
+        _print(["Its metadata, which fill the gaps:", f"  {json.dumps(record.metadata, ensure_ascii=False)}"])
+    _print(["Its citation:", f"  {as_text(record.citation)}"])
+    _warn(record)
+    if is_public:
+        click.echo(
+            "Anybody can then read the files. Their names and checksums, the dataset's metadata, the document and the"
+            " DOI stay in the logs of all members for ever.",
+            err=True,
+        )
+
+
+def _warnings(record: UploadedRecord) -> Iterator[str]:
+    is_public, citation = record.state == "PUBLIC", record.citation
+    if hidden := [repr(path) for path in record.files if "/." in f"/{path}"]:
+        yield f"hidden files {'become public' if is_public else 'are uploaded'} too: {', '.join(hidden)}"
+    for path, target in record.outside.items():
+        yield f"{path!r} is a link, and its content comes from outside the folder: {target!r}"
+    if is_public and citation.missing:
+        yield f"the citation has no {', '.join(citation.missing)}; see --document and --doi"
+    if not citation.licence:
+        yield 'the record has no licence; give its document one, such as "license": "CC0-1.0"'
+    if forms.states_embargo(record.document, time.strftime("%Y-%m-%d")):
+        yield "the document states an embargo, which nsync does not enforce: anybody can read a PUBLIC record"
+    if record.is_shared and not is_public:
+        yield "this draft is shared at once: users of all members can read its files, whose names stay in the logs"
+    yield from record.warnings
+
+
+def _warn(record: UploadedRecord) -> None:
+    from nsync.client.reader import printable
+
+    for warning in _warnings(record):
+        warn(printable(warning))
+
+
+def _print(lines: Iterable[str]) -> None:
+    from nsync.client.reader import printable
+
+    for line in lines:
+        click.echo(printable(line), err=True)

@@ -1,0 +1,62 @@
+"""Reads JSON files as people save them: in any encoding of JSON, and with one value or several."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NoReturn
+
+from nsync.core.charter.saved_text import decoded
+
+FILE_BYTES_MAX = 100 << 20
+"""How large a file may be. It is read whole, and takes some five times as much memory."""
+
+_SPACE = re.compile(r"\s*")
+
+
+class UnreadableFile(ValueError):
+    """Says why a file cannot be read."""
+
+
+def values_in(path: Path) -> list[Any]:
+    """Returns the values in a file. Raises UnreadableFile."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+        if len(data) > FILE_BYTES_MAX:
+            raise UnreadableFile(f"it has more than {FILE_BYTES_MAX >> 20} MiB; split it")
+        return list(_values(decoded(data)))
+    except OSError as error:
+        raise UnreadableFile(f"it cannot be read: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise UnreadableFile(f"byte {error.start} is not valid {error.encoding}; save it as UTF-8") from error
+    except json.JSONDecodeError as error:
+        raise UnreadableFile(
+            f"it is not valid JSON in line {error.lineno}, column {error.colno}: {error.msg}"
+        ) from error
+    except RecursionError as error:
+        raise UnreadableFile("it is nested too deeply") from error
+    except ValueError as error:
+        raise UnreadableFile(str(error)) from error
+
+
+def _values(text: str) -> Iterator[Any]:
+    decoder, at = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_no_number), 0
+    while (at := _SPACE.match(text, at).end()) < len(text):  # type: ignore[union-attr]
+        value, at = decoder.raw_decode(text, at)
+        yield value
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    values = dict(pairs)
+    if len(values) < len(pairs) and any(values[key] != value for key, value in pairs):
+        key, _ = Counter(key for key, _ in pairs).most_common(1)[0]
+        raise UnreadableFile(f"the key {key!r} occurs twice in one object; keep one")
+    return values
+
+
+def _no_number(literal: str) -> NoReturn:
+    raise UnreadableFile(f"{literal} is not a JSON value; write null, or put it in quotation marks")

@@ -1,0 +1,118 @@
+"""Reads the files of a record, and decides whether an upload may still take some away."""
+
+from __future__ import annotations
+
+from typing import Any, Optional
+
+from rucio.common.types import InternalScope
+from rucio.db.sqla import models
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.readings import open_data_key
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.records.citation import CITED_KEYS
+from nsync.records.true_names import TrueNames, may_have_true_name
+from nsync.rucio_access.tables import private_values
+from nsync.rucio_access.tables.metadata import checksum
+from nsync.rucio_access.tables.scope_names import stored_swaps
+from nsync.store import documents, schema
+from nsync.store.inheritance import Inheritance
+from nsync.store.records import rows
+from nsync.store.transaction import Transaction
+from nsync.web.guests.record_uploads import any_is_published
+from nsync.web.guests.rights import DidName
+from nsync.web.guests.taking_back import with_ancestors
+
+_LINK, _FORMER = models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
+
+
+class RecordContent:
+    """Answers for one dataset that exists, within one transaction."""
+
+    def __init__(self, session: Session, did: DidName) -> None:
+        self._session, self._did = session, did
+        self._key = {"scope": InternalScope(did.scope), "name": did.name}
+        charter = documents.in_effect(session.connection())
+        self._tx = None if charter is None else Transaction(session.connection(), charter)
+        self.catalogue = None if self._tx is None else self._tx.catalogue
+        """None while this Rucio is in no federation."""
+
+    def common(self, did: DidName) -> Did:
+        """Returns the name of a DID in the shared namespace."""
+        return Did(stored_swaps(self._session.connection()).get(did.scope, did.scope), did.name)
+
+    def files(self, document: Any, limit: int) -> dict[str, dict[str, Any]]:
+        """Returns the true name, size and checksums of each DID in the dataset."""
+        query = select(_LINK.child_scope, _LINK.child_name, _LINK.bytes, _LINK.adler32, _LINK.md5)
+        true_names, files = TrueNames(document), {}
+        for row in self._session.execute(query.filter_by(**self._key).limit(limit)):
+            files[f"{row.child_scope.external}:{row.child_name}"] = {
+                "path": true_names.of(row.child_name),
+                "bytes": row.bytes,
+                "adler32": _hex(row.adler32, 4),
+                "md5": _hex(row.md5, 16),
+            }
+        return files
+
+    def former(self) -> list[str]:
+        """Returns the DIDs of earlier uploads that were detached."""
+        query = select(_FORMER.child_name).filter_by(**self._key, child_scope=self._key["scope"]).distinct()
+        names = self._session.scalars(query)
+        return [f"{self._did.scope}:{name}" for name in names if may_have_true_name(name)]
+
+    def why_fixed(self) -> Optional[str]:
+        """Says why no file may leave, and what to do; None for a draft that can follow its
+        folder."""
+        if self._is_published() or self._was_published():
+            return "It is or was published, so give this version of the record another name"
+        row = self._session.scalars(select(models.DataIdentifier).filter_by(**self._key)).one()
+        if row.monotonic:
+            return "It is monotonic, so give this version of the record another name"
+        return None if row.is_open else f"It is closed, so first run: rucio did update --open {self._did}"
+
+    def _is_published(self) -> bool:
+        above = with_ancestors(self._session, {self._did})
+        return any_is_published(self._session, [did for did in above if self._may_publish_it(self.common(did))])
+
+    def _was_published(self) -> bool:
+        """Asks the logs, which also have the links and the states that were removed."""
+        seen = level = {self.common(self._did)}
+        while level and self.catalogue is not None:
+            keys = {key for about in self.catalogue.about(level).values() for key in about.slots}
+            if any(open_data_key(did) in keys for did in level if self._may_publish_it(did)):
+                return True
+            level = {key.parent for key in keys if isinstance(key, Attachment)} - seen
+            seen = seen | level
+        return False
+
+    def _may_publish_it(self, above: Did) -> bool:
+        """A collection of another organisation usually passes no state on (R5.9)."""
+        return self._tx is None or Inheritance(self._tx, None).may_pass(above.scope, self.common(self._did).scope)
+
+    def is_shared(self) -> bool:
+        """Tells whether other members get the files at once, by their scope or by open data
+        above."""
+        scopes = self._session.scalars(select(schema.shared_scope.c.scope)).all()
+        return self.common(self._did).scope in scopes or self._is_published()
+
+    def cited_metadata(self) -> dict[str, Any]:
+        """Returns the metadata that a citation would take."""
+        did = self.common(self._did)
+        values = dict(self._session.scalar(select(models.DidMeta.meta).filter_by(**self._key)) or {})
+        if version := self._session.scalar(select(models.DataIdentifier.version).filter_by(**self._key)):
+            values["version"] = version
+        if self.catalogue is not None and isinstance(entry := self.catalogue.entries([did]).get(did), DidEntry):
+            stated, cited = (
+                rows.metadata_of(entry),
+                rows.metadata_of(rows.as_published(self.catalogue, {did: entry})[did]),
+            )
+            values = {key: cited.get(key) if value == stated.get(key) else value for key, value in values.items()}
+        private = private_values.stored(self._session.connection())
+        return {key: value for key, value in values.items() if key in CITED_KEYS and value and not private.has(key)}
+
+
+def _hex(stored: Optional[str], length: int) -> Optional[str]:
+    value = checksum(stored, length)
+    return None if value is None else value.hex()

@@ -1,0 +1,131 @@
+"""Tests that a record is taken back with its own content, and with nothing else (R7.10)."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
+
+from nsync.core.namespace.keys import Did
+from nsync.curation import taking_back, withdrawn_data
+from nsync.curation.taking_back import TakingBack
+from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
+from tests.support.bridge.kept_copies import deleted, mirror
+from tests.support.bridge.restoring import machines as machines
+from tests.support.bridge.taking_back import audited, publish
+from tests.support.databases.instances import settle
+
+C, D, E, OWN, COMMON, OPEN, OLD = (Did("atlas", name) for name in ("c", "d", "e", "own", "common", "open", "d--old"))
+ALL = {"c", "d", "e", "own", "common", "open", "d--old"}
+
+
+@pytest.fixture
+def pair(either, monkeypatch):
+    """In a shared scope, the record c has the dataset d. One of its files is also in e, one is open
+    data itself, and one was replaced."""
+    atlas, cms, _ = either
+    monkeypatch.setattr(taking_back, "wall_ms", lambda: atlas.now_ms)
+    atlas.add_files("atlas", [file.name for file in (OWN, COMMON, OPEN, OLD)])
+    atlas.add_did(*D.names)
+    atlas.attach(*D.names, [file.names for file in (OWN, COMMON, OPEN, OLD)])
+    atlas.detach(*D.names, [OLD.names])
+    atlas.add_open_data(*OPEN.names)
+    atlas.set_open_data(*OPEN.names, OpenDataDIDState.PUBLIC)
+    publish(atlas, C, [D], DIDType.CONTAINER)
+    publish(atlas, E, [COMMON])
+    settle([atlas, cms])
+    return atlas, cms
+
+
+def taking(at, *dids):
+    return TakingBack(at.bridge, dids, Dialogue())
+
+
+@pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
+def test_own_content_leaves_and_returns_with_its_record(pair, links_max):
+    atlas, cms = pair
+    atlas.bridge.publisher.links_max = links_max
+    publish(cms, Did("cms", "theirs"), [OWN])  # this link passes no state
+    settle(pair)
+    record, needed = taking(atlas, C), {COMMON: "is also in atlas:e", OPEN: "is open data itself"}
+    record.withdraw("", with_content=False)
+    assert record.staying() == needed | dict.fromkeys((D, OWN, OLD), "is shared by its scope")
+    record.withdraw("", with_content=True)
+    audited(pair)
+    assert (record.staying(), cms.names("atlas") - {"own"}, OWN in cms.catalogue()) == (
+        needed,
+        {"e", "common", "open"},
+        False,
+    )
+    for instance, listing in ((atlas, lambda tx: withdrawn_data.report(tx, 0)), (cms, withdrawn_data.of_others)):
+        with instance.bridge.database.reading() as tx:
+            assert [report.did for report in listing(tx)] == [C]
+    record.undo()
+    settle(pair)
+    assert (cms.names("atlas"), cms.children(*C.names), cms.children(*D.names)) == (
+        ALL,
+        {"d"},
+        {"own", "common", "open"},
+    )
+    assert len(cms.query("SELECT 1 FROM replicas")) == 4
+
+
+def test_several_records_take_what_they_share_and_a_restored_home_undoes_one(pair, machines):
+    atlas, cms = pair
+    backup = machines.back_up(atlas)
+    with pytest.raises(ConfigError, match="shows no atlas:typo"):
+        taking(atlas, C, Did("atlas", "typo")).withdraw("", with_content=True)
+    assert C in atlas.catalogue()
+    taking(atlas, C, E).withdraw("", with_content=True)
+    taking(atlas, OWN).withdraw("", with_content=False)  # for its own sake too
+    settle(pair)
+    pair = again, _ = machines.start(backup, atlas), cms
+    settle(pair)
+    audited(pair)
+    assert cms.names("atlas") == {"open"}
+    again.set_open_data(*E.names, OpenDataDIDState.PUBLIC)
+    taking(again, E).undo()
+    settle(pair)
+    assert (cms.names("atlas"), cms.children(*E.names)) == ({"open", "e", "common"}, {"common"})
+    taking(again, C).undo()
+    settle(pair)
+    assert cms.names("atlas") == ALL - {"own"}
+
+
+def test_the_reaper_gets_the_own_files_and_none_that_others_need(pair):
+    atlas, _ = pair
+    mirror(atlas, C, locked=False)  # the only rule of the files that stay
+    locked, record = mirror(atlas, OWN), taking(atlas, C)
+    confirmed = record.confirm_deletion()
+    record.withdraw("", with_content=True)
+    assert (record.delete_files(confirmed), deleted(atlas)) == ((1, (locked,)), {"d--old"})
+    atlas.edit("UPDATE rules SET locked = false")
+    assert (record.delete_files(record.confirm_deletion()), deleted(atlas)) == ((1, ()), {"own"})
+    assert sorted(atlas.query("SELECT name, lock_cnt FROM replicas")) == [("common", 1), ("open", 1)]
+
+
+def test_the_reaper_can_take_the_last_file_of_a_record(pair):
+    atlas, _ = pair
+    atlas.publish_dataset("atlas", "whole", files=1)
+    atlas.work()
+    record = taking(atlas, Did("atlas", "whole"))
+    record.withdraw("", with_content=True)
+    record.delete_files(record.confirm_deletion())
+    assert deleted(atlas) == {"whole.f0"}
+    assert atlas.query("SELECT 1 FROM replicas WHERE name = 'whole.f0'") == []
+
+
+def test_a_moved_doi_stays_with_the_successor_also_at_a_holder(pair):
+    atlas, cms = pair
+    atlas.set_open_data(*E.names, doi="10.5072/e")
+    settle(pair)
+    mirror(cms, E)
+    taking(atlas, E).withdraw("", with_content=False)
+    settle(pair)
+    atlas.edit("DELETE FROM dids_opendata_doi")
+    atlas.publish_dataset("atlas", "next", doi="10.5072/e")
+    for step in (lambda: None, taking(atlas, E).undo):
+        step()
+        settle(pair)
+        assert [at.query("SELECT name FROM dids_opendata_doi") for at in pair] == [[("next",)]] * 2
+    assert cms.conflicts() == {}

@@ -1,0 +1,168 @@
+"""Changes a folder and a document at random, and runs the commands of the curator's page.
+
+The model is what the curator has confirmed last. A reader at a peer must get exactly that.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import closing
+from itertools import count
+
+import pytest
+from hypothesis import HealthCheck, Phase, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
+from rucio.client import Client
+
+from nsync.client.upload_requests import UploadRequests
+from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import Did
+from nsync.curation.taking_back import TakingBack
+from nsync.instance.dialogue import Dialogue
+from tests.bridge.web.test_upload_records import PRIVATE, RSE, SCOPE, contents_of, planted, pytestmark, run, site
+from tests.support.databases.instances import settle
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.plugins.repetitions import times
+from tests.support.web.guest_server import serving, tell_of_node
+
+__all__ = ["pytestmark", "site"]
+
+SECRETS = ("sub/.env", ".git/config")
+PATHS = st.sampled_from(("a", "sub/b c", "x" * 225, *SECRETS))
+TEXTS = st.sampled_from(("aca", "bab", "longer"))  # the first two have the same Adler-32
+STEPS = st.sampled_from((None, None, "register", "write_record"))
+NUMBERS = count()
+
+
+@pytest.fixture(scope="module")
+def cms(postgres_server, rucio_on_postgres):
+    with postgres_server.database(template=rucio_on_postgres) as url, closing(PostgresInstance(url, "cms")) as made:
+        made.move_disk()
+        yield made
+
+
+def interrupt(*_):
+    raise KeyboardInterrupt
+
+
+class RecordLife(RuleBasedStateMachine):
+    def __init__(self, site, cms):
+        super().__init__()
+        self.site, self.cms, self.home = site, cms, site.directory / f"curator{next(NUMBERS)}"
+        self.folder = planted(self.home / "data", {"README": "stays", "a": "aca"})
+        self.drafted, self.public, self.title = None, {}, "First"
+
+    @initialize(scope=st.sampled_from((SCOPE, PRIVATE)))
+    def begin(self, scope):
+        self.rename(scope)
+        self.upload()
+
+    def rename(self, scope):
+        self.did, self.drafted = Did(scope, f"life{next(NUMBERS)}"), None
+        self.doi = f"10.5072/{self.did.name}"
+
+    @rule(path=PATHS, text=st.none() | TEXTS, interrupted=STEPS)
+    def change_a_file(self, path, text, interrupted=None):
+        if text is None:
+            (self.folder / path).unlink(missing_ok=True)
+        else:
+            planted(self.folder, {path: text})
+        self.upload(interrupted=interrupted)
+
+    @rule(title=st.sampled_from(("First", "Second")), publish=st.booleans())
+    def change_the_document(self, title, publish):
+        self.title = title
+        self.upload(publish, with_folder=False)
+
+    @rule(interrupted=STEPS)
+    def publish(self, interrupted=None):
+        self.upload(True, interrupted=interrupted)
+
+    def upload(self, publish=False, with_folder=True, interrupted=None):
+        """Runs the command, and follows the advice of each refusal."""
+        (self.home / "record.json").write_text(json.dumps({"title": self.title}))
+        options = ["--yes", "--document", self.home / "record.json", *(["--publish"] if publish else [])]
+        for _ in range(7):
+            with pytest.MonkeyPatch.context() as patch:
+                if interrupted:
+                    patch.setattr(UploadRequests, interrupted, interrupt)
+                done = run(*options, "--doi", self.doi, self.did, *([self.folder] if with_folder else []))
+            said = str(done.exception)
+            if done.exit_code == 0 or "Aborted" in done.stderr:
+                break
+            if option := re.search(r"(?<=add )--[a-z-]+|--skip", said):
+                options.append(option[0])
+            elif "name its folder too" in said:
+                with_folder = True
+            else:
+                assert (self.did in self.public, "another name" in said) == (True, True), said
+                self.rename(self.did.scope)
+        else:
+            pytest.fail(f"the advice does not work: {said}")
+        if done.exit_code == 0 and with_folder:
+            self.drafted = {path: text for path, text in contents_of(self.folder).items() if path not in SECRETS}
+        if done.exit_code == 0 and "--publish" in options:
+            self.public[self.did] = (self.title, self.doi, self.drafted)
+        self.compare()
+
+    @precondition(lambda self: self.did in self.public)
+    @rule(is_undone=st.booleans())
+    def withdraw_and_publish_a_successor(self, is_undone):
+        old, (title, doi, files) = self.did, self.public.pop(self.did)
+        Client().update_opendata_did(scope=old.scope, name=old.name, state="suspended")
+        taking_back = TakingBack(self.site.atlas.bridge, [old], Dialogue())
+        taking_back.withdraw("", with_content=True)
+        self.compare()
+        assert [name for name in self.cms.names(old.scope) if f"{old.name}--" in name] == []
+        self.rename(old.scope)
+        self.doi = doi
+        self.publish()
+        if is_undone:
+            Client().update_opendata_did(scope=old.scope, name=old.name, state="public")
+            taking_back.undo()
+            self.public[old] = (title, None, files)
+            self.compare()
+
+    def compare(self):
+        self.site.atlas.now_ms = self.cms.now_ms = wall_ms()
+        settle([self.site.atlas, self.cms])
+        with serving(self.cms) as reader:
+            tell_of_node()
+            for did in {self.did, *self.public}:
+                assert self.read(reader, did) == self.public.get(did)
+
+    def read(self, reader, did):
+        named = {"scope": did.scope, "name": did.name}
+        record, listed = (reader.get(f"/nsync/public/{path}", query_string=named) for path in ("record", "files"))
+        if record.status_code == 404:
+            return None
+        storage = self.site.dav.directory / RSE / did.scope
+        files = {file["path"]: (storage / file["name"]).read_text() for file in listed.json["files"]}
+        assert len(files) == len(listed.json["files"])
+        return record.json["title"], record.json["doi"], files
+
+
+@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+def test_the_whole_life_of_a_record(site, cms, scope):
+    life = RecordLife(site, cms)
+    life.begin(scope)
+    for path, text in (("a", "bab"), ("sub/.env", "aca"), ("a", None), ("a", "aca"), ("x" * 225, "aca")):
+        life.change_a_file(path, text)
+    life.change_a_file("x" * 225, "bab", "write_record")
+    life.change_the_document("First", publish=True)
+    life.change_the_document("Second", publish=False)
+    life.withdraw_and_publish_a_successor(is_undone=True)
+    assert len(life.public) == 2
+
+
+def test_random_lives(site, cms):
+    limits = settings(
+        max_examples=times(3, 40),
+        stateful_step_count=8,
+        deadline=None,
+        phases=[Phase.generate],
+        suppress_health_check=list(HealthCheck),
+    )
+    run_state_machine_as_test(lambda: RecordLife(site, cms), settings=limits)
