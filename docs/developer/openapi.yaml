@@ -97,7 +97,7 @@ paths:
           in: query
           schema: {type: string, maxLength: 4000}
           description: Words that a record must all have, with the same operators as `nsync query --text`. A DOI counts as `doi`.
-        - &facet_experiment {name: facet.experiment, in: query, schema: {type: string}, description: 'A value that a record must have. Letter case and spaces are ignored, in all facets.'}
+        - &facet_experiment {name: facet.experiment, in: query, schema: {type: string}, description: 'A value that a record must have. Letter case and spaces are ignored, in all facets. Repeat a parameter to accept up to 50 values.'}
         - &facet_type {name: facet.type, in: query, schema: {type: string}}
         - &facet_year {name: facet.year, in: query, schema: {type: string}}
         - &facet_energy {name: facet.energy, in: query, schema: {type: string}}
@@ -105,6 +105,9 @@ paths:
         - &facet_collision {name: facet.collision, in: query, schema: {type: string}}
         - &facet_category {name: facet.category, in: query, schema: {type: string}}
         - {name: counts, in: query, schema: {type: string, enum: ['true', 'false'], default: 'false'}, description: Adds `counts` to the answer.}
+        - {name: closest, in: query, schema: {type: string, enum: ['true', 'false'], default: 'false'}, description: Adds up to ten close hits to a first page that is not full.}
+        - {name: excerpts, in: query, schema: {type: string, enum: ['true', 'false'], default: 'false'}, description: Adds `excerpt` to each hit.}
+        - {name: order, in: query, schema: {type: string, enum: [newest]}, description: Lists the newest records first. Not with words in `text`.}
         - {name: filters, in: query, schema: {type: string, maxLength: 4000}, description: 'On shared metadata, and on keys of the document.'}
         - {name: doi, in: query, schema: {type: string}, description: 'In any letter case, also as a link.'}
         - {name: record_id, in: query, schema: {type: string, pattern: '^[0-9]{0,19}$'}}
@@ -126,6 +129,7 @@ paths:
                   next: &next {type: string, nullable: true, description: Null on the last page.}
                   notes: {type: array, items: {type: string}, description: Notices about missing records and about words that were not searched for as typed. Show them to the user.}
                   changes_pending: {type: array, items: {type: string}, description: The homes of the records that are left out because they are outdated at this member. Absent if there are none.}
+                  corrected: {type: object, additionalProperties: {type: string}, description: The word that close hits have in the place of each mistyped one.}
                   counts: {$ref: '#/components/schemas/counts'}
                   tombstone: {$ref: '#/components/schemas/tombstone'}
         default: {$ref: '#/components/responses/error'}
@@ -450,6 +454,8 @@ components:
         length: {type: integer, nullable: true, description: The number of files. A search has Rucio's figure; a record counts those that are listed.}
         bytes: {type: integer, nullable: true}
         facets: {type: object, additionalProperties: {type: array, items: {type: string}}, description: The values of each facet. Only a search has them.}
+        lacks: {type: array, items: {type: string}, description: 'Only for a hit that is not exact. The words that it lacks, or none if it spells them differently.'}
+        excerpt: {type: string, description: 'The start of the description, as plain text.'}
     counts:
       type: object
       required: [hits, capped, facets]

@@ -1219,7 +1219,6 @@ PAGE_NEVER_RAN_AND_PARKED = (
     "the node is not running (it has never run here): start it with 'nsync serve' · to do: N facts are parked"
 )
 PAGE_NODE_DOWN = "the node is not running (last seen N s ago): start it with 'nsync serve' · "
-PAGE_NOT_SEARCHED_FOR = "Not searched for: {}"
 PAGE_ONE_PEER_SILENT = (
     "running · 1 of 2 peers answers, belle2 has been silent for N s · 6 public datasets, not all complete"
 )

@@ -136,9 +136,22 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
         line.get("doi") and f"doi:{line['doi']}",
         "" if record_id is None else f"record {record_id}",
         _facet_values(line) if is_terminal else "",
+        _guess_cell(line),
         line.get("title"),
     )
     return tuple(str(cell or "") for cell in cells)
+
+
+def print_close(hits: Iterable[_Line]) -> None:
+    """Prints close hits on stderr, where no program takes them for an answer."""
+    for hit in hits:
+        click.echo(printable("  ".join(["", did_of(hit), _guess_cell(hit), hit["title"] or ""])), err=True)
+
+
+def _guess_cell(line: _Line) -> str:
+    if not isinstance(lacks := line.get("lacks"), list):
+        return ""
+    return f"(without {', '.join(map(str, lacks))})" if lacks else "(spelt differently)"
 
 
 def _size_cell(byte_count: Any, is_terminal: bool) -> str:

@@ -160,7 +160,7 @@ def test_a_facet_finds_each_spelling_of_a_value(connection, spelt, facet, values
 
 
 def test_what_is_not_searched_for_is_named():
-    ignored = {"the muon": "the", "(mu | e)": "( | )", "mu OR": "OR", "mu OR -e": "OR", "*muon - pt>20": "* - >"}
+    ignored = {"the (mu | e)": "( | )", "mu OR": "OR", "mu OR -e": "OR", "*muon - pt>20": "* - >"}
     for text, named in ignored.items():
         assert search_text.parse(text).notes == (messages.NOT_SEARCHED_FOR.format(named),)
     notes = [note for text in TYPED for note in search_text.parse(text).notes]

@@ -133,7 +133,7 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
     expect(page.get_by_label(messages.PUBLIC_SEARCH_LABEL)).to_be_focused()
     page.keyboard.type("double MU 2012\n")
     expect(page.locator(".results h3")).to_have_text([TITLE, "all"])  # its container has its name
-    for key in ("Tab", "Enter", *["Tab"] * 5, "Enter"):  # skip, both fields, the button, the facets, the result
+    for key in ("Tab", "Enter", *["Tab"] * 4, "Enter"):  # skip, the field, the button, the facets, the result
         page.keyboard.press(key)
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
     expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
@@ -197,19 +197,20 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
 def test_facets_narrow_a_search_and_stay_text(page, width):
     page.set_viewport_size({"width": width, "height": 740})
     page.goto("./")
-    expect(page.locator("#hits")).to_have_text(re.compile("^[0-9]{2} records$"))
+    expect(page.locator("#hits")).to_have_text(re.compile("^[0-9]{2} records, newest first$"))
     expect(page.get_by_role("link", name="Narrow the search")).to_be_visible(visible=width == 375)
     page.locator("#facets").get_by_role("link", name=HOSTILE).click()
     expect(page.locator("#hits")).to_have_text("1 record")
     expect(page.locator(".values")).to_have_text(HOSTILE)
-    expect(page.locator("#facets li")).to_have_text([f"{HOSTILE} 1"])
+    expect(page.locator("#facets li:has([aria-current])")).to_have_text([f"{HOSTILE} 1"])
     assert page.locator("img, script").count() == 0 and page.evaluate("document.documentElement.scrollWidth") == width
     page.get_by_role("searchbox").fill("the series")
     page.get_by_role("button", name="Search").click()
     expect(page.get_by_role("heading", name=messages.NO_PUBLIC_RECORD_MATCHES)).to_be_visible()
     page.get_by_role("link", name="Remove Experiment").click()
     expect(page.locator("#hits")).to_have_text(f"{SERIES} records")
-    expect(page.get_by_role("note")).to_have_text(messages.PAGE_NOT_SEARCHED_FOR.format("the"))
+    expect(page.get_by_role("note")).to_have_count(0)
+    assert page.locator(".results h3").first.bounding_box()["y"] < 740 / 2
 
 
 def test_the_sitemap_has_the_canonical_address_of_a_hostile_name(client, page):

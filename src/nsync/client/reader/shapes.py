@@ -47,7 +47,12 @@ COUNTS = {
 TOMBSTONE = {**_DID, "doi": _TEXT, "reason": str, "datacite": dict}
 ANSWERS: dict[str, Json] = {
     "instances": {"instances": [{"name": str, "rucio": _TEXT, "me": bool}]},
-    "records": {"records": [SUMMARY], "next": _TEXT, "tombstone?": TOMBSTONE, "changes_pending?": [str]},
+    "records": {
+        "records": [{**SUMMARY, "lacks?": [str]}],
+        "next": _TEXT,
+        "tombstone?": TOMBSTONE,
+        "changes_pending?": [str],
+    },
     "record": {**RECORD, "file?": FILE},
     "lookup": {"record?": {**RECORD, "files?": [FILE]}},
     "files": {"files": [FILE], "next": _TEXT},

@@ -34,7 +34,7 @@ _DELETE_WORDS = text(f"DELETE FROM {WORDS} WHERE rowid = :id")  # noqa: S608 - c
 _ADD_WORDS = text(f"REPLACE INTO {WORDS} (rowid, {', '.join(RANKS)}) VALUES (:id, :{', :'.join(RANKS)})")  # noqa: S608
 _LACKS_FACETS = ~_ROW.facets.contains(f'"{FACETS[-1]}":')
 """A row names each facet that its release knew, also without values. New facets come last."""
-_NUMBERS = ("id", "title_chars", "record_id")
+_NUMBERS = ("id", "title_chars", "record_id", "published_s")
 
 
 def _adding(sql: KeyedSql) -> str:
@@ -190,7 +190,14 @@ def _add(catalogue: Catalogue, records: Mapping[Did, DidEntry]) -> None:
     is_postgresql = connection.dialect.name == "postgresql"
     for some in chunks(sorted(records), PART_RECORDS):
         published = as_published(catalogue, {did: records[did] for did in some})
-        rows = [row_of(did, published[did], _children(catalogue, did, records), is_postgresql) for did in some]
+        shared_s = {
+            did: min((claim.stamp.ms for claim in about.claims), default=0) // 1000
+            for did, about in catalogue.about(some).items()
+        }
+        rows = [
+            row_of(did, published[did], _children(catalogue, did, records), shared_s[did], is_postgresql)
+            for did in some
+        ]
         _ADD.run(connection, [[row[column.name] for column in _ROW] for row in rows])
         if not is_postgresql:
             connection.execute(_ADD_WORDS, rows)

@@ -22,7 +22,7 @@ from nsync.store.records.full_text import facet_word, has
 from nsync.store.schema.records import RANKS
 
 _ROW = schema.record.c
-_CURSOR = re.compile(r"([0-2])\.([0-9]{1,4})\.([^:]*):(.*)", re.DOTALL)
+_CURSOR = re.compile(r"([0-2])\.([0-9]{1,12})\.([^:]*):(.*)", re.DOTALL)
 
 
 class Cursor(NamedTuple):
@@ -30,6 +30,7 @@ class Cursor(NamedTuple):
 
     rank: int = 0
     title_chars: int = 0
+    """In the list of the newest records, the time of its publication instead."""
     scope: str = ""
     name: str = ""
 
@@ -61,6 +62,21 @@ def page(
             last = rows[limit - 1]
             return rows[:limit], Cursor(ranks[limit - 1], last.title_chars, last.scope, last.name)
     return rows, None
+
+
+def newest(
+    connection: Connection, query: Select[Any], after: Cursor, limit: int
+) -> tuple[list[Row[Any]], Optional[Cursor]]:
+    """Does the same without words, for the newest records first."""
+    order = (_ROW.published_s, _ROW.scope, _ROW.name)
+    if after.name:
+        query = query.where(tuple_(*order) < tuple_(*map(literal, (after.title_chars, after.scope, after.name))))
+    query = query.add_columns(_ROW.published_s).order_by(*(column.desc() for column in order))
+    rows = list(connection.execute(query.limit(limit + 1)))
+    if len(rows) <= limit:
+        return rows, None
+    last = rows[limit - 1]
+    return rows[:limit], Cursor(0, last.published_s, last.scope, last.name)
 
 
 def _in_rank(connection: Connection, query: Select[Any], text: SearchText, rank: int, after: Cursor) -> Select[Any]:
@@ -95,6 +111,6 @@ def has_text(connection: Connection, text: SearchText, rank: str = RANKS[-1]) ->
     return and_(true(), *conditions)
 
 
-def has_facet(connection: Connection, facet: str, value: str) -> ColumnElement[bool]:
-    """Returns the condition that a record has a value in a facet."""
-    return has(connection, RANKS[0], [[Spelling((facet_word(facet, value),))]])
+def has_facet(connection: Connection, facet: str, *values: str) -> ColumnElement[bool]:
+    """Returns the condition that a record has one of some values in a facet."""
+    return has(connection, RANKS[0], [[Spelling((facet_word(facet, value),)) for value in values]])

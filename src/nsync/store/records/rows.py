@@ -3,7 +3,9 @@ that both databases take, since an error here would stop a log."""
 
 from __future__ import annotations
 
+import calendar
 import json
+import re
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
@@ -15,7 +17,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attribute, Did, did_of
-from nsync.records import doi, facets, markup
+from nsync.records import doi, excerpts, facets, markup
 from nsync.records.authors import creators_of
 from nsync.records.citation import CITED_KEYS
 from nsync.records.description import RecordKeys, describe
@@ -29,6 +31,8 @@ TITLE_CHARS_MAX = 1000
 PATH_BYTES_MAX = 48
 """Up to which length the index has the path to a value as it is. It has the digest of a longer one,
 since a document can have 400 000 values below one long key."""
+
+_DATE = re.compile(r"(?<![0-9])([12][0-9]{3})(?:-(0[1-9]|1[0-2])(?:-([0-3][0-9]))?)?(?![0-9])")
 
 
 def document_of(entry: DidEntry) -> dict[str, Any]:
@@ -69,9 +73,9 @@ def id_of(did: Did) -> int:
     return int.from_bytes(blake2b(str(did).encode(), digest_size=8).digest(), "big", signed=True)
 
 
-def row_of(did: Did, entry: DidEntry, children: Iterable[str], is_postgresql: bool) -> dict[str, Any]:
+def row_of(did: Did, entry: DidEntry, children: Iterable[str], shared_s: int, is_postgresql: bool) -> dict[str, Any]:
     """Returns the value of each column. `children` are the names in a container. JSON is text, and
-    words are in the form of `full_text.stored`."""
+    words are in the form of `full_text.stored`. `shared_s` is when the DID was first shared."""
     document, metadata = document_of(entry), metadata_of(entry)
     description, keys = describe(document, metadata), RecordKeys(document, metadata)
     title = description.title.replace("\0", "")[:TITLE_CHARS_MAX]
@@ -108,7 +112,19 @@ def row_of(did: Did, entry: DidEntry, children: Iterable[str], is_postgresql: bo
         "key_words": key_words,
         "all_words": full_text.stored(words.so_far(), is_postgresql),
         "facets": written(its_facets),
+        "excerpt": excerpts.start_of(description.abstract),
+        "published_s": _published_s(keys, shared_s),
     }
+
+
+def _published_s(keys: RecordKeys, shared_s: int) -> int:
+    """Returns the end of the day or year that a record states, or when it was shared if that is
+    earlier. So imported records keep their age, and no date in the future keeps one on top."""
+    for text in map(keys.line, ("date_published", "year")):
+        if date := _DATE.search(text):
+            year, month, day = int(date[1]), int(date[2] or 12), int(date[3] or 31)
+            return max(0, min(shared_s, calendar.timegm((year, month, day, 23, 59, 59))))
+    return shared_s
 
 
 def _file_names(document: dict[str, Any]) -> Iterator[str]:

@@ -113,9 +113,9 @@ def _arguments(*allowed: str) -> Mapping[str, str]:
     for key in args:
         if key not in allowed:
             raise InvalidObject(f"there is no parameter {key[:30]!r}; there are {', '.join(allowed) or 'none'}")
-        if len(args.getlist(key)) > 1:
+        if len(args.getlist(key)) > 1 and key not in records.FACET_PARAMETERS:
             raise InvalidObject(f"the parameter {key} is given twice")
-    return args.to_dict()
+    return args
 
 
 def _did(args: Mapping[str, str]) -> tuple[str, str]:

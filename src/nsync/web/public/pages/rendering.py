@@ -29,9 +29,9 @@ HEADERS = {
 """Forbids scripts, and all that would be loaded. The page has the origin of Rucio's server."""
 
 
-def search_link(**args: str) -> str:
+def search_link(**args: Any) -> str:
     """Returns the link to a search. Links are relative, so they hold below any prefix."""
-    return f"./?{urlencode({key: value for key, value in args.items() if value})}".rstrip("?")
+    return f"./?{urlencode({key: value for key, value in args.items() if value}, doseq=True)}".rstrip("?")
 
 
 def grouped(count: int) -> str:
