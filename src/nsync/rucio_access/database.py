@@ -23,7 +23,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key
 from nsync.errors import ConfigError
-from nsync.rucio_access.host import release, rows_release
+from nsync.rucio_access.host import late, release, rows_release
 from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_access.tables import private_values, scope_names
 from nsync.rucio_access.tables.private_values import PrivateKeys
@@ -188,6 +188,7 @@ class RucioDatabase:
     @contextmanager
     def writing(self) -> Iterator[RucioTransaction]:
         """Begins a transaction for settings and for nsync's own tables. An error rolls it back."""
+        late.load()
         with self._sessions.begin() as session:
             begin_writing(session.connection())
             require_charter(session.connection(), self.charter)
@@ -204,6 +205,7 @@ class RucioDatabase:
         `changes_charter`: it may put another charter in effect, so it does not check that this
         process knows the present one.
         """
+        late.load()
         with self._in_one_moment() as session:
             begin_writing(session.connection(), snapshot)  # the session's transaction, which it then commits
             if not changes_charter:
@@ -226,6 +228,7 @@ class RucioDatabase:
         """Begins a transaction on PostgreSQL that writes Rucio's rows as its users do, without the
         write lock. It waits for other imports, and then sees one snapshot. An error rolls it back.
         """
+        late.load()
         with self._in_one_moment() as session:
             session.connection().exec_driver_sql(f"{_BEGIN_UNLOCKED}; {_WAIT_FOR_IMPORTS}; {lock_waits.limit()}")
             tx = self._transaction(session)
@@ -236,6 +239,7 @@ class RucioDatabase:
     def previewing(self, otherwise: str) -> Iterator[RucioTransaction]:
         """Begins a transaction that may write rows but no log, and is always rolled back. Only on
         SQLite does it take the write lock. Raises ConfigError as `writing_known_rucio` does."""
+        late.load()
         with self._in_one_moment() as session:
             connection = session.connection()
             if connection.dialect.name == "postgresql":

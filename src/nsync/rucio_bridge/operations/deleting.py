@@ -6,14 +6,13 @@ from collections.abc import Collection
 from typing import Any, Callable, NamedTuple
 
 from rucio.common.types import InternalScope
-from rucio.core import rule as rules
-from rucio.core.rse import get_rse_name
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OBSOLETE
 from sqlalchemy import exists, select, tuple_, update
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.host import late
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.store.sql.queries import chunks
@@ -55,18 +54,18 @@ def _end_rules(database: RucioDatabase, part: Collection[Did], deleted: Collecti
             for lock in tx.session.scalars(select(_LOCK).filter_by(rule_id=rule.id)).all():
                 if Did(swapped(lock.scope.external), lock.name) not in deleted:
                     _protect(tx, rule, lock)
-            rules.delete_rule(rule.id, session=tx.session)
+            late.rule.delete_rule(rule.id, session=tx.session)
 
 
 def _protect(tx: RucioTransaction, rule: Any, lock: Any) -> None:
     """Gives a file that stays a rule of its own, in the place of its collection's."""
-    did, rse = {"scope": lock.scope, "name": lock.name}, get_rse_name(lock.rse_id, session=tx.session)
+    did, rse = {"scope": lock.scope, "name": lock.name}, late.rse.get_rse_name(lock.rse_id, session=tx.session)
     same = {"account": rule.account, "rse_expression": rse, "copies": 1}
     if (own := tx.session.scalar(select(_RULE).filter_by(**did, **same))) is not None:
         own.expires_at = max(own.expires_at, rule.expires_at) if own.expires_at and rule.expires_at else None
         return
     plain = {"grouping": "NONE", "weight": None, "lifetime": None, "locked": False, "subscription_id": None}
-    (rule_id,) = rules.add_rule(
+    (rule_id,) = late.rule.add_rule(
         [did], **same, **plain, ignore_account_limit=True, ignore_availability=True, session=tx.session
     )
     tx.session.execute(update(_RULE).filter_by(id=rule_id).values(expires_at=rule.expires_at))
