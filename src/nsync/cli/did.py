@@ -144,7 +144,7 @@ def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Opt
         if why == library.taking_back.IN_SHARED_SCOPE:
             click.echo(f"to take that too, run: nsync did withdraw --with-content {join(map(str, dids))}")
     if deleted is not None:
-        click.echo(f"Rucio's reaper now deletes {counted(deleted.replicas, 'replica')}, if it runs for their RSEs")
+        click.echo(f"Rucio's reaper now deletes {counted(deleted.replicas, 'replica')}, which no undo brings back")
 
 
 def _print_undone(did: str, result: Withdrawn) -> None:

@@ -96,6 +96,9 @@ def test_the_reaper_gets_the_own_files_and_none_that_others_need(pair):
     atlas, _ = pair
     mirror(atlas, C, locked=False)  # the only rule of the files that stay
     locked, record = mirror(atlas, OWN), taking(atlas, C)
+    with pytest.raises(ConfigError, match="--state suspended atlas:c"):
+        record.confirm_deletion()
+    atlas.set_open_data(*C.names, OpenDataDIDState.SUSPENDED)
     confirmed = record.confirm_deletion()
     record.withdraw("", with_content=True)
     assert (record.delete_files(confirmed), deleted(atlas)) == ((1, (locked,)), {"d--old"})
@@ -104,15 +107,21 @@ def test_the_reaper_gets_the_own_files_and_none_that_others_need(pair):
     assert sorted(atlas.query("SELECT name, lock_cnt FROM replicas")) == [("common", 1), ("open", 1)]
 
 
-def test_the_reaper_can_take_the_last_file_of_a_record(pair):
+def test_a_private_draft_is_deleted_and_its_name_stays_private(pair):
     atlas, _ = pair
-    atlas.publish_dataset("atlas", "whole", files=1)
+    draft = Did("atlas.private", "draft")
+    atlas.add_files(draft.scope, ["f"])
+    atlas.add_did(*draft.names)
+    atlas.add_open_data(*draft.names)
+    atlas.attach(*draft.names, [(draft.scope, "f"), OWN.names])
+    atlas.detach(*draft.names, [OWN.names])
     atlas.work()
-    record = taking(atlas, Did("atlas", "whole"))
+    record, frames = taking(atlas, draft), atlas.frames()
+    confirmed = record.confirm_deletion()
     record.withdraw("", with_content=True)
-    record.delete_files(record.confirm_deletion())
-    assert deleted(atlas) == {"whole.f0"}
-    assert atlas.query("SELECT 1 FROM replicas WHERE name = 'whole.f0'") == []
+    record.delete_files(confirmed)
+    assert record.staying() == {OWN: "was detached from atlas.private:draft before"}
+    assert (deleted(atlas), atlas.frames()) == ({"f"}, frames)
 
 
 def test_a_moved_doi_stays_with_the_successor_also_at_a_holder(pair):

@@ -300,6 +300,16 @@ def test_a_guest_without_publish_sets_no_key_of_a_published_citation(mixed, key)
     )
 
 
+def test_a_guest_lets_no_published_file_expire(mixed):
+    guest = Shell(mixed, GUEST)
+    guest.prepare("did add {s}:{n} --type dataset", lines.OWN_DATASET, "did update {s}:{n} --close")
+    Shell(mixed, LOCAL).prepare(
+        *(f"opendata did {verb} {{s}}:{guest.new}" for verb in ("add", "update --state public"))
+    )
+    guest.prepare("rule add {s}:{n}.txt --copies 1 --rses LENT --lifetime 5")
+    assert mixed.atlas.query(f"SELECT 1 FROM rules WHERE name = '{guest.new}.txt' AND expires_at IS NULL")
+
+
 def test_a_guest_takes_back_nothing_of_others(mixed: StockClient) -> None:
     shell = Shell(mixed, GUEST)
     for line in ("did content remove --from-did {s}:open {s}:open.f0", "did metadata unset {s}:open --key colour"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -116,9 +117,26 @@ def test_a_plain_upload_only_warns(checkout, caplog):
     ],
 )
 def test_patterns_mean_what_they_mean_to_git(run, tmp_path, patterns):
+    (run / "a").unlink()
+    (run / "a").touch()
     git = ["git", f"--git-dir={tmp_path / 'git'}", "--work-tree=."]
     subprocess.run([*git, "init", "--quiet"], check=True)
     listed = subprocess.check_output(
         [*git, "ls-files", "--others", *(f"--exclude={pattern}" for pattern in patterns)], text=True
     )
     assert names(None, FileChoice(patterns), in_record=()) == set(listed.split())
+
+
+def test_what_is_left_out_comes_in_by_no_other_name(run, checkout):
+    header = "-----BEGIN PRIVATE KEY-----"
+    texts = {
+        "k.yaml": f"key: |\n  {header}\n",
+        "k.json": json.dumps(f"{header}\n{'A' * 64}"),
+        "code.py": f"HEAD = '{header}'",
+        "prive\u0301": "",
+    }
+    for name, text in texts.items():
+        (run / name).write_text(text)
+    assert names(lambda *_: None, FileChoice(["./raw/", "priv\xe9"]), in_record=()) == {".a", "ca.pem", "code.py"}
+    with pytest.raises(UploadRefused, match="version control"):
+        find([".git/config"], None, in_record=())

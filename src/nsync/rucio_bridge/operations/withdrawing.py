@@ -54,15 +54,22 @@ class Withdrawn(NamedTuple):
     """Tells whether something that it contains is shared."""
 
 
-def check(database: RucioDatabase, publisher: Publisher, dids: Collection[Did], is_undo: bool) -> None:
+def check(
+    database: RucioDatabase, publisher: Publisher, dids: Collection[Did], is_undo: bool, even_private: bool = False
+) -> None:
     """Raises ConfigError if one of several DIDs would be refused, before the first is changed."""
     with database.reading() as tx:
         for did in dids:
             _require_right(tx, publisher, did)
-            (_require_withdrawn if is_undo else _require_known)(tx, did)
+            if is_undo:
+                _require_withdrawn(tx, did)
+            else:
+                _require_known(tx, did, even_private)
 
 
-def _require_known(tx: RucioTransaction, did: Did) -> None:
+def _require_known(tx: RucioTransaction, did: Did, even_private: bool) -> None:
+    if even_private and tx.rows.read_states([did]):
+        return
     if not withdrawn.among(tx.connection, [did]) and not withdrawals.was_shared(tx.catalogue, did):
         raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
 
@@ -74,17 +81,23 @@ def _require_withdrawn(tx: RucioTransaction, did: Did) -> None:
 
 
 def withdraw(
-    database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info, reason: str = ""
+    database: RucioDatabase,
+    publisher: Publisher,
+    did: Did,
+    now_ms: int,
+    tell: Tell = LOG.info,
+    reason: str = "",
+    even_private: bool = False,
 ) -> Withdrawn:
     """Publishes that `did` is withdrawn, and keeps it out. It may have left the shared namespace
-    before. Raises ConfigError."""
+    before, or with `even_private` never have been in it. Raises ConfigError."""
     if not withdrawals.is_reason(reason):
         raise ConfigError(f"a reason must be one line of at most {withdrawals.REASON_CHARS_MAX} printable characters")
 
     def begin(tx: RucioTransaction) -> None:
         """Lists the DID as withdrawn, so that the drain retracts it, and publishes the first
         part."""
-        _require_known(tx, did)
+        _require_known(tx, did, even_private)
         _list(tx, [did], now_ms)
         if _is_inherited(tx, did):
             _hide_inherited(tx, did)
@@ -111,8 +124,9 @@ def withdraw_content(
 
     def begin(root: Did, dids: Collection[Did], tx: RucioTransaction) -> None:
         _list(tx, dids, now_ms)
-        reason = next((stated.reason for stated in withdrawals.of(tx.catalogue, [root]).values()), "")
-        statements = [withdrawals.statement(did, reason, is_finished=True, within=root) for did in dids]
+        stated = withdrawals.of(tx.catalogue, [root]).get(root)
+        reason, within = ("", None) if stated is None else (stated.reason, root)  # no log gets a private name
+        statements = [withdrawals.statement(did, reason, is_finished=True, within=within) for did in dids]
         publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
 
     with database.reading() as tx:

@@ -2,7 +2,8 @@
 
 Rucio counts the locks of rules, and `rucio upload` into an existing dataset makes none. So the
 server makes a rule for each replica that she has completed without one. That rule ends when one of
-her own locks the replica, so that her lifetime holds and nothing is counted twice.
+her own locks the replica, so that her lifetime holds and nothing is counted twice. It stays for a
+published file, which `write` must not let expire.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from sqlalchemy import ColumnElement, exists, func, select
 from sqlalchemy.orm import aliased
 
 from nsync.rucio_access.host import release
+from nsync.web.guests.record_uploads import any_is_published
 from nsync.web.guests.rights import Call, DidName, conditions_for, dids_in, objects_in
 from nsync.web.guests.taking_back import with_ancestors
 from nsync.web.uploads.rows import RULE
@@ -68,7 +70,9 @@ def after_adding(call: Call) -> None:
     session, me = call.rights.session, call.rights.guest.account
     parts = call.body if isinstance(call.body, list) else call.body.get("attachments", [call.body])
     files = {did for part in parts if part.get("dids") for did in dids_in(part["dids"])}
-    of_server = select(_RULE.id).where(_RULE.account == me, _RULE.comments == COMMENT, ~_RULE.locked)
+    of_server = select(_RULE.id, _RULE.scope, _RULE.name).where(
+        _RULE.account == me, _RULE.comments == COMMENT, ~_RULE.locked
+    )
     other = aliased(_LOCK)
     is_replaced = exists().where(
         *(_LOCK.rule_id == _RULE.id, other.rule_id != _RULE.id, other.account == me),
@@ -79,8 +83,11 @@ def after_adding(call: Call) -> None:
         return
     _evaluate_her_rules(call, with_ancestors(session, files) - files)
     for query in queries:
-        for rule_id in session.scalars(query.where(is_replaced, _RULE.rse_expression.startswith("("))).all():
-            rules.delete_rule(rule_id, session=session)
+        for rule_id, scope, name in session.execute(
+            query.where(is_replaced, _RULE.rse_expression.startswith("("))
+        ).all():
+            if not any_is_published(session, with_ancestors(session, {DidName(scope.external, name)})):
+                rules.delete_rule(rule_id, session=session)
 
 
 def _evaluate_her_rules(call: Call, collections: set[DidName]) -> None:
