@@ -145,7 +145,8 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
 def print_close(hits: Iterable[_Line]) -> None:
     """Prints close hits on stderr, where no program takes them for an answer."""
     for hit in hits:
-        click.echo(printable("  ".join(["", did_of(hit), _guess_cell(hit), hit["title"] or ""])), err=True)
+        state = [SUSPENDED] if hit["state"] == SUSPENDED else []
+        click.echo(printable("  ".join(["", did_of(hit), *state, _guess_cell(hit), hit["title"] or ""])), err=True)
 
 
 def _guess_cell(line: _Line) -> str:
