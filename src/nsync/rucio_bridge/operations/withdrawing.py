@@ -105,7 +105,8 @@ def withdraw(
         was_shared = withdrawals.was_shared(tx.catalogue, did)
         statements = _new_statements(tx, did, reason, publisher.links_max) if was_shared else []
         publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
-        publisher.finish_withdrawals(tx, now_ms)
+        if not all(stated.is_finished for stated in withdrawals.of(tx.catalogue, [did]).values()):
+            publisher.finish_withdrawals(tx, now_ms)
 
     return _run(database, publisher, did, now_ms, begin, tell)
 

@@ -356,6 +356,10 @@ class Statements:
         """Returns the positions of the ops that are listed under `index_keys`."""
         return {LogPosition(*row) for row in self._index_rows("a.branch, a.seq", _AT_KEY, index_keys)}
 
+    def has_any_at(self, index_key: IndexKey) -> bool:
+        """Tells whether any op is listed under a key."""
+        return bool(self._index_rows("a.seq", _AT_KEY, [index_key], "LIMIT 1"))
+
     def _ops_at(self, index_keys: Collection[IndexKey]) -> Iterator[DecodedOp]:
         return (op for _, op in self.ops(self.at(index_keys)))
 

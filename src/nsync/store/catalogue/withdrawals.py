@@ -92,7 +92,7 @@ def covering(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, StatedWit
     Only the last collection of a DID counts. So a file that stayed in other open data after a
     withdrawal, and was lost there later, is a loss.
     """
-    if not dids or not catalogue.statements.at([_common_key(catalogue)]):
+    if not dids or not catalogue.statements.has_any_at(_common_key(catalogue)):
         return {}
     ancestry = _walk_up(catalogue, dids)
     shown = catalogue.entries(ancestry.dids) if ancestry.withdrawals else {}
