@@ -9,15 +9,18 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Sequence
 from hashlib import sha256
+from typing import TYPE_CHECKING
 
 from sqlalchemy import Connection
 
 from nsync.core.namespace.fields import OPENDATA, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.importing.writer.parts import ImportCase
-from nsync.importing.writer.writing import ImportWriter
 from nsync.rucio_access.tables import opendata
 from nsync.store.sql import named_values
+
+if TYPE_CHECKING:  # `nsync status` asks for the hidden items, and must not load Rucio's rules for that
+    from nsync.importing.writer.writing import ImportWriter
 
 
 def write(writer: ImportWriter, cases: Sequence[ImportCase], state: str) -> None:
