@@ -13,13 +13,13 @@ from tests.support.histories.members import template_for
 from tests.support.histories.replays import REPLAYS
 from tests.support.histories.search import Search
 from tests.support.histories.situations import SITUATIONS
+from tests.support.histories.verdicts import LONG, require_none
 from tests.support.histories.worlds import STARTS, WALKED, WORLDS
 from tests.support.plugins.repetitions import times
 
 EACH_ENCODING = pytest.mark.parametrize("is_bulk", [False, True], ids=["singly", "bulk"])
 WALKS = times(2, 14)
 """How many walks visit each world, with each encoding."""
-LONG = pytest.mark.long
 ALONE = {
     **{world: {"world": world, "is_bulk": False} for world in REPLAYS},
     "container to depth 2": {"world": "container", "depth": 2, "is_bulk": True},
@@ -30,12 +30,6 @@ ALONE = {
 
 def search_in(world, request, is_bulk=False):
     return Search(world, template_for(WORLDS[world], request), is_bulk)
-
-
-def require_none(failures):
-    """Fails at the first failure. A search yields the shortest one first."""
-    for failure in failures:
-        assert failure is None, str(failure)
 
 
 def verbs_of(*worlds):

@@ -7,26 +7,12 @@ from uuid import uuid4
 import pytest
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
-from rucio.core import replica, rule
-from rucio.core.rse import get_rse_id
 from werkzeug.wrappers import Response
 
 from tests.support import messages
+from tests.support.bridge.source_losses import necromancer, reaper
 
 FREELY = ("--max-removals", "100")
-
-
-def necromancer(site, scope, name):
-    with site.source.session() as session:
-        rse_id = get_rse_id(site.rse, session=session)
-        rule.update_rules_for_lost_replica(InternalScope(scope), name, rse_id, session=session)
-
-
-def reaper(site, scope, name):
-    with site.source.session() as session:
-        for rse in (site.rse, "DISK"):
-            files = [{"scope": InternalScope(scope), "name": name}]
-            replica.delete_replicas(get_rse_id(rse, session=session), files, session=session)
 
 
 def files_at_peer(site):

@@ -8,8 +8,8 @@ from nsync.core.namespace.keys import Did
 from nsync.importing.remote import remotes, rounds
 from nsync.rucio_bridge import parked
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
-from tests.bridge.remote.test_taking_back import FREELY, STRICTLY, attach, detach
 from tests.support.bridge.restoring import machines as machines
+from tests.support.bridge.source_changes import FREELY, STRICTLY, attach, detach
 from tests.support.databases.rucio_postgres import PostgresInstance
 
 

@@ -10,12 +10,12 @@ from werkzeug.wrappers import Response
 from nsync.cli.output import Terminal
 from nsync.importing.remote import suspensions
 from nsync.importing.writer.importer import Importer
-from tests.bridge.remote.test_lost_files import necromancer, reaper
 from tests.support import cli
 from tests.support.bridge.remote import cut
+from tests.support.bridge.source_changes import FREELY, STRICTLY, attach, detach
+from tests.support.bridge.source_losses import necromancer, reaper
 from tests.support.waiting import wait_until
 
-STRICTLY, FREELY = ("--max-removals", "0"), ("--max-removals", "100")
 RECORD = {"c", "d", "d.f0", "d.f1"}
 
 
@@ -24,16 +24,6 @@ def record(site):
     site.container("c", "d")
     site.run()
     assert site.readable() == RECORD
-
-
-def detach(site, parent, child):
-    site.source.detach(site.scope, parent, [(site.scope, child)])
-
-
-def attach(site, parent, child, scope=""):
-    site.source.set_open(site.scope, parent, True)
-    site.source.attach(site.scope, parent, [(scope or site.scope, child)])
-    site.close(parent, None)
 
 
 def suspend_file(site, name):

@@ -21,13 +21,14 @@ from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
 from nsync.instance.dialogue import Dialogue
-from tests.bridge.web.test_upload_records import PRIVATE, RSE, SCOPE, contents_of, planted, pytestmark, run, site
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import serving, tell_of_node
+from tests.support.web.uploaded_records import PRIVATE, RSE, SCOPE, contents_of, planted, run, site
 
-__all__ = ["pytestmark", "site"]
+__all__ = ["site"]  # a fixture
+pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
 
 SECRETS = ("sub/.env", ".git/config")
 PATHS = st.sampled_from(("a", "sub/b c", "x" * 225, *SECRETS))

@@ -9,7 +9,7 @@ from sqlalchemy import event
 
 import nsync
 from nsync import NoEffectWarning, attach, close, container, dataset, detach, file, opendata, remove, replica
-from tests.integration.library.test_retries import C, D, E, F, atlas, cms, content, quietly, release, shown
+from tests.support.stores.two_programs import C, D, E, F, atlas, cms, content, quietly, release, shown
 
 __all__ = ["atlas", "cms"]
 pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]

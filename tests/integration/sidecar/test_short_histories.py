@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.bridge.test_short_histories import LONG, require_none
 from tests.support.histories.members import Template, template_for
 from tests.support.histories.through_follower import FollowerSearch
 from tests.support.histories.through_import import ImportSearch
+from tests.support.histories.verdicts import LONG, require_none
 from tests.support.histories.worlds import STARTS, WALKED, WORLDS
 
 pytestmark = [pytest.mark.postgres, pytest.mark.timeout(3600)]
